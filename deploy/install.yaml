@@ -6595,7 +6595,7 @@ spec:
         variables.containers.all(c, variables.defaultLimits.all(r,
           quantity(c.?resources.?limits[?r].orValue('0')).isGreaterThan(quantity('0')) &&
           quantity(c.resources.limits[r]).compareTo(quantity(c.resources.requests[r])) == 0))
-    # A Guaranteed pod requests its limits, so small files get less cpu there. operator/src/inject/resources.rs says how much.
+    # A Guaranteed pod requests its limits, so small files get less cpu there. operator/src/commands/inject/resources.rs says how much.
     - name: fallbackLimits
       expression: >-
         variables.defaultLimits.transformMap(r, limit,
@@ -6727,7 +6727,7 @@ spec:
           ).flatten()).flatten()
 ---
 # Moves the cpu and memory of the injected containers to the nearest amounts that a LimitRange allows. A policy has one kind
-# of parameter, so this is a second one. operator/src/inject/resources.rs does the same: change both.
+# of parameter, so this is a second one. operator/src/commands/inject/resources.rs does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata:

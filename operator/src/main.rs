@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use overlay_operator::{api, check, inject, local, reconcile, rotate, token, wait};
+use overlay_operator::commands::{check, inject, keys, local, token, wait};
+use overlay_operator::{api, runtime};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 use overlay_service::{completion, terminal};
@@ -19,12 +20,12 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the operator of a cluster
-    Run(reconcile::Args),
+    Run(runtime::Args),
     Check(check::Args),
     Wait(wait::Args),
     Local(local::Args),
     Token(token::Args),
-    Trust(rotate::Args),
+    Trust(keys::Args),
     Inject(inject::Args),
     /// Print the CustomResourceDefinition of OverlayNode
     Crd,
@@ -40,7 +41,7 @@ enum Command {
 async fn main() -> ExitCode {
     match terminal::parse_arguments::<Cli>().command {
         Command::Tether(args) => local::tether::run(&args),
-        Command::Run(args) => match reconcile::run(args).await {
+        Command::Run(args) => match runtime::run(args).await {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
         },
@@ -48,7 +49,7 @@ async fn main() -> ExitCode {
         Command::Wait(args) => wait::run(args).await,
         Command::Local(args) => local::run(args).await,
         Command::Token(args) => token::run(args).await,
-        Command::Trust(args) => rotate::run(args).await,
+        Command::Trust(args) => keys::run(args).await,
         Command::Inject(args) => inject::run(args).await,
         Command::Completion(args) => completion::run(args, Cli::command()),
         Command::Crd => match api::crd_yaml() {

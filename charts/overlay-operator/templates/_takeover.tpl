@@ -1,6 +1,6 @@
 {{- /*
 The parts of injection.yaml that point a pod's own mounts of a ConfigMap at the follower's files, and let the follower signal
-the program. operator/src/inject/takeover.rs does the same, and says why: change both.
+the program. operator/src/commands/inject/takeover.rs does the same, and says why: change both.
 */ -}}
 
 {{- define "overlay-operator.takeoverVariables" -}}

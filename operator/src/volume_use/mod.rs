@@ -12,7 +12,7 @@ pub(crate) use self::safeguards::{Safeguards, rollout_warnings};
 use self::safeguards::{checksum, is_confirmed};
 use crate::api::Takeover;
 use crate::build::{FILES_VOLUME_PREFIX, files_volume, labels, latest_volume, original_volume};
-use crate::pod_json::{
+use crate::k8s::pod_json::{
     ConfigMapVolume, containers, has_sub_path, lasting_containers, list, mounts, program_mounts, sources, text,
 };
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::build::{TAKEOVERS, files_volume, names};
-use crate::pod_json::{containers, folder, list, program_mounts, text};
+use crate::k8s::pod_json::{containers, folder, list, program_mounts, text};
 
 /// A warning for each such mount. `index` is that of the entry in this pod.
 pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::api::Takeover;
 use crate::build::{files_volume, latest_volume};
-use crate::pod_json::{containers, lasting_containers, list, program_mounts, text};
+use crate::k8s::pod_json::{containers, lasting_containers, list, program_mounts, text};
 
 /// What the OverlayNode does to protect the pods from a broken version of one key.
 #[derive(Clone, Copy, Debug, Default)]

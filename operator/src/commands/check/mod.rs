@@ -1,0 +1,105 @@
+//! `overlay-operator check`: looks at an installation and its meshes, and says what to do about each problem.
+//!
+//! `gather` reads the cluster into `facts`. `installation`, `meshes`, `sidecars` and `files` judge these without I/O.
+
+mod request;
+mod permissions;
+mod daemons;
+mod templates;
+mod autoscalers;
+mod gather;
+mod facts;
+mod installation;
+mod meshes;
+mod sidecars;
+mod files;
+mod report;
+
+use std::process::ExitCode;
+
+use overlay_service::stderr::print_line;
+use overlay_service::stdout::write_text;
+use serde_json::json;
+
+use self::facts::Facts;
+use self::gather::Target;
+use self::report::Report;
+use crate::k8s::cluster::ClusterArgs;
+use crate::k8s::namespace;
+
+/// Check the installation and the meshes of a cluster, and say what to do about each problem
+///
+/// Uses your kubeconfig, and changes nothing. What your permissions do not allow is reported as skipped. The exit code
+/// is 1 if there is an error, and 0 if there are at most warnings.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Args {
+    /// Check only the meshes of this namespace [default: all, or that of your kubeconfig if you may not list all]
+    #[arg(long, short, value_name = "NAMESPACE", value_parser = namespace::parse)]
+    namespace: Option<String>,
+    /// The operator's namespace [default: where its Deployment is, or overlay-system]
+    #[arg(long, value_name = "NAMESPACE", value_parser = namespace::parse)]
+    operator_namespace: Option<String>,
+    /// Check no meshes, and take your own permissions in these namespaces, or in all, for the operator's. For helm test
+    #[arg(long, value_name = "NAMESPACES", num_args = 0.., value_delimiter = ',', value_parser = namespace::parse, conflicts_with = "namespace")]
+    as_operator: Option<Vec<String>>,
+    /// The output format
+    #[arg(long, short, value_enum, default_value_t = Format::Text)]
+    output: Format,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Format {
+    /// A line for each finding
+    Text,
+    /// One JSON object
+    Json,
+}
+
+/// Runs the command to its end, and prints the report to standard output.
+pub async fn run(Args { namespace, operator_namespace, as_operator, output, cluster }: Args) -> ExitCode {
+    let facts = match cluster.client().await {
+        Ok(client) => gather::gather(&client, Target { namespace, operator_namespace, as_operator }).await,
+        Err(error) => Err(error.into()),
+    };
+    let mut report = Report::default();
+    match facts {
+        Ok(facts) => judge(&facts, &mut report),
+        Err(unknown) => report.section("cluster").error(
+            format!("cannot reach the API server: {unknown}"),
+            "see whether `kubectl version` works, and whether KUBECONFIG names the right file",
+        ),
+    }
+    let text = match output {
+        Format::Text => report.to_string(),
+        Format::Json => format!("{}\n", json!({ "format": 1, "ok": report.is_ok(), "findings": report.findings() })),
+    };
+    let written = write_text(&mut std::io::stdout(), &text);
+    let written = written.inspect_err(|error| print_line(format_args!("error: cannot write the report: {error}")));
+    if written.is_ok() && report.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Causes come before their effects.
+fn judge(facts: &Facts, report: &mut Report) {
+    installation::cluster(facts, report.section("cluster"));
+    installation::crd(facts, report.section("crd"));
+    installation::operator(facts, report.section("operator"));
+    installation::permissions(facts, report.section("permissions"));
+    installation::injection(facts, report.section("injection"));
+    installation::keys(facts, report.section("certificates"));
+    if let Some(workloads) = &facts.workloads {
+        meshes::secrets(workloads, report);
+        meshes::rotation(workloads, report);
+        meshes::expiry(facts, workloads, report);
+        meshes::versions(workloads, report.section("versions"));
+        meshes::meshes(facts, workloads, report.section("meshes"));
+        sidecars::pods(workloads, report.section("sidecars"));
+        sidecars::templates(workloads, report);
+        sidecars::autoscalers(workloads, report);
+        files::files(workloads, report.section("files"));
+    }
+}
+
+#[cfg(test)]
+mod tests;

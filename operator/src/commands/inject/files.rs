@@ -1,0 +1,136 @@
+//! Adds the files of an application to a pod, or removes them. `charts/overlay-operator/templates/injection.yaml` adds the
+//! same: change both.
+
+use k8s_openapi::api::core::v1::VolumeMount;
+use overlay_core::identity::TopicFilter;
+use serde_json::Value;
+
+use super::pod::{Position, for_each_container, put, remove};
+use super::takeover::programs_user;
+use crate::api::ApplicationFiles;
+use crate::build::{FILES_VOLUME_PREFIX, names};
+use crate::k8s::pod_json::{containers, list};
+use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation, rollout_warnings};
+
+fn is_follower(container: &Value) -> bool {
+    container["name"] == names::FILES_CONTAINER
+}
+
+/// Takes out what was injected before, and returns the follower.
+pub(super) fn take(pod: &mut Value) -> Option<Value> {
+    let follower = list(&pod["spec"]["initContainers"]).iter().find(|container| is_follower(container))?.clone();
+    let is_volume = |item: &Value| item["name"].as_str().is_some_and(|name| name.starts_with(FILES_VOLUME_PREFIX));
+    remove(&mut pod["spec"], "initContainers", is_follower);
+    remove(&mut pod["spec"], "volumes", is_volume);
+    for_each_container(pod, |container| remove(container, "volumeMounts", is_volume));
+    Some(follower)
+}
+
+/// Why the pod can't have these files.
+pub(super) fn refusal(pod: &Value, files: &ApplicationFiles) -> Option<String> {
+    let sees_node = files.signal.is_some() && pod["spec"]["hostPID"] == true;
+    let reason = "with hostPID, a signal could reach any process of the node: remove that, or use notify in files";
+    used_mount_path(pod, files).or_else(|| sees_node.then(|| reason.to_owned()))
+}
+
+/// What the status would say about a pod that has got these files. `rollouts` are the keys that have a rollout.
+pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicFilter]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (index, entry) in files.entries.iter().enumerate() {
+        let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
+        let runs_to_completion = pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always");
+        if safeguards.has_rollout && !runs_to_completion {
+            found.extend(rollout_warnings(pod, index, safeguards));
+        }
+        let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
+        let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
+        found.extend(obstacle.into_iter().chain(warnings));
+        // Unlike admission, a manifest does not notice when the copy appears.
+        if safeguards.lacks_stable_copy(takeover) {
+            found.push(format!(
+                "starts with ConfigMap {} even after a rollback, since that has no stable copy yet: apply the ConfigMap and \
+                 run inject again, or set rollout.newTemplates to Latest",
+                takeover.config_map
+            ));
+        }
+    }
+    if files.signal.as_ref().is_some_and(|sender| programs_user(pod, sender).is_none()) {
+        found.push(
+            "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),
+        );
+    }
+    found.extend(overridden_isolation(pod));
+    found.sort();
+    found.dedup();
+    found.iter().map(|rest| format!("it {rest}")).collect()
+}
+
+/// Names a mount of the pod that is at or below one of `files`. These are read-only, so nothing can be mounted in them.
+fn used_mount_path(pod: &Value, files: &ApplicationFiles) -> Option<String> {
+    for container in containers(pod) {
+        for mount in list(&container["volumeMounts"]) {
+            let used = mount["mountPath"].as_str().unwrap_or_default();
+            let is_around = |own: &VolumeMount| format!("{used}/").starts_with(&format!("{}/", own.mount_path));
+            if files.volume_mounts.iter().any(|own| mount["name"] != own.name && is_around(own)) {
+                let name = container["name"].as_str().unwrap_or_default();
+                return Some(format!(
+                    "container {name} mounts {used}, where the OverlayNode puts files: remove that mount. If it is the \
+                     ConfigMap of these files, remove mountPath in spec.sidecar.applications instead"
+                ));
+            }
+        }
+    }
+    None
+}
+
+/// A warning if the pod's containers share no group with the follower. Unlike admission, this refuses nothing, since a cluster
+/// such as OpenShift sets `fsGroup` later.
+pub(super) fn missing_group(pod: &Value, files: &ApplicationFiles) -> Option<String> {
+    let context = &pod["spec"]["securityContext"];
+    let mut own_groups = containers(pod).map(|container| &container["securityContext"]["runAsGroup"]);
+    let runs_as_one_group =
+        !context["runAsGroup"].is_null() && own_groups.all(|own| own.is_null() || *own == context["runAsGroup"]);
+    let has_group = !context["fsGroup"].is_null() || runs_as_one_group;
+    let warning = "only a group may read the files of the OverlayNode: set securityContext.fsGroup of the pod, or change mode \
+                   in spec.sidecar.applications";
+    (files.needs_group && !has_group).then(|| warning.to_owned())
+}
+
+/// Adds the files to a pod whose first init container is the sidecar.
+///
+/// # Errors
+/// None in practice: every field can be written as JSON.
+pub(super) fn add(pod: &mut Value, files: &ApplicationFiles) -> Result<(), serde_json::Error> {
+    let mounts = serde_json::to_value(&files.volume_mounts)?;
+    for_each_container(pod, |container| {
+        if container["name"] != names::SIDECAR_CONTAINER {
+            put(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
+        }
+    });
+    let spec = &mut pod["spec"];
+    put(spec, "volumes", "name", list(&serde_json::to_value(&files.volumes)?), Position::Last);
+    put(spec, "initContainers", "name", &[serde_json::to_value(&files.container)?], Position::Second);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rollout_without_its_stable_copy_is_named() {
+        for (original, is_named) in [("app", true), ("copy", false)] {
+            let files: ApplicationFiles = serde_json::from_value(json!({
+                "hash": "", "entries": [{ "key": "conf", "hash": "" }], "container": {}, "volumes": [], "volumeMounts": [],
+                "takeovers": [{ "entry": 0, "configMap": "app", "original": original }],
+            }))
+            .unwrap();
+            let found = warnings(&json!({}), &files, std::slice::from_ref(&files.entries[0].key)).join("\n");
+            assert_eq!(found.contains("no stable copy"), is_named, "{found}");
+            assert!(found.contains("no readinessProbe"), "{found}");
+            assert!(!warnings(&json!({}), &files, &[]).join("\n").contains("no stable copy"));
+        }
+    }
+}

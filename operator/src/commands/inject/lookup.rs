@@ -1,0 +1,136 @@
+//! What `inject` reads from the cluster. Each object is read once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, LocalObjectReference, ServiceAccount};
+use kube::api::ListParams;
+use kube::{Api, Client};
+use overlay_core::identity::TopicFilter;
+use overlay_service::stderr::print_line;
+
+use crate::api::{OverlayNode, Resources, SidecarStatus};
+use crate::build::{config_maps, labels};
+use crate::k8s::cluster::ClusterArgs;
+
+/// How often a mesh that starts is asked for its sidecar, once a second.
+const ATTEMPTS: u32 = 120;
+
+/// The cluster has no sidecar for a label.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LookupError {
+    #[error("cannot connect to a cluster: {0}")]
+    Client(#[source] kube::Error),
+    #[error("cannot read OverlayNode {mesh} in namespace {namespace}: {source}")]
+    Request { namespace: String, mesh: String, source: kube::Error },
+    #[error(
+        "OverlayNode {mesh} does not exist in namespace {namespace}: correct the label {}, or use --namespace. The label's value is the name of an OverlayNode",
+        labels::SIDECAR
+    )]
+    NoMesh { namespace: String, mesh: String },
+    #[error(
+        "OverlayNode {mesh} in namespace {namespace} has no status.sidecar: set spec.sidecar, and look at `kubectl get overlaynode` for why no daemon is ready"
+    )]
+    NoSidecar { namespace: String, mesh: String },
+}
+
+/// What an OverlayNode offers to applications.
+#[derive(Clone, Debug)]
+pub(super) struct Offer {
+    pub(super) sidecar: SidecarStatus,
+    /// Whether `spec.sidecar.resources` has cpu or memory.
+    pub(super) has_chosen_resources: bool,
+    /// The keys that have a rollout.
+    pub(super) rollouts: Vec<TopicFilter>,
+}
+
+/// A cluster, and its answers so far.
+pub(super) struct Lookup {
+    client: Client,
+    offers: BTreeMap<(String, String), Offer>,
+    ranges: BTreeMap<String, Vec<LimitRangeItem>>,
+    pull_secrets: BTreeMap<(String, String), Option<Vec<LocalObjectReference>>>,
+}
+
+impl Lookup {
+    pub(super) async fn connect(cluster: &ClusterArgs) -> Result<Self, LookupError> {
+        let client = cluster.client().await.map_err(LookupError::Client)?;
+        Ok(Self { client, offers: BTreeMap::new(), ranges: BTreeMap::new(), pull_secrets: BTreeMap::new() })
+    }
+
+    pub(super) fn default_namespace(&self) -> &str {
+        self.client.default_namespace()
+    }
+
+    pub(super) async fn offer(&mut self, namespace: &str, mesh: &str) -> Result<Offer, LookupError> {
+        let key = (namespace.to_owned(), mesh.to_owned());
+        if let Some(offer) = self.offers.get(&key) {
+            return Ok(offer.clone());
+        }
+        let offer = self.wait_for_offer(key.clone()).await?;
+        Ok(self.offers.entry(key).or_insert(offer).clone())
+    }
+
+    async fn wait_for_offer(&self, (namespace, mesh): (String, String)) -> Result<Offer, LookupError> {
+        for attempt in 0..ATTEMPTS {
+            let node = match Api::<OverlayNode>::namespaced(self.client.clone(), &namespace).get_opt(&mesh).await {
+                Err(source) => return Err(LookupError::Request { namespace, mesh, source }),
+                Ok(None) => return Err(LookupError::NoMesh { namespace, mesh }),
+                Ok(Some(node)) => node,
+            };
+            let with_rollout = config_maps(&node).iter().filter(|source| source.rollout.is_some());
+            let rollouts = with_rollout.filter_map(|source| source.key.clone()).collect();
+            let status = node.status.unwrap_or_default();
+            let is_applied = status.last_applied() == node.metadata.generation;
+            match status.sidecar {
+                Some(sidecar) => {
+                    if !is_applied {
+                        print_line(format_args!(
+                            "warning: the latest change of OverlayNode {mesh} is not applied yet, so its sidecar may be \
+                             outdated: run inject again when the OverlayNode is ready"
+                        ));
+                    }
+                    let chosen = node.spec.sidecar.and_then(|sidecar| sidecar.resources);
+                    return Ok(Offer {
+                        sidecar,
+                        has_chosen_resources: chosen.as_ref().is_some_and(Resources::has_cpu_or_memory),
+                        rollouts,
+                    });
+                }
+                None if node.spec.sidecar.is_none() => break,
+                None if attempt == 0 => print_line(format_args!("waiting for a ready daemon of OverlayNode {mesh}")),
+                None => {}
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Err(LookupError::NoSidecar { namespace, mesh })
+    }
+
+    /// What the LimitRanges of a namespace say about containers and pods. Who may not list them gets a warning, and none.
+    pub(super) async fn limit_ranges(&mut self, namespace: &str) -> &[LimitRangeItem] {
+        if !self.ranges.contains_key(namespace) {
+            let listed =
+                Api::<LimitRange>::namespaced(self.client.clone(), namespace).list(&ListParams::default()).await;
+            let ranges = listed.map(|list| list.items).unwrap_or_else(|error| {
+                print_line(format_args!(
+                    "warning: cannot list the LimitRanges of namespace {namespace}, so the sidecar may not fit them: {error}"
+                ));
+                Vec::new()
+            });
+            let items = ranges.into_iter().filter_map(|range| range.spec).flat_map(|spec| spec.limits);
+            self.ranges.insert(namespace.to_owned(), items.collect());
+        }
+        self.ranges.get(namespace).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The pull secrets of a ServiceAccount. None if it doesn't exist yet, or may not be read.
+    pub(super) async fn pull_secrets(&mut self, namespace: &str, account: &str) -> Option<Vec<LocalObjectReference>> {
+        let key = (namespace.to_owned(), account.to_owned());
+        if !self.pull_secrets.contains_key(&key) {
+            let account = Api::<ServiceAccount>::namespaced(self.client.clone(), namespace).get(account).await;
+            self.pull_secrets
+                .insert(key.clone(), account.ok().map(|account| account.image_pull_secrets.unwrap_or_default()));
+        }
+        self.pull_secrets.get(&key)?.clone()
+    }
+}

@@ -1,0 +1,176 @@
+//! `overlay-operator trust`: replaces the keys of an installation, and shows how far that is. It only writes the desired
+//! keys: the operator in the cluster does the rest.
+
+use std::io;
+use std::process::ExitCode;
+use std::time::SystemTime;
+
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use kube::api::{Api, PostParams};
+use overlay_service::stderr::print_line;
+use overlay_service::stdout::write_text;
+
+use crate::api::{KeyStatus, RotationPhase};
+use crate::build::{TLS_CERTIFICATE, names};
+use crate::k8s::cluster::ClusterArgs;
+use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
+use crate::trust::{Ca, TrustError};
+
+const ONCE_REPLACED: &str = "once it has replaced the daemons that have pod certificates of an old one";
+const BACK_UP: &str = "Save it: see charts/overlay-operator/docs/keys.md#back-up-and-restore";
+
+/// Rotate the CA and the token root of a cluster
+///
+/// Your kubeconfig must allow you to get and update the Secrets in the operator's namespace.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+    /// The operator's namespace
+    #[arg(long, short, global = true, default_value = "overlay-system")]
+    namespace: String,
+    /// Only this key [default: both]
+    #[arg(long, global = true, value_name = "KEY")]
+    only: Option<KeyKind>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+enum Command {
+    /// Replace the keys, without losing a message
+    ///
+    /// All meshes first trust both keys. Some minutes later the new one signs, and a day later the old one is dropped.
+    Rotate {
+        /// Drop the old keys at once. Meshes are interrupted until their pods have new credentials
+        #[arg(long)]
+        leaked: bool,
+    },
+    /// End a rotation early: trust only the newest keys. Clients that still use an old one are interrupted
+    ///
+    /// Daemons that have a pod certificate of the old CA are first replaced, one at a time, so that nothing is lost.
+    DropOld {
+        /// Don't wait for that. These daemons are replaced together, and lose their messages and objects
+        #[arg(long)]
+        leaked: bool,
+    },
+    /// Show how far a rotation is
+    Status,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RotateError {
+    #[error("cannot connect to a cluster: {0}")]
+    Client(#[source] kube::Error),
+    #[error("Secret {0}: {1}")]
+    Request(&'static str, #[source] kube::Error),
+    #[error(
+        "Secret {0} does not exist: --namespace must be that of an operator of version 0.2 or later, which creates it with the first OverlayNode"
+    )]
+    Missing(&'static str),
+    #[error("Secret {0}: {1}")]
+    Key(&'static str, #[source] TrustError),
+    #[error(
+        "the CA in Secret overlay-ca is your own: put the next one there, or let cert-manager renew it, which starts the rotation. For the other key, pass --only token-root"
+    )]
+    OwnCa,
+    #[error(
+        "the CA in Secret overlay-ca is your own, and is still trusted: put the next one there, or let cert-manager renew it. Then run `overlay-operator trust drop-old --leaked --only ca`"
+    )]
+    OwnCaLeaked,
+    #[error("no key was dropped")]
+    NothingToDrop,
+    #[error("cannot write to standard output: {0}")]
+    Output(#[from] io::Error),
+}
+
+/// Runs the command to its end. Prints errors to standard error.
+pub async fn run(args: Args) -> ExitCode {
+    let Err(error) = execute(&args).await else { return ExitCode::SUCCESS };
+    print_line(format_args!("error: {error}"));
+    ExitCode::FAILURE
+}
+
+async fn execute(args: &Args) -> Result<(), RotateError> {
+    let api = Api::<Secret>::namespaced(args.cluster.client().await.map_err(RotateError::Client)?, &args.namespace);
+    // Also proves that the operator rotates: an earlier one would use a new key at once.
+    let state = TrustState::parse(&read(&api, names::TRUST_SECRET).await?);
+    let status = state.map_err(|error| RotateError::Key(names::TRUST_SECRET, error))?.status();
+    // An own CA ends the command: after a leak only once the token root is replaced, else before anything changes.
+    let is_leaked = matches!(args.command, Command::Rotate { leaked: true });
+    let kinds = if is_leaked { [KeyKind::TokenRoot, KeyKind::Ca] } else { KeyKind::ALL };
+    let mut has_written = false;
+    for kind in kinds.into_iter().filter(|kind| args.only.is_none_or(|only| only == *kind)) {
+        let name = kind.secret();
+        let now = SystemTime::now();
+        let mut secret = read(&api, name).await?;
+        if let Command::Rotate { .. } = args.command {
+            if kind == KeyKind::Ca && !Ca::is_generated(text(&secret, TLS_CERTIFICATE)) {
+                return Err(if is_leaked { RotateError::OwnCaLeaked } else { RotateError::OwnCa });
+            }
+            secret.data = kind.generate(now).map_err(|error| RotateError::Key(name, error))?.data;
+            secret.annotations_mut().remove(TRUST_ONLY);
+        }
+        let key = kind.parse(&secret, now).map_err(|error| RotateError::Key(name, error))?;
+        let id = &key.public.id;
+        let report = match args.command {
+            Command::Status => describe(&key, kind.status(&status)),
+            Command::Rotate { leaked: false } => format!("the operator now rotates to key {id}. {BACK_UP}"),
+            Command::DropOld { .. }
+                if key.is_urgent || kind.status(&status).trusted.iter().all(|other| other == id) =>
+            {
+                let report = format!("nothing to drop, and key {id} stays trusted. If it has leaked, replace it first");
+                write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
+                continue;
+            }
+            Command::DropOld { leaked: false } if kind == KeyKind::Ca => {
+                secret.annotations_mut().insert(TRUST_ONLY_SOON.to_owned(), id.clone());
+                format!(
+                    "the operator now drops every key but {id}, {ONCE_REPLACED}. If one has leaked, add --leaked. {BACK_UP}"
+                )
+            }
+            Command::Rotate { leaked: true } | Command::DropOld { .. } => {
+                secret.annotations_mut().insert(TRUST_ONLY.to_owned(), id.clone());
+                format!("the operator now drops every key but {id}. {BACK_UP}")
+            }
+        };
+        if !matches!(args.command, Command::Status) {
+            api.replace(name, &PostParams::default(), &secret).await.map_err(|e| RotateError::Request(name, e))?;
+            has_written = true;
+        }
+        write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
+    }
+    if matches!(args.command, Command::DropOld { .. }) && !has_written {
+        return Err(RotateError::NothingToDrop);
+    }
+    Ok(())
+}
+
+async fn read(api: &Api<Secret>, name: &'static str) -> Result<Secret, RotateError> {
+    api.get_opt(name).await.map_err(|error| RotateError::Request(name, error))?.ok_or(RotateError::Missing(name))
+}
+
+fn describe(desired: &DesiredKey, KeyStatus { phase, signing, trusted, until }: &KeyStatus) -> String {
+    let id = &desired.public.id;
+    if !trusted.contains(id) || desired.is_urgent && trusted.len() > 1 {
+        return format!(
+            "Pending: the operator sees the change to {id} within seconds, if it runs and has an OverlayNode"
+        );
+    }
+    match (phase, until) {
+        (RotationPhase::Distributing, None) => {
+            format!("Distributing: {signing} signs until every OverlayNode lists {id} in status.trust")
+        }
+        (RotationPhase::Distributing, Some(time)) => {
+            format!("Distributing: {signing} signs until {}, then {id}", time.0)
+        }
+        (RotationPhase::Retiring, _) if desired.is_hurried => {
+            format!("Retiring: {signing} signs, and the operator drops the old keys {ONCE_REPLACED}")
+        }
+        (RotationPhase::Retiring, Some(time)) => {
+            format!("Retiring: {signing} signs, old keys are trusted until {}", time.0)
+        }
+        (RotationPhase::Stable | RotationPhase::Retiring, _) => format!("Stable: {signing} signs"),
+    }
+}

@@ -1,0 +1,286 @@
+//! `overlay-operator wait`: waits until all pods have applied a ConfigMap, for pipelines.
+//!
+//! It reads only the ConfigMap, the status of OverlayNodes and the operator's Lease, so it needs no way into the mesh.
+//! `verdict` judges the first two, and `leader` the last.
+
+mod verdict;
+mod leader;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::ListParams;
+use kube::core::DeserializeGuard;
+use kube::{Api, ResourceExt};
+use overlay_service::stderr::print_line;
+use overlay_service::stdout::write_text;
+use overlay_service::terminal::escape;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::leader::Leader;
+use self::verdict::{Goal, Verdict};
+use crate::api::{OverlayNode, mistyped};
+use crate::k8s::cluster::ClusterArgs;
+use crate::k8s::config_map;
+use crate::k8s::namespace;
+
+/// The pause between two looks at the status, at first and after [`EAGER_TIME`].
+const SHORT_PAUSE: Duration = Duration::from_millis(200);
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+/// Most changes are applied within this time. Afterwards the command says what it waits for.
+const EAGER_TIME: Duration = Duration::from_secs(3);
+/// A refusal must last this long. Old pods refuse a release's ConfigMap sooner than its Deployment begins to replace them.
+const REFUSAL_GRACE: Duration = Duration::from_secs(5);
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+
+const EXAMPLES: &str = "\
+Example:
+  kubectl apply -f prometheus-configmap.yaml
+  overlay-operator wait configmap/prometheus
+
+Exit code: 0 all pods have applied it; 1 a pod has refused it, it was rolled back, it has changed meanwhile, or the \
+time is over; 2 wrong usage.";
+
+/// Wait until all pods have applied a ConfigMap as it is now
+///
+/// An OverlayNode must name the ConfigMap in spec.values.configMaps. The pods are the running ones whose application has one
+/// of its keys in files. If there is no such application, the command waits only until the mesh has the ConfigMap. A pod
+/// that crashes or is unready since the change has not applied it. With a rollout, the command shows the steps, and waits
+/// until the content is stable.
+///
+/// Your kubeconfig must allow you to get the ConfigMap, and to list the OverlayNodes of its namespace. If it also allows
+/// you to get the operator's Lease, the command succeeds only while an operator runs.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The ConfigMap, such as configmap/prometheus
+    #[arg(value_name = "configmap/NAME", value_parser = config_map_name)]
+    config_map: String,
+    /// Its namespace [default: that of your kubeconfig]
+    #[arg(long, short, value_name = "NAMESPACE", value_parser = namespace::parse)]
+    namespace: Option<String>,
+    /// Wait until at least so many pods have each key. Use 0 if an application may be scaled to zero
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    expect: u32,
+    /// Wait for `overlay-operator local` instead of a cluster. Repeat it for each file or directory of that run
+    #[arg(long, short, value_name = "FILE|DIR", conflicts_with_all = ["expect", "kubeconfig", "context"])]
+    file: Vec<std::path::PathBuf>,
+    /// When to give up, such as 60s or 1m30s [default: 5m, plus the time of a rollout's steps]
+    #[arg(long, value_name = "DURATION", value_parser = overlay_service::duration::parse_any)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+fn config_map_name(text: &str) -> Result<String, &'static str> {
+    let (kind, name) = text.split_once('/').unwrap_or_default();
+    let is_config_map = ["configmap", "configmaps", "cm"].iter().any(|known| kind.eq_ignore_ascii_case(known));
+    let is_name = !name.is_empty() && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.'));
+    if !is_config_map {
+        return Err("must be configmap/NAME, such as configmap/prometheus");
+    }
+    is_name.then(|| name.to_owned()).ok_or("the name of a ConfigMap has only lowercase letters, digits, '-' and '.'")
+}
+
+/// Why the command fails.
+#[derive(Debug, thiserror::Error)]
+enum WaitError {
+    #[error(
+        "cannot connect to a cluster: see whether KUBECONFIG names the right file. With `overlay-operator local`, name \
+         its manifests with --file\n{0}"
+    )]
+    Client(#[source] kube::Error),
+    #[error("cannot read ConfigMap {name} and the OverlayNodes in namespace {namespace}: {reason}")]
+    Request { namespace: String, name: String, reason: String },
+    #[error("ConfigMap {name} does not exist in namespace {namespace}: apply it first, or use --namespace")]
+    Missing { namespace: String, name: String },
+    #[error("no OverlayNode in namespace {namespace} has ConfigMap {name}: add it to spec.values.configMaps")]
+    Unused { namespace: String, name: String },
+    #[error(
+        "cannot read OverlayNode {name}, which may have the ConfigMap: mend it, or run this command in the version of the \
+         cluster's operator\n{reason}"
+    )]
+    Unreadable { name: String, reason: String },
+    #[error("somebody has changed ConfigMap {0} meanwhile: run the command again to wait for the new content")]
+    Changed(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Local(String),
+    #[error("gave up after {0:?}: {1}")]
+    TimedOut(Duration, String),
+    #[error("cannot write to standard output: {0}")]
+    Output(#[source] io::Error),
+}
+
+/// Runs the command to its end. Prints errors to standard error.
+pub async fn run(args: Args) -> ExitCode {
+    let print =
+        |text: String| write_text(&mut io::stdout(), &format!("{}\n", escape(&text))).map_err(WaitError::Output);
+    let Err(error) = wait(&args).await.and_then(print) else { return ExitCode::SUCCESS };
+    for line in error.to_string().lines() {
+        print_line(format_args!("error: {line}"));
+    }
+    ExitCode::FAILURE
+}
+
+async fn wait(args: &Args) -> Result<String, WaitError> {
+    if !args.file.is_empty() {
+        let Args { file, config_map, namespace, timeout, .. } = args;
+        let wait = crate::commands::local::Wait {
+            manifests: file,
+            config_map,
+            namespace: namespace.as_deref(),
+            timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
+        };
+        return wait.run().await.map_err(WaitError::Local);
+    }
+    let client = args.cluster.client().await.map_err(WaitError::Client)?;
+    let namespace = args.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+    let reason = "the API server has not answered".to_owned();
+    let mut waiter = Waiter {
+        args,
+        client,
+        namespace,
+        content: None,
+        leader: Some(Leader::default()),
+        reason,
+        warnings: Vec::new(),
+        rollout_time: Duration::ZERO,
+    };
+    let decided = waiter.until_decided().await;
+    for warning in &waiter.warnings {
+        print_line(format_args!("warning: {warning}"));
+    }
+    decided
+}
+
+struct Waiter<'a> {
+    args: &'a Args,
+    client: kube::Client,
+    namespace: String,
+    /// The entries that the ConfigMap had at the first look.
+    content: Option<BTreeMap<String, Bytes>>,
+    /// None if the user may not read the Lease.
+    leader: Option<Leader>,
+    /// What the command is waiting for.
+    reason: String,
+    warnings: Vec<String>,
+    rollout_time: Duration,
+}
+
+impl Waiter<'_> {
+    async fn until_decided(&mut self) -> Result<String, WaitError> {
+        let began = Instant::now();
+        let mut said = String::new();
+        let mut refused_since: Option<Instant> = None;
+        loop {
+            let limit = self.args.timeout.unwrap_or(DEFAULT_TIMEOUT + self.rollout_time);
+            let Ok(verdict) = timeout(limit.saturating_sub(began.elapsed()), self.look()).await else {
+                return Err(WaitError::TimedOut(limit, self.reason.clone()));
+            };
+            let is_step = matches!(verdict, Ok(Verdict::Observing(..)));
+            let is_refused = matches!(verdict, Ok(Verdict::Refused(_)));
+            refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
+            let is_final = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_GRACE);
+            self.reason = match verdict {
+                Ok(Verdict::Applied(summary)) => return Ok(summary),
+                Ok(Verdict::Refused(summary)) if is_final => return Err(WaitError::Refused(summary)),
+                Ok(Verdict::Refused(reason) | Verdict::Observing(reason) | Verdict::Pending(reason)) => reason,
+                // The API server has answered before, so this may pass.
+                Err(error @ WaitError::Request { .. }) if self.content.is_some() => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            let is_eager = began.elapsed() < EAGER_TIME;
+            if (is_step || !is_eager) && !is_refused && said != self.reason {
+                let preface = if is_step { "" } else { "waiting: " };
+                print_line(format_args!("{preface}{}", self.reason));
+                said.clone_from(&self.reason);
+            }
+            let pause = if is_eager { SHORT_PAUSE } else { LONG_PAUSE };
+            sleep(pause.min(limit.saturating_sub(began.elapsed()))).await;
+        }
+    }
+
+    async fn look(&mut self) -> Result<Verdict, WaitError> {
+        let namespace = self.namespace.clone();
+        let name = self.args.config_map.clone();
+        let config_maps = Api::<ConfigMap>::namespaced(self.client.clone(), &namespace);
+        let nodes = Api::<DeserializeGuard<OverlayNode>>::namespaced(self.client.clone(), &namespace);
+        let all = ListParams::default();
+        let (found, nodes) = match tokio::try_join!(config_maps.get_opt(&name), nodes.list(&all)) {
+            Ok((Some(found), nodes)) => (found, nodes),
+            Ok((None, _)) => return Err(WaitError::Missing { namespace, name }),
+            Err(kube::Error::Api(status)) => {
+                return Err(WaitError::Request { namespace, name, reason: status.message });
+            }
+            Err(error) => return Err(WaitError::Request { namespace, name, reason: error.to_string() }),
+        };
+        let resource_version = found.resource_version().unwrap_or_default();
+        self.warnings = mistyped(found.annotations()).collect();
+        let content = config_map::files(found);
+        if *self.content.get_or_insert_with(|| content.clone()) != content {
+            return Err(WaitError::Changed(name));
+        }
+        let nodes = nodes.items.into_iter().map(require_readable).collect::<Result<Vec<_>, _>>()?;
+        let entries: Vec<&str> = content.keys().map(String::as_str).collect();
+        let goal = Goal { name: &name, resource_version: &resource_version, entries: &entries, pods: self.args.expect };
+        self.rollout_time = self.rollout_time.max(goal.rollout_time(&nodes));
+        self.warnings.extend(goal.warnings(&nodes));
+        let verdict = goal.judge(&nodes).ok_or(WaitError::Unused { namespace, name })?;
+        Ok(match self.doubt_about_operator(&nodes).await {
+            Some(doubt) => verdict.in_doubt(&doubt),
+            None => verdict,
+        })
+    }
+
+    /// Why the status may be stale. One operator manages all meshes of a namespace.
+    async fn doubt_about_operator(&mut self, nodes: &[OverlayNode]) -> Option<String> {
+        let leader = self.leader.as_mut()?;
+        let lease = nodes.iter().find_map(|node| node.status.as_ref()?.operator_lease.as_ref())?;
+        let (namespace, name) = lease.split_once('/')?;
+        match Api::<Lease>::namespaced(self.client.clone(), namespace).get_opt(name).await {
+            Ok(found) => {
+                let spec = found.and_then(|lease| lease.spec).unwrap_or_default();
+                leader.doubt(&spec, Timestamp::now()).map(str::to_owned)
+            }
+            Err(kube::Error::Api(status)) if status.is_forbidden() => {
+                self.leader = None;
+                None
+            }
+            Err(error) => Some(format!("cannot read the operator's Lease {lease}: {error}")),
+        }
+    }
+}
+
+/// A mesh that cannot be read is not skipped, since the command would then succeed without its pods.
+fn require_readable(DeserializeGuard(node): DeserializeGuard<OverlayNode>) -> Result<OverlayNode, WaitError> {
+    node.map_err(|invalid| {
+        let name = invalid.metadata.name.unwrap_or_default();
+        WaitError::Unreadable { name, reason: invalid.error }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_mesh_that_cannot_be_read_is_named() {
+        let read = |replicas: Value| {
+            let node = json!({ "metadata": { "name": "mesh" }, "spec": { "replicas": replicas } });
+            require_readable(serde_json::from_value(node).unwrap())
+        };
+        read(json!(3)).unwrap();
+        assert!(read(json!("three")).unwrap_err().to_string().starts_with("cannot read OverlayNode mesh,"));
+    }
+}

@@ -1,0 +1,191 @@
+//! Finds out whether the cluster supports certificates for single pods (PodCertificateRequests), and whether it
+//! assigns the users of pods.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec};
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, ListParams, PostParams};
+use kube::{Client, Resource};
+use tokio::time::Instant;
+
+use crate::build::names::SIGNER;
+use crate::k8s::certificate_request::PodCertificateRequest;
+
+/// How long an answer is reused. Reconciliations that start before the first answer each send a query.
+const MAX_AGE: Duration = Duration::from_secs(1);
+/// Nodes per page.
+const NODES_PER_PAGE: u32 = 500;
+/// The first kubelet that requests pod certificates with the stable version of the API.
+const FIRST_KUBELET: (u32, u32) = (1, 37);
+
+/// The API group of OpenShift's SecurityContextConstraints, which assign a range of user ids to each namespace.
+const OPENSHIFT_GROUP: &str = "security.openshift.io";
+
+/// What the cluster supports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Capabilities {
+    /// The API server serves PodCertificateRequests.
+    pub serves_requests: bool,
+    /// The operator may sign for [`SIGNER`].
+    pub may_sign: bool,
+    /// Whether the kubelets can request certificates.
+    pub kubelets: Kubelets,
+}
+
+/// Whether the kubelets can request certificates for their pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kubelets {
+    /// The cluster has no nodes, or the operator may not list them.
+    Unknown,
+    /// At least one cannot: pods that need it would never start there.
+    SomeUnsupported,
+    /// All can.
+    AllSupported,
+}
+
+impl Kubelets {
+    /// Decides by the `kubeletVersion` of every node.
+    #[must_use]
+    fn new<'a>(versions: impl IntoIterator<Item = &'a str>) -> Self {
+        versions.into_iter().fold(Self::Unknown, |so_far, version| match so_far {
+            Self::Unknown | Self::AllSupported if is_supported(version) => Self::AllSupported,
+            _ => Self::SomeUnsupported,
+        })
+    }
+}
+
+/// Versions that cannot be parsed count as unsupported.
+fn is_supported(version: &str) -> bool {
+    let mut numbers = version.strip_prefix('v').unwrap_or(version).split('.').map(|part| part.parse::<u32>().ok());
+    let version = numbers.next().flatten().zip(numbers.next().flatten());
+    version.is_some_and(|version| version >= FIRST_KUBELET)
+}
+
+/// Queries the cluster's capabilities and caches them for [`MAX_AGE`].
+pub(crate) struct CapabilityCache {
+    client: Client,
+    latest: Mutex<Option<(Instant, Arc<Capabilities>)>>,
+    /// Whether the cluster assigns the users of pods, and since when that is known.
+    assigns_users: Mutex<Option<(Instant, bool)>>,
+}
+
+impl CapabilityCache {
+    /// An empty cache.
+    #[must_use]
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, latest: Mutex::new(None), assigns_users: Mutex::new(None) }
+    }
+
+    /// Whether the cluster assigns the users and groups of pods, and rejects other ones.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(crate) async fn assigns_users(&self) -> Result<bool, kube::Error> {
+        let latest = *self.assigns_users.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((at, assigns_users)) = latest
+            && (assigns_users || at.elapsed() <= MAX_AGE)
+        {
+            return Ok(assigns_users);
+        }
+        let is_served = self.client.list_api_groups().await?.groups.iter().any(|group| group.name == OPENSHIFT_GROUP);
+        let mut latest = self.assigns_users.lock().unwrap_or_else(PoisonError::into_inner);
+        // Stays true once it is: a group that is missing for a moment must not restart pods.
+        let assigns_users = is_served || matches!(*latest, Some((_, true)));
+        *latest = Some((Instant::now(), assigns_users));
+        Ok(assigns_users)
+    }
+
+    /// The current capabilities.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(crate) async fn get(&self) -> Result<Arc<Capabilities>, kube::Error> {
+        if let Some((at, capabilities)) = &*self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+            && at.elapsed() <= MAX_AGE
+        {
+            return Ok(capabilities.clone());
+        }
+        let serves_requests = serves_requests(&self.client).await?;
+        let may_sign = serves_requests && may_sign(&self.client).await?;
+        // There may be thousands of nodes: list them only if the answer matters.
+        let kubelets = if may_sign { kubelets(&self.client).await? } else { Kubelets::Unknown };
+        let capabilities = Arc::new(Capabilities { serves_requests, may_sign, kubelets });
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), capabilities.clone()));
+        Ok(capabilities)
+    }
+}
+
+/// Whether the API server serves PodCertificateRequests, in the version that the operator uses.
+///
+/// # Errors
+/// The request fails.
+pub(crate) async fn serves_requests(client: &Client) -> Result<bool, kube::Error> {
+    let version = PodCertificateRequest::api_version(&());
+    match client.list_api_group_resources(&version).await {
+        Ok(list) => Ok(list.resources.iter().any(|r| r.name == PodCertificateRequest::plural(&()))),
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Asks whether the operator may sign. The review is created but not stored, so this is no write.
+async fn may_sign(client: &Client) -> Result<bool, kube::Error> {
+    let text = |text: &str| Some(text.to_owned());
+    let review = SelfSubjectAccessReview {
+        spec: SelfSubjectAccessReviewSpec {
+            resource_attributes: Some(ResourceAttributes {
+                group: text("certificates.k8s.io"),
+                resource: text("signers"),
+                name: text(SIGNER),
+                verb: text("sign"),
+                ..Default::default()
+            }),
+            ..Default::default()
+        },
+        ..Default::default()
+    };
+    let answer = Api::<SelfSubjectAccessReview>::all(client.clone()).create(&PostParams::default(), &review).await?;
+    Ok(answer.status.is_some_and(|status| status.allowed))
+}
+
+async fn kubelets(client: &Client) -> Result<Kubelets, kube::Error> {
+    let api = Api::<Node>::all(client.clone());
+    let mut versions = Vec::new();
+    let mut params = ListParams::default().limit(NODES_PER_PAGE);
+    loop {
+        let page = match api.list(&params).await {
+            Err(kube::Error::Api(status)) if status.is_forbidden() => return Ok(Kubelets::Unknown),
+            page => page?,
+        };
+        versions.extend(page.items.into_iter().map(|node| {
+            node.status.and_then(|status| status.node_info).map(|info| info.kubelet_version).unwrap_or_default()
+        }));
+        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+            Some(token) => params = ListParams::default().limit(NODES_PER_PAGE).continue_token(&token),
+            None => return Ok(Kubelets::new(versions.iter().map(String::as_str))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubelets_from_1_37_request_certificates() {
+        for (versions, want) in [
+            (&[][..], Kubelets::Unknown),
+            (&["v1.37.0"], Kubelets::AllSupported),
+            (&["v1.37.2-gke.1+abc", "v1.38.0", "v2.0.0"], Kubelets::AllSupported),
+            (&["v1.37.2", "v1.36.3"], Kubelets::SomeUnsupported),
+            (&["v1.36.3", "v1.37.2"], Kubelets::SomeUnsupported),
+            (&["v1.9.9"], Kubelets::SomeUnsupported),
+            (&["v1.37.2", "unknown"], Kubelets::SomeUnsupported),
+            (&[""], Kubelets::SomeUnsupported),
+        ] {
+            assert_eq!(Kubelets::new(versions.iter().copied()), want, "{versions:?}");
+        }
+    }
+}

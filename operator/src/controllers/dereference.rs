@@ -1,0 +1,402 @@
+//! Reads what a reconciliation needs: from the caches where possible, else from the API server.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, Secret};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::{Api, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams};
+use kube::core::{NamespaceResourceScope, Selector, SelectorExt};
+use kube::{Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::problem::{Problem, Reason, truncate};
+use super::watch::Caches;
+use crate::api::{KIND, OverlayNode};
+use crate::build::{self, labels, names};
+use crate::k8s::kind::ObjectKind;
+use crate::k8s::scope::Scope;
+
+/// Pods per page: a pod may be as large as a megabyte.
+const PODS_PER_PAGE: u32 = 20;
+/// Pages of pods that are read. Pods of others with our labels may fill them all, which harms
+/// only the namespace that they are in.
+const MAX_POD_PAGES: usize = 2 * MAX_PODS / PODS_PER_PAGE as usize;
+/// Pods that are kept; more than any OverlayNode has.
+const MAX_PODS: usize = overlay_core::topology::MAX_MEMBERS as usize + 100;
+/// PodDisruptionBudgets of a namespace that are read.
+const MAX_BUDGETS: u32 = 500;
+/// Events per page.
+const EVENTS_PER_PAGE: u32 = 20;
+/// Pages of events that are read for one object.
+const MAX_EVENT_PAGES: usize = 10;
+/// Bytes of an event's message that are kept: the API server does not limit them.
+const MAX_EVENT_MESSAGE: usize = 2_048;
+
+/// A part of the message with which the chart's admission policy refuses the objects of others.
+const NOT_OWNED: &str = "belongs to no OverlayNode";
+
+/// Reads from caches and API server.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    /// The API server.
+    pub client: Client,
+    /// The namespaces that may be read.
+    pub scope: Scope,
+    /// The watched objects.
+    pub caches: Caches,
+}
+
+/// The objects of an OverlayNode that decide how its spec is applied.
+pub(crate) struct Existing {
+    /// The StatefulSet NAME, if it belongs to the OverlayNode.
+    pub stateful_set: Option<Arc<StatefulSet>>,
+    /// The ConfigMap NAME-config.
+    pub config_map: Option<Arc<ConfigMap>>,
+    /// The Secrets.
+    pub secrets: ExistingSecrets,
+}
+
+impl Existing {
+    /// A field in `[overlay]` of the stored `overlay.toml`. The rest of that file need not be valid: another version may
+    /// have written it.
+    #[must_use]
+    pub(crate) fn stored_setting<T: DeserializeOwned>(&self, field: &str) -> Option<T> {
+        let file: toml::Table = self.config_map.as_ref()?.data.as_ref()?.get(names::CONFIG_FILE)?.parse().ok()?;
+        file.get("overlay")?.get(field)?.clone().try_into().ok()
+    }
+}
+
+/// The Secrets of an OverlayNode. No `Debug`: they contain private keys.
+#[derive(Default)]
+pub(crate) struct ExistingSecrets {
+    /// NAME-tls: a certificate that the pods share, with its key.
+    pub tls: Option<Secret>,
+    /// NAME-token: the daemons' tokens.
+    pub token: Option<Secret>,
+    /// Those of its clients, by name.
+    pub clients: BTreeMap<String, Secret>,
+}
+
+impl ExistingSecrets {
+    /// The Secret with this name.
+    #[must_use]
+    pub(crate) fn get(&self, name: &str) -> Option<&Secret> {
+        let mut own = [&self.tls, &self.token].into_iter().flatten();
+        own.find(|secret| secret.metadata.name.as_deref() == Some(name)).or_else(|| self.clients.get(name))
+    }
+}
+
+impl Reader {
+    /// Reads the objects of `node`.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(crate) async fn existing(&self, node: &OverlayNode) -> Result<Existing, Problem> {
+        let namespace = names::namespace(node);
+        let name = names::name(node);
+        let secret = |name: String| async move {
+            let secret = self.secret(namespace, &name).await;
+            secret.map_err(|error| Problem::request_failed("Secret", &name, &error))
+        };
+        let config_map = names::config_map(node);
+        let clients = build::client_secret_names(node)
+            .into_iter()
+            .map(|name| async move { secret(name.clone()).await.map(|found| found.map(|found| (name, found))) });
+        let (tls, token, clients, stateful_set, config_map) = futures::try_join!(
+            secret(names::tls_secret(node)),
+            secret(names::token_secret(node)),
+            futures::future::try_join_all(clients),
+            self.confirmed(node, name, self.caches.stateful_set(namespace, name)),
+            self.confirmed(node, &config_map, self.caches.config_map(namespace, &config_map)),
+        )?;
+        let stateful_set = stateful_set.filter(|set| belongs_to(node, set));
+        let clients = clients.into_iter().flatten().collect();
+        Ok(Existing { stateful_set, config_map, secrets: ExistingSecrets { tls, token, clients } })
+    }
+
+    /// Whether `node` has its replicas, and the objects without which daemons cannot start or be reached.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(crate) async fn is_intact(&self, node: &OverlayNode, existing: &Existing) -> Result<bool, Problem> {
+        let namespace = names::namespace(node);
+        let name = names::name(node);
+        let peers = names::peers_service(node);
+        for (kind, name) in
+            [(ObjectKind::ServiceAccount, name), (ObjectKind::Service, name), (ObjectKind::Service, peers.as_str())]
+        {
+            let failed = |error| Problem::request_failed(kind.as_str(), name, &error);
+            if self.caches.object(kind, namespace, name).is_none()
+                && self.object(kind, namespace, name).await.map_err(failed)?.is_none()
+            {
+                return Ok(false);
+            }
+        }
+        let replicas = existing.stateful_set.as_ref().and_then(|set| set.spec.as_ref()?.replicas);
+        Ok(existing.config_map.is_some() && replicas == Some(node.spec.replicas))
+    }
+
+    /// Confirms a cache miss with a live read, if the operator has created the objects of `node`
+    /// before: right after a start, caches may still be incomplete.
+    async fn confirmed<K>(
+        &self,
+        node: &OverlayNode,
+        name: &str,
+        cached: Option<Arc<K>>,
+    ) -> Result<Option<Arc<K>>, Problem>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    {
+        let was_applied = node.status.as_ref().is_some_and(|status| status.tls.is_some());
+        if cached.is_some() || !was_applied {
+            return Ok(cached);
+        }
+        let live = self.get::<K>(names::namespace(node), name).await;
+        live.map(|object| object.map(Arc::new)).map_err(|error| Problem::request_failed(&K::kind(&()), name, &error))
+    }
+
+    /// Confirms with a live read that `node` has the latest spec. An outdated cache must not undo a change.
+    ///
+    /// # Errors
+    /// It has changed or is gone, or the request fails.
+    pub(crate) async fn confirm_spec(&self, node: &OverlayNode) -> Result<(), Problem> {
+        let api = Api::<OverlayNode>::namespaced(self.client.clone(), names::namespace(node));
+        let name = names::name(node);
+        match api.get_metadata_opt(name).await.map_err(|error| Problem::request_failed(KIND, name, &error))? {
+            Some(live) if live.uid() == node.uid() && live.metadata.generation == node.metadata.generation => Ok(()),
+            _ => {
+                Err(Problem { reason: Reason::Progressing, message: "it has just been changed or deleted".to_owned() })
+            }
+        }
+    }
+
+    /// The pods of `node`, as the cached StatefulSet counts them.
+    #[must_use]
+    pub(crate) fn pod_counts(&self, node: &OverlayNode) -> PodCounts {
+        let set = self.caches.stateful_set(names::namespace(node), names::name(node));
+        set.map(|set| PodCounts::new(node, &set)).unwrap_or_default()
+    }
+
+    /// Somebody else's PodDisruptionBudget that has the name of `node`, or covers pods with `pod_labels`. The mesh
+    /// then gets none of its own: Kubernetes evicts no pod that has two.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(crate) async fn foreign_budget(
+        &self,
+        node: &OverlayNode,
+        pod_labels: &BTreeMap<String, String>,
+    ) -> Result<Option<String>, Problem> {
+        let kind = ObjectKind::PodDisruptionBudget;
+        let namespace = names::namespace(node);
+        let name = names::name(node);
+        let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
+        let others = ListParams::default().labels(&format!("{}!={}", labels::MANAGED_BY, labels::OPERATOR));
+        let budgets = api.list(&others.limit(MAX_BUDGETS)).await;
+        let budgets = budgets.map_err(|error| Problem::request_failed(kind.as_str(), name, &error))?;
+        Ok(budgets.into_iter().filter(|budget| !is_controlled_by(budget, node)).find_map(|budget| {
+            let selector = budget.spec.and_then(|spec| Selector::try_from(spec.selector?).ok());
+            budget.metadata.name.filter(|its| its == name || selector.is_some_and(|s| s.matches(pod_labels)))
+        }))
+    }
+
+    /// Reads an object. None if it does not exist.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(crate) async fn get<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    {
+        Api::<K>::namespaced(self.client.clone(), namespace).get_opt(name).await
+    }
+
+    /// Reads a Secret of a mesh. None if it does not exist, and only its name if it is somebody else's.
+    ///
+    /// The operator has no `get` on Secrets, which nothing could restrict to its own. This is the dry run of an empty
+    /// patch, which admission policies do see.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(crate) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
+        let api = Api::<Secret>::namespaced(self.client.clone(), namespace);
+        match api.patch(name, &PatchParams::default().dry_run(), &Patch::Merge(serde_json::json!({}))).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
+            Err(kube::Error::Api(status)) if status.message.contains(NOT_OWNED) => {
+                let metadata = ObjectMeta { name: Some(name.to_owned()), ..Default::default() };
+                Ok(Some(Secret { metadata, ..Default::default() }))
+            }
+            other => other.map(Some),
+        }
+    }
+
+    /// Reads an owned object as JSON. None if it does not exist.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(crate) async fn object(
+        &self,
+        kind: ObjectKind,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, kube::Error> {
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &kind.resource());
+        let object = api.get_opt(name).await?;
+        object.map(|object| serde_json::to_value(object).map_err(kube::Error::SerdeError)).transpose()
+    }
+
+    /// Reads the pods that the StatefulSet `name` controls, sorted by name and without their spec.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(crate) async fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>, kube::Error> {
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let mut params = ListParams::default().labels(&labels::selector_text(name)).limit(PODS_PER_PAGE);
+        let mut pods = Vec::new();
+        for _ in 0..MAX_POD_PAGES {
+            let page = api.list(&params).await?;
+            pods.extend(page.items.into_iter().filter(|pod| is_in_stateful_set(pod, name)).map(trim_pod));
+            let next = page.metadata.continue_.filter(|token| !token.is_empty());
+            let (Some(token), true) = (next, pods.len() < MAX_PODS) else { break };
+            params = params.continue_token(&token);
+        }
+        pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        Ok(pods)
+    }
+
+    /// Reads the events about the objects with these UIDs.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(crate) async fn events(&self, namespace: &str, uids: &[String]) -> Result<Vec<Event>, kube::Error> {
+        let api: Api<Event> = Api::namespaced(self.client.clone(), namespace);
+        let mut events = Vec::new();
+        // In sequence and in small pages, to bound memory: events can be large.
+        for uid in uids {
+            let about = format!("involvedObject.uid={uid}");
+            let mut params = ListParams::default().fields(&about).limit(EVENTS_PER_PAGE);
+            for _ in 0..MAX_EVENT_PAGES {
+                let page = api.list(&params).await?;
+                events.extend(page.items.into_iter().map(trim_event));
+                let Some(token) = page.metadata.continue_.filter(|token| !token.is_empty()) else { break };
+                params = params.continue_token(&token);
+            }
+        }
+        Ok(events)
+    }
+}
+
+/// Whether `node` is the controller of `set`. A StatefulSet without a controller belongs to the OverlayNode
+/// in its label: it may come from a backup without owner references, which the operator then restores.
+#[must_use]
+pub(crate) fn belongs_to(node: &OverlayNode, set: &StatefulSet) -> bool {
+    match set.owner_references().iter().find(|owner| owner.controller == Some(true)) {
+        Some(owner) => Some(&owner.uid) == node.metadata.uid.as_ref(),
+        None => set.labels().get(labels::NAME).is_some_and(|name| name == names::name(node)),
+    }
+}
+
+/// Whether an owner reference names `node` as the controller of `object`.
+#[must_use]
+pub(crate) fn is_controlled_by(object: &impl ResourceExt, node: &OverlayNode) -> bool {
+    let mut controllers = object.owner_references().iter().filter(|owner| owner.controller == Some(true));
+    controllers.any(|owner| Some(&owner.uid) == node.metadata.uid.as_ref())
+}
+
+/// Whether the StatefulSet `name` is the controller of `pod`. Labels prove nothing: anyone can set
+/// them.
+fn is_in_stateful_set(pod: &Pod, name: &str) -> bool {
+    let owners = pod.owner_references();
+    owners.iter().any(|o| o.controller == Some(true) && o.kind == "StatefulSet" && o.name == name)
+}
+
+fn trim_pod(mut pod: Pod) -> Pod {
+    pod.spec = None;
+    pod.metadata.managed_fields = None;
+    if let Some(annotations) = &mut pod.metadata.annotations {
+        annotations.retain(|key, _| key == labels::CONFIG_HASH || key == labels::RESTART_HASH);
+    }
+    pod
+}
+
+fn trim_event(mut event: Event) -> Event {
+    event.message = event.message.map(|message| truncate(message, MAX_EVENT_MESSAGE));
+    event.metadata.managed_fields = None;
+    event.metadata.annotations = None;
+    event
+}
+
+/// The pods of an OverlayNode, as the status of its StatefulSet counts them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PodCounts {
+    /// Pods that exist.
+    pub existing: i32,
+    /// Pods that are ready.
+    pub ready: i32,
+    /// Pods of the latest revision.
+    pub updated: i32,
+    /// Whether the StatefulSet's controller has seen the latest spec and no rolling update is in
+    /// progress.
+    pub settled: bool,
+    /// Whether a pod of the latest revision is known to be ready.
+    pub has_ready_update: bool,
+}
+
+impl PodCounts {
+    /// The counts of `set`; zero if it does not belong to `node`.
+    #[must_use]
+    pub(crate) fn new(node: &OverlayNode, set: &StatefulSet) -> Self {
+        if belongs_to(node, set) { Self::of(set) } else { Self::default() }
+    }
+
+    /// The counts of `set`, whoever controls it.
+    #[must_use]
+    pub(crate) fn of(set: &StatefulSet) -> Self {
+        let Some(status) = &set.status else { return Self::default() };
+        let observed = status.observed_generation >= set.metadata.generation;
+        let ready = status.ready_replicas.unwrap_or(0);
+        let updated = status.updated_replicas.unwrap_or(0);
+        Self {
+            existing: status.replicas,
+            ready,
+            updated,
+            has_ready_update: observed && ready > status.replicas - updated,
+            settled: observed && status.current_revision == status.update_revision,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::apps::v1::StatefulSetStatus;
+    use kube::api::ObjectMeta;
+
+    use super::*;
+
+    #[test]
+    fn pods_are_settled_when_the_latest_spec_is_rolled_out() {
+        let set = |generation, observed, current: &str, update: &str| StatefulSet {
+            metadata: ObjectMeta { generation: Some(generation), ..Default::default() },
+            status: Some(StatefulSetStatus {
+                observed_generation: observed,
+                replicas: 3,
+                ready_replicas: Some(2),
+                updated_replicas: Some(1),
+                current_revision: Some(current.into()),
+                update_revision: Some(update.into()),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let counts = |settled| PodCounts { existing: 3, ready: 2, updated: 1, settled, has_ready_update: false };
+        assert_eq!(PodCounts::of(&set(2, Some(2), "a", "a")), counts(true));
+        assert_eq!(PodCounts::of(&set(2, Some(1), "a", "a")), counts(false), "an older generation was observed");
+        assert_eq!(PodCounts::of(&set(2, None, "a", "a")), counts(false), "no generation was observed");
+        assert_eq!(PodCounts::of(&set(2, Some(2), "a", "b")), counts(false), "a rolling update is in progress");
+        assert_eq!(PodCounts::of(&StatefulSet::default()), PodCounts::default());
+    }
+}

@@ -1,0 +1,356 @@
+//! Compares the desired objects with the existing ones, and finds those that have to be applied.
+//!
+//! Existing objects contain fields that the API server and others have set. So an object is
+//! unchanged if its desired fields are a subset of the existing ones: quantities are compared by
+//! value, and lists that server-side apply merges may have more elements, in another order.
+//!
+//! A subset does not show fields that are no longer desired. For these, each object carries an
+//! annotation with a digest of everything that was desired when it was last applied.
+
+use kube::ResourceExt;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::problem::{Problem, Reason};
+use crate::api::{GROUP, KIND, equal_quantities};
+use crate::build::{Objects, labels};
+use crate::k8s::foreign_fields;
+use crate::k8s::kind::ObjectKind;
+
+/// The annotation with the digest of the desired object.
+pub(crate) const DIGEST: &str = "overlay.rustyonions.io/applied";
+
+/// An owned object as it should be. No `Debug`: Secrets contain private keys.
+#[derive(Clone, PartialEq)]
+pub(crate) struct DesiredObject {
+    /// Its kind.
+    pub kind: ObjectKind,
+    /// Its name.
+    pub name: String,
+    /// The manifest to apply.
+    pub manifest: Value,
+}
+
+impl DesiredObject {
+    /// The desired state of `object`.
+    ///
+    /// # Errors
+    /// It cannot be serialised.
+    pub(crate) fn new<K: Serialize + ResourceExt>(kind: ObjectKind, object: &K) -> Result<Self, Problem> {
+        let manifest = serde_json::to_value(object).map_err(|e| Problem::invalid_spec(&e))?;
+        Ok(Self::from_manifest(kind, object.name_any(), manifest))
+    }
+
+    /// Everything in `objects`, in the order in which it has to be applied.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub(crate) fn all(objects: &Objects) -> Result<Vec<Self>, Problem> {
+        let tls = objects.tls.as_ref().map(|tls| Self::new(ObjectKind::Secret, tls));
+        let before = [
+            Self::new(ObjectKind::ServiceAccount, &objects.service_account),
+            Self::new(ObjectKind::Secret, &objects.token),
+            Self::new(ObjectKind::ConfigMap, &objects.config),
+        ];
+        let clients = objects.clients.iter().map(|secret| Self::new(ObjectKind::Secret, secret));
+        let policy = objects.network_policy.as_ref().map(|policy| Self::new(ObjectKind::NetworkPolicy, policy));
+        let after = [
+            Self::new(ObjectKind::Service, &objects.peers),
+            Self::new(ObjectKind::Service, &objects.client),
+            Self::new(ObjectKind::PodDisruptionBudget, &objects.disruption_budget),
+            Self::new(ObjectKind::StatefulSet, &objects.stateful_set),
+        ];
+        tls.into_iter().chain(before).chain(clients).chain(policy).chain(after).collect()
+    }
+
+    /// Adds the digest to `manifest`.
+    fn from_manifest(kind: ObjectKind, name: String, mut manifest: Value) -> Self {
+        // Without the partition: reverting an edit moves it, and must still count as applying the same manifest.
+        let mut lasting = manifest.clone();
+        lasting.pointer_mut("/spec/updateStrategy/rollingUpdate/partition").map(Value::take);
+        let digest = digest(&lasting);
+        let metadata = object_entry(&mut manifest, "metadata");
+        if let Value::Object(annotations) = object_entry(metadata, "annotations") {
+            annotations.insert(DIGEST.to_owned(), Value::String(digest));
+        }
+        Self { kind, name, manifest }
+    }
+}
+
+/// Identifies a manifest, or a part of one, by 16 hexadecimal digits.
+#[must_use]
+pub(crate) fn digest(manifest: &Value) -> String {
+    blake3::hash(manifest.to_string().as_bytes()).to_hex()[..16].to_owned()
+}
+
+/// The object under `key`, which is created if it is missing.
+fn object_entry<'a>(object: &'a mut Value, key: &str) -> &'a mut Value {
+    if !object.get(key).is_some_and(Value::is_object) {
+        object[key] = json!({});
+    }
+    &mut object[key]
+}
+
+/// The OverlayNode that owns the desired objects.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Owner<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Its UID.
+    pub uid: &'a str,
+}
+
+/// An existing object that does not belong to the OverlayNode, but has a name that it needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// It belongs to something else.
+    Foreign {
+        /// The kind of the object.
+        kind: ObjectKind,
+        /// The name of the object.
+        name: String,
+        /// Who created it, if known: kind and name of its controller, or the program in its label.
+        owner: Option<String>,
+    },
+    /// It belongs to a deleted OverlayNode with the same name, and Kubernetes will delete it.
+    Leftover {
+        /// The kind of the object.
+        kind: ObjectKind,
+        /// The name of the object.
+        name: String,
+    },
+}
+
+/// An object that has to be applied.
+pub(crate) struct Change<'a> {
+    /// The object.
+    pub object: &'a DesiredObject,
+    /// The path of a field that somebody else has changed since the operator applied the same manifest.
+    pub reverted_field: Option<String>,
+    /// The existing object, if it has [fields of others](foreign_fields) to remove.
+    pub edited: Option<&'a Value>,
+}
+
+/// Returns the objects that have to be applied. `existing` has an entry for each desired object, in
+/// the same order.
+///
+/// # Errors
+/// Existing objects belong to something else. All of them are returned, so that they can be
+/// resolved at once.
+pub(crate) fn diff<'a>(
+    desired: &'a [DesiredObject],
+    existing: &'a [Option<Value>],
+    owner: Owner<'_>,
+) -> Result<Vec<Change<'a>>, Vec<Conflict>> {
+    let mut changed = Vec::new();
+    let mut conflicts = Vec::new();
+    for (desired, existing) in desired.iter().zip(existing) {
+        match existing {
+            None => changed.push(Change { object: desired, reverted_field: None, edited: None }),
+            Some(existing) => match check_owner(desired, existing, owner) {
+                Err(conflict) => conflicts.push(conflict),
+                Ok(()) => changed.extend(change(desired, existing)),
+            },
+        }
+    }
+    if conflicts.is_empty() { Ok(changed) } else { Err(conflicts) }
+}
+
+fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
+    let path = difference(&object.manifest, existing, "", "");
+    // Not together with other changes: what differs afterwards is then what somebody had set.
+    let edited = (path.is_none() && foreign_fields::taken_over(object.kind, existing).is_some()).then_some(existing);
+    (path.is_some() || edited.is_some()).then(|| {
+        let reverted = path.filter(|path| !path.ends_with(".partition") && was_applied(object, existing));
+        Change { object, reverted_field: reverted.map(|path| path.trim_start_matches('.').to_owned()), edited }
+    })
+}
+
+/// The objects that the existing ConfigMap names in `annotation`, and the desired one does not.
+#[must_use]
+pub(crate) fn removed(annotation: &str, desired: &[DesiredObject], existing: &[Option<Value>]) -> Vec<String> {
+    let names = |object: &Value| -> Vec<String> {
+        let names = object["metadata"]["annotations"][annotation].as_str().unwrap_or_default();
+        names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    };
+    let pairs = desired.iter().zip(existing).filter(|(desired, _)| desired.kind == ObjectKind::ConfigMap);
+    let removed = pairs.filter_map(|(desired, existing)| {
+        let kept = names(&desired.manifest);
+        Some(names(existing.as_ref()?).into_iter().filter(move |name| !kept.contains(name)))
+    });
+    removed.flatten().collect()
+}
+
+/// Whether the operator has applied the same manifest before.
+fn was_applied(desired: &DesiredObject, existing: &Value) -> bool {
+    let digest = |object: &Value| object["metadata"]["annotations"][DIGEST].clone();
+    digest(&desired.manifest) == digest(existing)
+}
+
+/// An object without a controller belongs to the OverlayNode if it has its label: backups may
+/// restore objects without owner references.
+fn check_owner(desired: &DesiredObject, existing: &Value, owner: Owner<'_>) -> Result<(), Conflict> {
+    let kind = desired.kind;
+    let name = desired.name.clone();
+    let references = existing.pointer("/metadata/ownerReferences").and_then(Value::as_array);
+    let controller = references.into_iter().flatten().find(|r| r["controller"] == true);
+    let Some(controller) = controller else {
+        let is_labelled = existing["metadata"]["labels"][labels::NAME] == *owner.name;
+        let owner = creator(kind, &name, existing);
+        return if is_labelled { Ok(()) } else { Err(Conflict::Foreign { kind, name, owner }) };
+    };
+    if controller["uid"] == *owner.uid {
+        return Ok(());
+    }
+    let text = |key: &str| controller[key].as_str().unwrap_or_default().to_owned();
+    let group = text("apiVersion").split_once('/').map(|(group, _)| group.to_owned());
+    if text("kind") == KIND && text("name") == owner.name && group.as_deref() == Some(GROUP) {
+        return Err(Conflict::Leftover { kind, name });
+    }
+    Err(Conflict::Foreign { kind, name, owner: Some(format!("{}/{}", text("kind"), text("name"))) })
+}
+
+/// The program that created an object without a controller, if it is known.
+fn creator(kind: ObjectKind, name: &str, existing: &Value) -> Option<String> {
+    // Kubernetes creates these without a label for it.
+    if matches!((kind, name), (ObjectKind::Service, "kubernetes") | (ObjectKind::ServiceAccount, "default")) {
+        return Some("Kubernetes".to_owned());
+    }
+    let program = existing["metadata"]["labels"][labels::MANAGED_BY].as_str();
+    program.filter(|program| *program != labels::OPERATOR).map(str::to_owned)
+}
+
+/// Reports `conflicts` as one problem. Foreign objects need a person; leftovers disappear by
+/// themselves. Only objects that nobody is known to use may be deleted.
+#[must_use]
+pub(crate) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
+    let mut foreign = Vec::new();
+    let mut leftovers = Vec::new();
+    let mut is_owned = false;
+    for conflict in conflicts {
+        match conflict {
+            Conflict::Foreign { kind, name, owner: Some(owner) } => {
+                is_owned = true;
+                foreign.push(format!("{kind} {name} (of {owner})"));
+            }
+            Conflict::Foreign { kind, name, owner: None } => {
+                foreign.push(format!("{kind} {name} (without the label of this OverlayNode)"));
+            }
+            Conflict::Leftover { kind, name } => leftovers.push(format!("{kind} {name}")),
+        }
+    }
+    if foreign.is_empty() {
+        let message =
+            format!("waiting for Kubernetes to delete objects of the previous OverlayNode: {}", leftovers.join(", "));
+        return Problem { reason: Reason::AwaitingCollection, message };
+    }
+    let message = format!(
+        "objects that belong to something else have names that this OverlayNode needs: {}; {}",
+        foreign.join(", "),
+        if is_owned {
+            "give the OverlayNode another name"
+        } else {
+            "delete them if nothing uses them, or give the OverlayNode another name"
+        },
+    );
+    Problem { reason: Reason::NameConflict, message }
+}
+
+/// The path of a field in the `spec` of `before` that is gone or has another value in `after`.
+#[must_use]
+pub(crate) fn changed_in_spec(before: &Value, after: &Value) -> Option<String> {
+    difference(&before["spec"], &after["spec"], "spec", "").map(|path| format!("spec{path}"))
+}
+
+/// Whether `existing` has every field of `desired`, with the same value.
+#[must_use]
+pub(crate) fn is_subset(desired: &Value, existing: &Value) -> bool {
+    difference(desired, existing, "", "").is_none()
+}
+
+/// The path of a field of `desired` that `existing` lacks or that has another value there, such as
+/// `.spec.ports[0].port`. `field` is the key of the compared value, `parent` the key of the object around it.
+fn difference(desired: &Value, existing: &Value, field: &str, parent: &str) -> Option<String> {
+    let is_equal = match (desired, existing) {
+        (Value::Object(desired), Value::Object(existing)) => return object_difference(desired, existing, field),
+        (Value::Array(desired), Value::Array(existing)) => return array_difference(desired, existing, field, parent),
+        (Value::String(a), Value::String(b)) if is_quantity(field, parent) => equal_quantities(a, b),
+        _ => desired == existing,
+    };
+    (!is_equal).then(String::new)
+}
+
+/// Fields of a pod that the API server omits if they are `false` or 0.
+const OMITTED_IF_ZERO: [&str; 9] =
+    ["hostIPC", "hostNetwork", "hostPID", "hostPort", "initialDelaySeconds", "readOnly", "stdin", "stdinOnce", "tty"];
+
+fn object_difference(desired: &Map<String, Value>, existing: &Map<String, Value>, field: &str) -> Option<String> {
+    desired.iter().find_map(|(key, desired)| {
+        let rest = match existing.get(key) {
+            Some(existing) => difference(desired, existing, key, field)?,
+            None if is_omitted(key, desired) => return None,
+            None => String::new(),
+        };
+        Some(format!(".{key}{rest}"))
+    })
+}
+
+/// Whether the API server omits the field `key` if it has this value.
+fn is_omitted(key: &str, value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(s) => s.is_empty(),
+        Value::Array(a) => a.is_empty(),
+        Value::Object(o) => o.is_empty(),
+        // Of most fields, it keeps `false` and 0: they differ from the default.
+        other => (*other == false || *other == 0) && OMITTED_IF_ZERO.contains(&key),
+    }
+}
+
+fn array_difference(desired: &[Value], existing: &[Value], field: &str, parent: &str) -> Option<String> {
+    if !is_merged(field) && desired.len() != existing.len() {
+        return Some(String::new());
+    }
+    desired.iter().enumerate().find_map(|(index, desired)| {
+        let compare = |existing: &Value| difference(desired, existing, field, parent);
+        let rest = if is_merged(field) {
+            if existing.iter().any(|existing| compare(existing).is_none()) {
+                return None;
+            }
+            let same_name = existing.iter().find(|existing| existing["name"] == desired["name"]);
+            same_name.and_then(compare).unwrap_or_default()
+        } else {
+            compare(existing.get(index)?)?
+        };
+        Some(format!("[{index}]{rest}"))
+    })
+}
+
+/// Whether server-side apply merges the list, so that others may add elements. Any other list is replaced as
+/// a whole.
+fn is_merged(field: &str) -> bool {
+    matches!(
+        field,
+        "claims"
+            | "containers"
+            | "env"
+            | "hostAliases"
+            | "imagePullSecrets"
+            | "initContainers"
+            | "ownerReferences"
+            | "ports"
+            | "resourceClaims"
+            | "schedulingGates"
+            | "topologySpreadConstraints"
+            | "volumeDevices"
+            | "volumeMounts"
+            | "volumes"
+    )
+}
+
+fn is_quantity(field: &str, parent: &str) -> bool {
+    matches!(parent, "limits" | "requests") || matches!(field, "divisor" | "sizeLimit")
+}
+
+#[cfg(test)]
+mod tests;

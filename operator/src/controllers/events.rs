@@ -1,0 +1,155 @@
+//! Publishes events about objects, for `kubectl describe` and `kubectl events`.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::Client;
+use kube::runtime::events::{Event, EventType, Recorder, Reporter};
+use tokio::time::Instant;
+
+use super::problem::{describe, truncate};
+use crate::build::labels;
+use crate::k8s::foreign_text::clean;
+use crate::k8s::scope::is_deleted;
+use crate::log_target;
+use crate::telemetry::metrics::{Metrics, WriteKind};
+
+/// The period to which the limits below apply.
+const WINDOW: Duration = Duration::from_secs(600);
+/// Events of all objects within [`WINDOW`]. More are dropped: anyone who can create pods causes events.
+const MAX_EVENTS: usize = 5_000;
+/// Events of one object within [`WINDOW`]. More are dropped: a daemon may become ready and unready all the time.
+const MAX_EVENTS_OF_OBJECT: usize = 25;
+/// Longest note in bytes. The API server accepts 1 KiB.
+const MAX_NOTE: usize = 1_000;
+
+/// The content of an event.
+pub(crate) struct Notice<'a> {
+    /// `Warning` if a person should look at it, otherwise `Normal`.
+    pub type_: EventType,
+    /// What the operator did or tried to do.
+    pub action: &'a str,
+    /// Why, as one word in UpperCamelCase.
+    pub reason: &'a str,
+    /// The message.
+    pub note: &'a str,
+}
+
+/// Publishes events. Drops those above [`MAX_EVENTS`] and [`MAX_EVENTS_OF_OBJECT`].
+///
+/// Warnings are counted apart from normal events, and an object's warnings for each reason. So neither successful rollouts
+/// nor an unsteady daemon can hide a rollback.
+pub(crate) struct Events {
+    client: Client,
+    reporter: Reporter,
+    metrics: Arc<Metrics>,
+    normal: Mutex<Recent>,
+    warnings: Mutex<Recent>,
+}
+
+impl Events {
+    /// Publishes through `client`, in the name of the operator's pod.
+    #[must_use]
+    pub(crate) fn new(client: Client, pod: String, metrics: Arc<Metrics>) -> Self {
+        let reporter = Reporter { controller: labels::OPERATOR.to_owned(), instance: Some(pod) };
+        Self { client, reporter, metrics, normal: Mutex::default(), warnings: Mutex::default() }
+    }
+
+    /// Publishes an event about `object`, unless the same one was published within [`WINDOW`]: for causes that
+    /// every retry finds again. A failure is only logged.
+    pub(crate) async fn publish_once(&self, object: &ObjectReference, notice: Notice<'_>) {
+        let text = blake3::hash(format!("{}/{}", notice.reason, notice.note).as_bytes());
+        self.publish_unless_repeated(object, notice, Some(text)).await;
+    }
+
+    /// Publishes an event about `object`, for something that has just changed. A failure is only logged.
+    pub(crate) async fn publish(&self, object: &ObjectReference, notice: Notice<'_>) {
+        self.publish_unless_repeated(object, notice, None).await;
+    }
+
+    async fn publish_unless_repeated(&self, object: &ObjectReference, notice: Notice<'_>, text: Option<blake3::Hash>) {
+        let uid = object.uid.as_deref().unwrap_or_default();
+        let (recent, budget) = match notice.type_ {
+            EventType::Normal => (&self.normal, blake3::hash(uid.as_bytes())),
+            EventType::Warning => (&self.warnings, blake3::hash(format!("{uid}/{}", notice.reason).as_bytes())),
+        };
+        if !recent.lock().unwrap_or_else(PoisonError::into_inner).insert(budget, text, Instant::now()) {
+            return;
+        }
+        let Notice { type_, action, reason, note } = notice;
+        let event = Event {
+            type_,
+            reason: reason.to_owned(),
+            note: Some(truncate(clean(note), MAX_NOTE)),
+            action: action.to_owned(),
+            secondary: None,
+        };
+        self.metrics.count_write(WriteKind::Event);
+        // A new recorder each time: its cache ignores notes, and would repeat the old one.
+        let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
+        if let Err(error) = recorder.publish(&event, object).await {
+            if !is_deleted(&self.client, object.namespace.as_deref().unwrap_or_default()).await {
+                tracing::warn!(target: log_target::EVENTS, name = object.name, reason, "cannot publish an event: {}", describe(&error));
+            }
+            recent.lock().unwrap_or_else(PoisonError::into_inner).allow_again(budget, text);
+        }
+    }
+}
+
+/// The events of the last [`WINDOW`], oldest first.
+#[derive(Default)]
+struct Recent(VecDeque<RecentEvent>);
+
+struct RecentEvent {
+    at: Instant,
+    /// Identifies the object, and for a warning also the reason.
+    object: blake3::Hash,
+    /// None if the event may be repeated.
+    text: Option<blake3::Hash>,
+}
+
+impl Recent {
+    /// Whether an event may be published now.
+    fn insert(&mut self, object: blake3::Hash, text: Option<blake3::Hash>, now: Instant) -> bool {
+        while self.0.front().is_some_and(|event| now.duration_since(event.at) >= WINDOW) {
+            self.0.pop_front();
+        }
+        let of_object = || self.0.iter().filter(|event| event.object == object);
+        let is_repeated = text.is_some() && of_object().any(|event| event.text == text);
+        let is_allowed = !is_repeated && self.0.len() < MAX_EVENTS && of_object().count() < MAX_EVENTS_OF_OBJECT;
+        if is_allowed {
+            self.0.push_back(RecentEvent { at: now, object, text });
+        }
+        is_allowed
+    }
+
+    /// An event could not be published: the next attempt is no repetition.
+    fn allow_again(&mut self, object: blake3::Hash, text: Option<blake3::Hash>) {
+        let failed = self.0.iter_mut().filter(|event| event.object == object && event.text == text);
+        failed.for_each(|event| event.text = None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_deduplicated_and_bounded() {
+        let mut recent = Recent::default();
+        let now = Instant::now();
+        let hash = |number: usize| blake3::hash(&number.to_le_bytes());
+        assert!(recent.insert(hash(0), Some(hash(0)), now));
+        assert!(!recent.insert(hash(0), Some(hash(0)), now), "repeated");
+        recent.allow_again(hash(0), Some(hash(0)));
+        assert!(recent.insert(hash(0), Some(hash(0)), now), "the first attempt failed");
+        assert!((2..MAX_EVENTS_OF_OBJECT).all(|_| recent.insert(hash(0), None, now)));
+        assert!(!recent.insert(hash(0), None, now), "too many about this object");
+        assert!((MAX_EVENTS_OF_OBJECT..MAX_EVENTS).all(|object| recent.insert(hash(object), Some(hash(0)), now)));
+        assert!(!recent.insert(hash(MAX_EVENTS), None, now), "too many");
+        assert!(recent.insert(hash(0), Some(hash(0)), now + WINDOW), "later");
+        assert_eq!(recent.0.len(), 1);
+    }
+}

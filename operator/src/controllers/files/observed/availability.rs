@@ -1,0 +1,75 @@
+//! Reads from a pod's conditions since when it is down, and whether its node is to blame. Performs no I/O.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+
+/// The kubelet sets a pod's start time and its first conditions together, and both are rounded to seconds.
+const ROUNDING: SignedDuration = SignedDuration::from_secs(1);
+/// What the kubelet gives as the reason for the pods that it stops, or does not admit, while its node shuts down.
+const SHUTDOWN_REASONS: [&str; 2] = ["Terminated", "NodeShutdown"];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Availability {
+    /// None while the pod is ready.
+    pub(crate) down_since: Option<Timestamp>,
+    pub(crate) was_ready: bool,
+    pub(crate) has_lost_node: bool,
+}
+
+impl Availability {
+    pub(crate) fn of(pod: &Pod) -> Self {
+        let status = pod.status.as_ref();
+        let condition = |name: &str| status?.conditions.iter().flatten().find(|condition| condition.type_ == name);
+        let is_true = |name: &str| condition(name).is_some_and(|condition| condition.status == "True");
+        if is_true("Ready") {
+            return Self { down_since: None, was_ready: true, has_lost_node: false };
+        }
+        let created = pod.creation_timestamp().map(|time| time.0).unwrap_or_default();
+        let started = status.and_then(|status| status.start_time.as_ref()).map_or(created, |time| time.0);
+        let down_since =
+            condition("Ready").and_then(|ready| ready.last_transition_time.as_ref()).map_or(created, |time| time.0);
+
+        // The node controller clears only `Ready`. A kubelet does that only for unready containers or a readiness gate.
+        let mut gates = pod.spec.iter().flat_map(|spec| &spec.readiness_gates).flatten();
+        let is_unreachable = is_true("ContainersReady") && gates.all(|gate| is_true(&gate.condition_type));
+        let is_shut_down =
+            status.and_then(|status| status.reason.as_deref()).is_some_and(|reason| SHUTDOWN_REASONS.contains(&reason));
+        Self {
+            down_since: Some(down_since),
+            was_ready: down_since.duration_since(started) > ROUNDING,
+            has_lost_node: is_unreachable || is_shut_down,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unready_pod_is_told_from_one_on_a_lost_node() {
+        for (case, minute, containers, gate, reason, was_ready, has_lost_node) in [
+            ("it is starting", 0, "False", "False", None, false, false),
+            ("its probe fails", 5, "False", "True", None, true, false),
+            ("its load balancer finds it unhealthy", 5, "True", "False", None, true, false),
+            ("it has used too much memory", 5, "False", "True", Some("Evicted"), true, false),
+            ("its node does not answer", 5, "True", "True", None, true, true),
+            ("its node shuts down", 5, "False", "True", Some("Terminated"), true, true),
+        ] {
+            let conditions = json!([
+                { "type": "Ready", "status": "False", "lastTransitionTime": format!("2026-01-01T00:0{minute}:00Z") },
+                { "type": "ContainersReady", "status": containers },
+                { "type": "gate", "status": gate },
+            ]);
+            let pod = json!({
+                "spec": { "containers": [], "readinessGates": [{ "conditionType": "gate" }] },
+                "status": { "startTime": "2026-01-01T00:00:00Z", "reason": reason, "conditions": conditions },
+            });
+            let found = Availability::of(&serde_json::from_value(pod).unwrap());
+            assert_eq!((found.was_ready, found.has_lost_node), (was_ready, has_lost_node), "{case}");
+        }
+    }
+}

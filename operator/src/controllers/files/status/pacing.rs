@@ -1,0 +1,204 @@
+//! Decides when a new census goes into the status. Performs no I/O.
+//!
+//! A thousand pods report one change within seconds, and each report changes a count. Pipelines wait only for the *verdict*:
+//! a ConfigMap is written or has failed, and all pods have applied it or one has failed on it. So a verdict is published at
+//! once, and mere counts after a delay that doubles while they keep changing.
+//!
+//! When the same content is written again, its followers are pending until they have seen that. Such a *relapse* holds back the
+//! whole census for a moment, so that the condition doesn't flap and the status stays consistent.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::summary::Census;
+use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState};
+
+const FIRST_DELAY: Duration = Duration::from_secs(2);
+const LONGEST_DELAY: Duration = Duration::from_secs(30);
+/// A relapse that ends within this time never reaches the status.
+const RELAPSE_GRACE: Duration = Duration::from_secs(3);
+
+/// The census that was published last, and how long the next one waits.
+pub(crate) struct Pacing {
+    published: Census,
+    published_at: Instant,
+    delay: Duration,
+    /// When the changes that are not published yet are due.
+    due: Option<Instant>,
+    /// Until when the present relapse holds back the census.
+    held_until: Option<Instant>,
+}
+
+impl Pacing {
+    pub(crate) fn new(published: Census, now: Instant) -> Self {
+        Self { published, published_at: now, delay: FIRST_DELAY, due: None, held_until: None }
+    }
+
+    /// When to call [`Self::should_publish`] again, even if nothing changes.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.due.max(self.held_until)
+    }
+
+    /// Whether to publish `census` now. If so, it counts as published.
+    pub(crate) fn should_publish(&mut self, census: &Census, now: Instant) -> bool {
+        self.held_until = self.is_relapse(census).then(|| self.held_until.unwrap_or(now + RELAPSE_GRACE));
+        if *census == self.published {
+            self.due = None;
+            return false;
+        }
+        if now >= self.published_at + 2 * self.delay {
+            self.delay = FIRST_DELAY;
+        }
+        let due = *self.due.get_or_insert(now + self.delay);
+        let is_held = self.held_until.is_some_and(|until| now < until);
+        if is_held || now < due && !self.has_new_verdict(census) {
+            return false;
+        }
+        self.delay = if self.has_new_content(census) { FIRST_DELAY } else { LONGEST_DELAY.min(2 * self.delay) };
+        self.published = census.clone();
+        self.published_at = now;
+        self.due = None;
+        self.held_until = None;
+        true
+    }
+
+    /// Whether an applied key is pending again, although no key has a new content or a new failure.
+    fn is_relapse(&self, census: &Census) -> bool {
+        let pairs = || census.files.iter().zip(&self.published.files);
+        let mut config_maps = census.config_maps.iter().zip(&self.published.config_maps);
+        !config_maps.any(|(now, before)| is_new_stage(now, before))
+            && pairs().all(|(now, before)| now.last_change == before.last_change)
+            && pairs().any(|(now, before)| before.state == FileState::Applied && now.state == FileState::Pending)
+    }
+
+    /// A refusal that is withdrawn counts too, since it would fail the next pipeline.
+    fn has_new_verdict(&self, census: &Census) -> bool {
+        let mut decided = census.files.iter().filter(|file| file.state != FileState::Pending || file.unhealthy > 0);
+        let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
+        self.has_new_config_map(census)
+            || decided.any(|file| !self.published.has_same_verdict(file))
+            || refused_before.any(|file| !census.has_same_verdict(file))
+    }
+
+    fn has_new_content(&self, census: &Census) -> bool {
+        let mut files = census.files.iter().zip(&self.published.files);
+        self.has_new_config_map(census) || files.any(|(now, before)| now.content != before.content)
+    }
+
+    fn has_new_config_map(&self, census: &Census) -> bool {
+        let differ = |(now, before): (&ConfigMapStatus, &ConfigMapStatus)| {
+            let is_decided = now.state != ConfigMapState::Pending;
+            let is_new_write = now.state != before.state || now.resource_version != before.resource_version;
+            (is_decided && is_new_write) || is_new_stage(now, before)
+        };
+        census.config_maps.iter().zip(&self.published.config_maps).any(differ)
+    }
+}
+
+/// Whether a rollout has begun to observe a step, or has failed. What it waits for is published like a count.
+fn is_new_stage(now: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
+    let stage = |status: &ConfigMapStatus| status.trial().map(|it| (it.state, it.step, it.resource_version.clone()));
+    let was_rolled_back = before.trial_state() == Some(RolloutState::RolledBack);
+    let is_verdict = now.trial_state().is_some_and(|state| state != RolloutState::Waiting);
+    (is_verdict || was_rolled_back) && stage(now) != stage(before)
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use k8s_openapi::jiff::Timestamp;
+
+    use super::*;
+    use crate::api::{FileChange, FileStatus};
+
+    fn census(content: &str, applied: i32, pods: i32) -> Census {
+        let change =
+            FileChange { content: content.to_owned(), time: Time(Timestamp::UNIX_EPOCH), failures: Vec::new() };
+        let file = FileStatus {
+            key: "conf".parse().unwrap(),
+            content: Some(content.to_owned()),
+            state: if applied == pods { FileState::Applied } else { FileState::Pending },
+            pods,
+            applied,
+            refused: 0,
+            unhealthy: 0,
+            unasked: 0,
+            last_change: Some(change),
+            message: None,
+            behind: Vec::new(),
+            warnings: Vec::new(),
+        };
+        Census { config_maps: Vec::new(), files: vec![file] }
+    }
+
+    /// The censuses that are published, if one is taken after each `interval`.
+    fn published(censuses: impl Iterator<Item = Census>, interval: Duration) -> Vec<Census> {
+        let mut now = Instant::now();
+        let mut pacing = Pacing::new(census("old", 1_000, 1_000), now);
+        let mut published = Vec::new();
+        for census in censuses {
+            now += interval;
+            if pacing.should_publish(&census, now) {
+                published.push(census);
+            }
+        }
+        published
+    }
+
+    #[test]
+    fn a_thousand_pods_cause_a_few_writes_and_the_last_one_at_once() {
+        let reports = (0..=1_000).map(|applied| census("new", applied, 1_000));
+        let written = published(reports, Duration::from_millis(20));
+        assert!(written.len() <= 5, "{written:?}");
+        assert_eq!(written.last(), Some(&census("new", 1_000, 1_000)));
+    }
+
+    #[test]
+    fn nothing_is_written_while_nothing_changes() {
+        let unchanged = std::iter::repeat_n(census("old", 1_000, 1_000), 100);
+        assert_eq!(published(unchanged, Duration::from_secs(20)), []);
+    }
+
+    #[test]
+    fn a_withdrawn_refusal_and_a_first_pod_are_written_at_once() {
+        let mut refused = census("old", 0, 1);
+        refused.files[0].state = FileState::Refused;
+        let changes = [refused, census("old", 0, 1), census("old", 0, 0), census("old", 1, 1)];
+        assert_eq!(published(changes.clone().into_iter(), Duration::ZERO), changes);
+    }
+
+    #[test]
+    fn pods_that_come_and_go_cause_few_writes() {
+        let restarts = (0..1_000).flat_map(|_| [census("old", 1_000, 1_001), census("old", 1_001, 1_001)]);
+        let written = published(restarts, Duration::from_millis(50));
+        assert!((1..=12).contains(&written.len()), "{}", written.len());
+    }
+
+    #[test]
+    fn a_rewrite_of_the_same_content_is_pending_only_if_that_lasts() {
+        let written = |version: &str, content, applied| {
+            let stored =
+                serde_json::json!([{ "name": "a", "target": "conf", "state": "Written", "resourceVersion": version }]);
+            Census { config_maps: serde_json::from_value(stored).unwrap(), ..census(content, applied, 2) }
+        };
+        // The applied pods in each second, and those of the censuses that are published.
+        for (case, version, content, counts, expected) in [
+            ("a renewal, or a new leader", "1", "old", vec![0, 1, 1, 2, 0, 2], vec![]),
+            ("a new annotation", "2", "old", vec![0, 1, 2], vec![2]),
+            ("a silent pod", "2", "old", vec![0, 1, 1, 1], vec![1]),
+            ("a change", "2", "new", vec![0, 2], vec![0, 2]),
+        ] {
+            let mut now = Instant::now();
+            let mut pacing = Pacing::new(written("1", "old", 2), now);
+            let mut published = Vec::new();
+            for applied in counts {
+                now += Duration::from_secs(1);
+                if pacing.should_publish(&written(version, content, applied), now) {
+                    published.push(applied);
+                }
+            }
+            assert_eq!(published, expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Writes ConfigMaps into a mesh.
+
+pub(super) mod versions;
+pub(super) mod quota;
+pub(super) mod config_maps;
+pub(super) mod stable_copy;
+pub(super) mod source;
+pub(super) mod targets;

@@ -1,0 +1,61 @@
+//! A limit for the whole operator, of which each mesh may use only a share. So one slow mesh does not block the others.
+
+use std::sync::Arc;
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// The share of one mesh. While it or the total is used up, callers wait in the order of their arrival.
+pub(crate) struct Quota {
+    share: Semaphore,
+    total: Arc<Semaphore>,
+}
+
+/// Units of a [`Quota`]. Dropping it returns them.
+#[must_use]
+pub(crate) struct Permit<'a>(Vec<SemaphorePermit<'a>>);
+
+impl Quota {
+    pub(crate) fn new(share: usize, total: &Arc<Semaphore>) -> Self {
+        Self { share: Semaphore::new(share), total: Arc::clone(total) }
+    }
+
+    /// Waits for `units`, which must not exceed the share. Cancel safe.
+    pub(crate) async fn acquire(&self, units: u32) -> Permit<'_> {
+        // The share comes first, so that one mesh can't fill the queue for the total. Neither semaphore is ever closed.
+        let of_share = self.share.acquire_many(units).await;
+        let of_total = self.total.acquire_many(units).await;
+        Permit(of_share.into_iter().chain(of_total).collect())
+    }
+}
+
+impl Permit<'_> {
+    /// Returns all but `units` to the quota.
+    pub(crate) fn shrink_to(&mut self, units: usize) {
+        for permit in &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(units)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_mesh_gets_at_most_its_share_and_all_get_at_most_the_total() {
+        let total = Arc::new(Semaphore::new(4));
+        let [slow, second, third] = [2; 3].map(|share| Quota::new(share, &total));
+        let mut held = slow.acquire(2).now_or_never().unwrap();
+        let mut queued = slow.acquire(2).boxed();
+        assert!((&mut queued).now_or_never().is_none());
+
+        let _rest = second.acquire(2).now_or_never().unwrap();
+        assert!(third.acquire(1).now_or_never().is_none());
+        held.shrink_to(1);
+        assert_eq!(total.available_permits(), 1);
+        drop(held);
+        assert!(queued.now_or_never().is_some());
+    }
+}

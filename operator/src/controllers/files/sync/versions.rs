@@ -1,0 +1,191 @@
+//! Reports changes of ConfigMaps. Their contents are read from the API server when they are needed, and are not kept.
+//!
+//! Each watch takes a connection with its buffers. So all meshes of a namespace share one watch of metadata.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::core::{ObjectMeta, PartialObjectMeta};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, ResourceExt};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::k8s::retry;
+use crate::log_target;
+
+/// Metadata can have 256 KiB, because `kubectl apply` repeats the content in an annotation.
+const CONFIG_MAPS_PER_PAGE: u32 = 20;
+/// Only the annotations with this prefix are kept.
+const OWN_ANNOTATIONS: &str = "overlay.rustyonions.io/";
+
+/// A subscription to the changes of one ConfigMap. Subscribe before you read it: earlier changes may not be reported.
+pub(crate) struct Versions {
+    latest: watch::Receiver<Option<ObjectMeta>>,
+    _watch: Arc<NamespaceWatch>,
+}
+
+impl Versions {
+    /// Waits for the next version. None means that the watch has not found the ConfigMap. The watch may be behind, so a
+    /// difference is only a reason to read the ConfigMap again. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<ObjectMeta> {
+        // The sender lives for as long as it has a receiver.
+        self.latest.changed().await.ok();
+        self.latest.borrow_and_update().clone()
+    }
+
+    /// Waits for another `resourceVersion` than this one. Cancel safe.
+    pub(crate) async fn other_than(&mut self, known: Option<&str>) {
+        while self.next().await.and_then(|metadata| metadata.resource_version).as_deref() == known {}
+    }
+}
+
+/// A watch for each namespace that has subscriptions.
+pub(crate) struct Watches {
+    cluster: kube::Client,
+    by_namespace: Mutex<HashMap<String, Weak<NamespaceWatch>>>,
+}
+
+impl Watches {
+    pub(crate) fn new(cluster: kube::Client) -> Self {
+        Self { cluster, by_namespace: Mutex::default() }
+    }
+
+    pub(crate) fn subscribe(&self, namespace: &str, name: &str) -> Versions {
+        let watch = self.get_or_start(namespace);
+        let latest = lock(&watch.subscriptions).add(name);
+        Versions { latest, _watch: watch }
+    }
+
+    fn get_or_start(&self, namespace: &str) -> Arc<NamespaceWatch> {
+        let mut watches = lock(&self.by_namespace);
+        if let Some(running) = watches.get(namespace).and_then(Weak::upgrade) {
+            return running;
+        }
+        let subscriptions = Arc::default();
+        let mut task = JoinSet::new();
+        task.spawn(keep_watching(self.cluster.clone(), namespace.to_owned(), Arc::clone(&subscriptions)));
+        let started = Arc::new(NamespaceWatch { subscriptions, _task: task });
+        watches.retain(|_, watch| watch.strong_count() > 0);
+        watches.insert(namespace.to_owned(), Arc::downgrade(&started));
+        started
+    }
+}
+
+/// Dropping it ends the watch.
+struct NamespaceWatch {
+    subscriptions: Arc<Mutex<Subscriptions>>,
+    _task: JoinSet<()>,
+}
+
+async fn keep_watching(cluster: kube::Client, namespace: String, subscriptions: Arc<Mutex<Subscriptions>>) {
+    let config = watcher::Config::default().page_size(CONFIG_MAPS_PER_PAGE);
+    let mut events = retry::watch(Api::namespaced(cluster, &namespace), config).boxed();
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(event) => lock(&subscriptions).handle_event(event),
+            Err(error) => {
+                tracing::warn!(target: log_target::FILES_VERSIONS, namespace, %error, "watch of ConfigMaps failed, retrying")
+            }
+        }
+    }
+}
+
+/// The subscribed ConfigMaps of one namespace, by name. Nothing is kept of the others.
+#[derive(Default)]
+struct Subscriptions(HashMap<String, Subscription>);
+
+#[derive(Default)]
+struct Subscription {
+    latest: watch::Sender<Option<ObjectMeta>>,
+    /// Whether the watch has seen the ConfigMap since it last began to list.
+    is_seen: bool,
+}
+
+impl Subscriptions {
+    fn add(&mut self, name: &str) -> watch::Receiver<Option<ObjectMeta>> {
+        self.0.retain(|_, subscription| !subscription.latest.is_closed());
+        self.0.entry(name.to_owned()).or_default().latest.subscribe()
+    }
+
+    fn handle_event(&mut self, event: Event<PartialObjectMeta<ConfigMap>>) {
+        match event {
+            Event::Init => {
+                for subscription in self.0.values_mut() {
+                    subscription.is_seen = false;
+                }
+            }
+            Event::InitApply(found) | Event::Apply(found) => {
+                if let Some(subscription) = self.0.get_mut(&found.name_any()) {
+                    subscription.is_seen = true;
+                    subscription.latest.send_replace(Some(trimmed(found.metadata)));
+                }
+            }
+            Event::InitDone => {
+                for missing in self.0.values().filter(|subscription| !subscription.is_seen) {
+                    missing.latest.send_replace(None);
+                }
+            }
+            Event::Delete(deleted) => {
+                if let Some(subscription) = self.0.get(&deleted.name_any()) {
+                    subscription.latest.send_replace(None);
+                }
+            }
+        }
+    }
+}
+
+/// Removes the parts that grow with the content.
+fn trimmed(mut metadata: ObjectMeta) -> ObjectMeta {
+    metadata.managed_fields = None;
+    if let Some(annotations) = &mut metadata.annotations {
+        annotations.retain(|name, _| name.starts_with(OWN_ANNOTATIONS));
+    }
+    metadata
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn config_map(name: &str) -> PartialObjectMeta<ConfigMap> {
+        let annotations = json!({ "overlay.rustyonions.io/rollout": "state", "example.com/copy": "content" });
+        serde_json::from_value(json!({ "metadata": { "name": name, "annotations": annotations } })).unwrap()
+    }
+
+    #[test]
+    fn only_what_a_subscriber_needs_is_kept() {
+        let mut subscriptions = Subscriptions::default();
+        drop(subscriptions.add("ended"));
+        let own = subscriptions.add("own");
+        subscriptions.handle_event(Event::Apply(config_map("other")));
+        assert!(!own.has_changed().unwrap());
+        assert_eq!(subscriptions.0.len(), 1);
+
+        subscriptions.handle_event(Event::Apply(config_map("own")));
+        let annotations = own.borrow().clone().unwrap().annotations.unwrap();
+        assert_eq!(Vec::from_iter(annotations.values()), ["state"]);
+    }
+
+    #[test]
+    fn a_deletion_is_reported_even_if_the_watch_has_missed_it() {
+        let relist = vec![Event::Init, Event::InitApply(config_map("kept")), Event::InitDone];
+        for events in [vec![Event::Delete(config_map("deleted"))], relist] {
+            let mut subscriptions = Subscriptions::default();
+            let kept = subscriptions.add("kept");
+            let deleted = subscriptions.add("deleted");
+            for event in ["kept", "deleted"].map(config_map).map(Event::Apply).into_iter().chain(events) {
+                subscriptions.handle_event(event);
+            }
+            assert!(kept.borrow().is_some() && deleted.borrow().is_none());
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Asks the daemons of a mesh about their state, on the admin port of their pods.
+//!
+//! Kubernetes knows only whether a pod is ready. Sessions, objects, values and the configuration in use are known only
+//! to the daemon. A pod may run any image, so every query is limited in time and in size, and only the parsed result of
+//! a response is kept.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::StreamExt;
+use hyper::StatusCode;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kube::ResourceExt;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::api::OverlayNode;
+use crate::build::{ADMIN_PORT, config_maps, names};
+use crate::daemon_admin::admin_client;
+use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+use crate::daemon_admin::values::{ValueReport, restored_keys};
+
+/// How many daemons are queried at the same time.
+const CONCURRENCY: usize = 32;
+/// The time limit for one daemon's response.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a whole query gets for each [`BATCH_SIZE`] daemons.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(4);
+const BATCH_SIZE: usize = 250;
+/// The size limit for `/metrics`, which is several times what a daemon sends.
+const MAX_METRICS_BYTES: usize = 1 << 20;
+/// The size limit for `/readyz`, which is ten times what a daemon sends.
+pub(crate) const MAX_READYZ_BYTES: usize = 16 * 1024;
+
+/// What a daemon's metrics say about its sessions, objects and values.
+///
+/// The operator relies on metrics because their names have stayed the same since version 0.2, unlike the daemon's other
+/// responses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    /// The number of peers with which the daemon has a session. Daemons of version 0.1 don't report it.
+    pub sessions: Option<usize>,
+    /// The number of peers in its configuration, including static ones.
+    pub configured_peers: usize,
+    /// The number of objects of which it is a keeper.
+    pub kept_objects: usize,
+    /// How many of those objects have no other keeper, and would not be written again by the operator.
+    pub only_copies: usize,
+    /// None if the daemon's version has no values.
+    pub values: Option<ValueReport>,
+}
+
+impl Report {
+    /// The report of a daemon of `node`. What the operator would write again from ConfigMaps is not at risk.
+    fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
+        let mut report = Self::parse(metrics);
+        report.values = report.values.map(|values| values.with_restored_keys(restored_keys(node)));
+
+        // Metrics don't say which value an object belongs to, so all values must be the operator's.
+        let is_only_source =
+            !config_maps(node).is_empty() && node.spec.values.iter().all(|values| values.sources.is_empty());
+        let has_other_values = report.values.is_none_or(|values| values.has_values_without_source());
+        if report.configured_peers == 0 && is_only_source && !has_other_values {
+            let contents = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
+            report.only_copies = report.only_copies.saturating_sub(usize::try_from(contents).unwrap_or(0));
+        }
+        report
+    }
+
+    fn parse(metrics: DaemonMetrics<'_>) -> Self {
+        let count = |value: Option<u64>| usize::try_from(value?).ok();
+        let sessions = count(metrics.value("overlay_peers_connected"));
+        let configured_peers = count(metrics.value("overlay_peers_configured"));
+        let kept_objects = count(metrics.value_with("overlay_objects", r#"role="kept""#)).unwrap_or(0);
+        let unpaired_objects = usize::try_from(metrics.unpaired_objects()).unwrap_or(usize::MAX);
+        let is_alone = configured_peers == Some(0);
+        Self {
+            sessions,
+            configured_peers: configured_peers.unwrap_or(0),
+            kept_objects,
+            only_copies: if is_alone { kept_objects } else { unpaired_objects },
+            values: ValueReport::parse(metrics),
+        }
+    }
+}
+
+/// The result of a query, by pod name. A pod has None if its daemon gave no usable response. A pod whose daemon has not
+/// started is not asked, and is missing from the map.
+pub(crate) type Responses<T> = BTreeMap<String, Option<T>>;
+
+/// Gets `/metrics` from the daemons in `pods`, which belong to `node`.
+pub(crate) async fn reports(node: &OverlayNode, pods: &[&Pod]) -> Responses<Report> {
+    let parse = |body: &str| Report::of_daemon(node, DaemonMetrics(body));
+    query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| (status == StatusCode::OK).then(|| parse(body))).await
+}
+
+/// Gets `/readyz` from the daemons in `pods`, whether they are ready or not. `parse` is given the name of each pod and
+/// the body of its response.
+pub(crate) async fn readyz<T>(pods: &[&Pod], parse: impl Fn(&str, &str) -> Option<T>) -> Responses<T> {
+    query(pods, "/readyz", MAX_READYZ_BYTES, |name, _, body| parse(name, body)).await
+}
+
+async fn query<T>(
+    pods: &[&Pod],
+    path: &str,
+    max_bytes: usize,
+    parse: impl Fn(&str, StatusCode, &str) -> Option<T>,
+) -> Responses<T> {
+    let mut responses = Responses::new();
+    let mut targets = Vec::new();
+    for pod in pods {
+        if let Some(address) = admin_address(pod) {
+            responses.insert(pod.name_any(), None);
+            targets.push((pod.name_any(), address));
+        }
+    }
+
+    let batches = u32::try_from(responses.len().div_ceil(BATCH_SIZE)).unwrap_or(1);
+    let deadline = Instant::now() + BATCH_TIMEOUT * batches;
+    let requests = futures::stream::iter(targets).map(|(name, address)| async move {
+        let response = timeout(DAEMON_TIMEOUT, admin_client::get(address, path, max_bytes)).await;
+        (name, response.ok().flatten())
+    });
+    let mut requests = requests.buffer_unordered(CONCURRENCY);
+    while let Ok(Some((name, response))) = timeout_at(deadline, requests.next()).await {
+        let parsed = response.and_then(|(status, body)| parse(&name, status, &body));
+        responses.insert(name, parsed);
+    }
+    responses
+}
+
+/// The address of the daemon's admin server. None until its container has started.
+pub(crate) fn admin_address(pod: &Pod) -> Option<SocketAddr> {
+    if container_status(pod)?.started != Some(true) {
+        return None;
+    }
+    let ip: IpAddr = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
+    Some(SocketAddr::new(ip, ADMIN_PORT))
+}
+
+/// The status of the container in which the daemon runs.
+pub(crate) fn container_status(pod: &Pod) -> Option<&ContainerStatus> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    containers.iter().find(|container| container.name == names::CONTAINER)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::OverlayNodeStatus;
+
+    fn report_with_peers(peers: u32) -> Report {
+        let text = r#"# TYPE overlay_objects gauge
+overlay_objects{role="cached",amnesia="on"} 9
+overlay_objects{role="kept",amnesia="on"} 5
+overlay_objects_abandoned_total{amnesia="on"} 7
+overlay_objects_unpaired{amnesia="on"} 1
+overlay_peers_configured{amnesia="on"} PEERS
+overlay_peers_connected{amnesia="on"} PEERS"#;
+        Report::parse(DaemonMetrics(&text.replace("PEERS", &peers.to_string())))
+    }
+
+    #[test]
+    fn a_report_has_the_sessions_and_objects_of_a_daemon() {
+        let expected = Report { sessions: Some(2), configured_peers: 2, kept_objects: 5, only_copies: 1, values: None };
+        assert_eq!(report_with_peers(2), expected);
+        assert_eq!(Report::parse(DaemonMetrics("overlay_peers_connected_other 3\n")), Report::default());
+    }
+
+    /// A mesh with one ConfigMap, whose status has these states.
+    fn node(state: &str, rollout: Option<&str>) -> OverlayNode {
+        let spec = json!({ "values": { "configMaps": [{ "name": "a", "key": "conf/a" }] } });
+        let mut node = OverlayNode::new("mesh", serde_json::from_value(spec).unwrap());
+        let rollout =
+            rollout.map(|state| json!({ "state": state, "candidate": "b", "message": "why", "settings": {} }));
+        let config_map =
+            json!({ "name": "a", "target": "conf/a", "state": state, "message": "why", "rollout": rollout });
+        let config_maps = vec![serde_json::from_value(config_map).unwrap()];
+        node.status = Some(OverlayNodeStatus { config_maps, ..OverlayNodeStatus::default() });
+        node
+    }
+
+    /// Whether a single daemon has values at risk, and how many objects. It has two targets and two large contents.
+    fn at_risk(node: &OverlayNode, without_source: u32, kept: u32) -> (bool, usize) {
+        let text = format!(
+            r#"overlay_objects{{role="kept"}} {kept}
+overlay_objects_kept_for_values 2
+overlay_peers_configured 0
+overlay_values 9
+overlay_values_without_source {without_source}
+overlay_value_targets 2
+overlay_value_keys_limit 100
+overlay_value_bytes_limit 100"#
+        );
+        let report = Report::of_daemon(node, DaemonMetrics(&text));
+        (report.values.unwrap().has_values_without_source(), report.only_copies)
+    }
+
+    #[test]
+    fn a_single_daemon_with_only_config_maps_has_nothing_at_risk() {
+        for node in [node("Written", None), node("Pending", Some("Observing")), node("Failed", Some("RolledBack"))] {
+            assert_eq!(at_risk(&node, 3, 2), (false, 0));
+            assert_eq!(at_risk(&node, 4, 2), (true, 2), "with an application's value");
+            assert_eq!(at_risk(&node, 3, 3), (false, 1), "with an application's object");
+        }
+    }
+
+    #[test]
+    fn what_the_operator_may_not_write_again_stays_at_risk() {
+        assert_eq!(at_risk(&node("Failed", None), 3, 2), (true, 2));
+        let mut with_source = node("Written", None);
+        with_source.spec.values.as_mut().unwrap().sources.push("models/*".parse().unwrap());
+        assert_eq!(at_risk(&with_source, 3, 2), (false, 2));
+    }
+
+    #[test]
+    fn a_daemon_without_peers_has_the_only_copy_of_all_that_it_keeps() {
+        assert_eq!(report_with_peers(0).only_copies, 5);
+    }
+}

@@ -1,0 +1,164 @@
+//! When OverlayNodes with missing daemons are diagnosed.
+//!
+//! The StatefulSet shows that pods are missing, but not why: a rejected pod leads to an event, and a
+//! failed image pull changes the pod. Neither changes the StatefulSet, so no watch reports them.
+//! They are polled, but only while daemons are missing.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use kube::runtime::reflector::{ObjectRef, Store};
+use tokio::time::Instant;
+
+use crate::api::{OverlayNode, OverlayNodeStatus};
+use crate::controllers::dereference::PodCounts;
+use crate::controllers::problem::Problem;
+use crate::k8s::backoff::doubled;
+
+/// How long daemons may take to become ready before the first diagnosis. Most need less.
+const GRACE: Duration = Duration::from_secs(3);
+/// Interval of the first diagnoses.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Diagnoses in a row with the same result before the interval grows.
+const STEADY_DIAGNOSES: u32 = 24;
+/// The longest interval.
+const LONGEST_INTERVAL: Duration = Duration::from_secs(30);
+/// The shortest interval, used when pods change.
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The OverlayNodes with missing daemons. Holds at most one entry per existing OverlayNode: entries
+/// of deleted ones are removed when another is added.
+#[derive(Default)]
+pub(super) struct Schedule(Mutex<HashMap<ObjectRef<OverlayNode>, Entry>>);
+
+struct Entry {
+    since: Instant,
+    pods: PodCounts,
+    last_diagnosis: Option<Instant>,
+    /// Diagnoses with the same result since the pods last changed.
+    diagnoses: u32,
+    /// Whether the pods have changed since the last diagnosis.
+    changed: bool,
+    cause: Option<Problem>,
+}
+
+/// What to do about an OverlayNode with missing daemons.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// Diagnose it now.
+    Diagnose,
+    /// Use the last result, and diagnose it after this delay.
+    Wait(Option<Problem>, Duration),
+}
+
+impl Schedule {
+    /// Decides whether a diagnosis of `node` is due. `existing` are all OverlayNodes.
+    pub(super) fn next(
+        &self,
+        node: &OverlayNode,
+        pods: PodCounts,
+        existing: &Store<OverlayNode>,
+        now: Instant,
+    ) -> Next {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = ObjectRef::from_obj(node);
+        if !entries.contains_key(&key) {
+            entries.retain(|node, _| existing.get(node).is_some());
+        }
+        let entry = entries.entry(key).or_insert_with(|| {
+            // After a change of leader, the grace period has often passed already.
+            let passed = unready_for(node.status.as_ref(), Timestamp::now()).min(GRACE);
+            let since = now.checked_sub(passed).unwrap_or(now);
+            Entry { since, pods, last_diagnosis: None, diagnoses: 0, changed: false, cause: None }
+        });
+        if entry.pods != pods {
+            entry.pods = pods;
+            entry.diagnoses = 0;
+            entry.changed = true;
+        }
+        let due = match entry.last_diagnosis {
+            None => entry.since + GRACE,
+            Some(last) if entry.changed => last + SHORTEST_INTERVAL,
+            Some(last) => last + interval(entry.diagnoses),
+        };
+        let delay = due.saturating_duration_since(now);
+        if delay.is_zero() { Next::Diagnose } else { Next::Wait(entry.cause.clone(), delay) }
+    }
+
+    /// Stores the result of a diagnosis. Returns the delay before the next one.
+    pub(super) fn handle_diagnosis(&self, node: &OverlayNode, cause: Option<Problem>, now: Instant) -> Duration {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(entry) = entries.get_mut(&ObjectRef::from_obj(node)) else { return INTERVAL };
+        entry.diagnoses = if entry.cause == cause { entry.diagnoses.saturating_add(1) } else { 1 };
+        entry.last_diagnosis = Some(now);
+        entry.changed = false;
+        entry.cause = cause;
+        interval(entry.diagnoses)
+    }
+
+    /// The result of the last diagnosis.
+    #[must_use]
+    pub(super) fn cause(&self, node: &OverlayNode) -> Option<Problem> {
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.get(&ObjectRef::from_obj(node))?.cause.clone()
+    }
+
+    /// `node` needs no diagnosis any more.
+    pub(super) fn remove(&self, node: &OverlayNode) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&ObjectRef::from_obj(node));
+    }
+}
+
+fn interval(diagnoses: u32) -> Duration {
+    doubled(INTERVAL, diagnoses.saturating_sub(STEADY_DIAGNOSES), LONGEST_INTERVAL)
+}
+
+/// How long the status has reported that daemons are not ready.
+fn unready_for(status: Option<&OverlayNodeStatus>, now: Timestamp) -> Duration {
+    let ready = status.and_then(|status| status.conditions.iter().find(|c| c.type_ == "Ready" && c.status == "False"));
+    let duration = ready.map(|c| now.duration_since(c.last_transition_time.0));
+    duration.and_then(|duration| Duration::try_from(duration).ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controllers::problem::Reason;
+
+    fn stored() -> (Store<OverlayNode>, OverlayNode) {
+        let (store, mut writer) = kube::runtime::reflector::store();
+        let mut node = OverlayNode::new("mesh", crate::api::OverlayNodeSpec::default());
+        node.metadata.namespace = Some("a".into());
+        writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(node.clone()));
+        (store, node)
+    }
+
+    #[test]
+    fn diagnoses_start_after_the_grace_period_and_slow_down() {
+        let (store, node) = stored();
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let seconds = Duration::from_secs;
+        let schedule = Schedule::default();
+        let pods = PodCounts { existing: 1, ready: 1, updated: 1, settled: true, has_ready_update: true };
+        let next = |pods, now| schedule.next(&node, pods, &store, now);
+        assert_eq!(next(pods, at(0)), Next::Wait(None, seconds(3)));
+        assert_eq!(next(pods, at(2)), Next::Wait(None, seconds(1)));
+        assert_eq!(next(pods, at(3)), Next::Diagnose);
+        let quota = Some(Problem { reason: Reason::QuotaExceeded, message: "why".into() });
+        assert_eq!(schedule.handle_diagnosis(&node, quota.clone(), at(3)), seconds(5));
+        assert_eq!(next(pods, at(4)), Next::Wait(quota.clone(), seconds(4)));
+        assert_eq!(next(pods, at(8)), Next::Diagnose);
+        let more = PodCounts { existing: 2, ..pods };
+        schedule.handle_diagnosis(&node, quota.clone(), at(8));
+        assert_eq!(next(more, at(8)), Next::Wait(quota.clone(), seconds(1)), "the pods have changed");
+        assert_eq!(next(more, at(9)), Next::Diagnose);
+        let intervals: Vec<u64> =
+            (0..30).map(|_| schedule.handle_diagnosis(&node, quota.clone(), at(9)).as_secs()).collect();
+        assert_eq!((intervals[0], intervals[20], intervals[29]), (5, 5, 30));
+        schedule.remove(&node);
+        assert_eq!((schedule.cause(&node), next(more, at(9))), (None, Next::Wait(None, seconds(3))));
+    }
+}

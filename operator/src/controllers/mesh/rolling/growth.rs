@@ -1,0 +1,131 @@
+//! Scales a mesh up without making its readers doubt that they are current.
+//!
+//! A running daemon can't tell a peer whose pod is still pending from one that accepts writes behind a partition. So the
+//! peers files name the added daemons as *newcomers*. A newcomer accepts nothing before the running mesh has met it, and
+//! the others therefore stay current however long its pod is pending. The running daemons stay connected to each other
+//! until all newcomers are ready.
+//!
+//! An annotation of the StatefulSet holds the lowest ordinal of a newcomer, and is written together with the replicas.
+//! When a mesh grows from three daemons to five, it is 3. It becomes 4 when the pod with ordinal 3 is ready, and is
+//! removed when the last pod is ready too.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+use super::stateful_set;
+use super::survey;
+use crate::api::OverlayNode;
+use crate::build::{has_room_for_newcomers, names};
+use crate::controllers::dereference::Reader;
+use crate::controllers::mesh::daemons;
+use crate::controllers::problem::Problem;
+
+/// The annotation of a StatefulSet with the lowest ordinal of a newcomer.
+const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";
+/// Daemons before this version reject a peers file that names newcomers.
+const NEWCOMERS_SINCE: Version = Version { major: 0, minor: 4 };
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Version {
+    major: u32,
+    minor: u32,
+}
+
+/// The lowest ordinal of a newcomer, if the mesh has any. `image` is the image that is about to be applied.
+///
+/// # Errors
+/// The pods cannot be listed.
+pub(crate) async fn first_newcomer(
+    reader: &Reader,
+    node: &OverlayNode,
+    set: Option<&StatefulSet>,
+    image: &str,
+) -> Result<Option<u32>, Problem> {
+    let Some(set) = set else { return Ok(None) };
+    // The daemons in another image may be too old to know newcomers, and none of them can be asked yet.
+    if stateful_set::image(set) != Some(image) {
+        return Ok(None);
+    }
+    let current = u32::try_from(stateful_set::replicas(set)).unwrap_or(u32::MAX);
+    let target = names::replicas(node);
+    let annotated = stored_first_newcomer(set);
+    let is_growing = annotated.is_some() || current < target;
+    if !is_growing || !has_room_for_newcomers(node) {
+        return Ok(None);
+    }
+
+    let name = names::name(node);
+    let pods = survey::list_pods(reader, names::namespace(node), name).await?;
+    if let Some(first) = annotated {
+        let ready: BTreeSet<String> = pods.iter().filter(|pod| survey::is_ready(pod)).map(Pod::name_any).collect();
+        return Ok((first..target).find(|ordinal| !ready.contains(&format!("{name}-{ordinal}"))));
+    }
+    let may_name_newcomers = may_name_newcomers(set, &pods).await;
+    Ok(may_name_newcomers.then_some(current))
+}
+
+/// Whether all pods have the same template, and their daemons accept a peers file that names newcomers.
+async fn may_name_newcomers(set: &StatefulSet, pods: &[Pod]) -> bool {
+    let pods: Vec<&Pod> = pods.iter().collect();
+    let responses = daemons::readyz(&pods, |_, body| Some(knows_newcomers(body))).await;
+    let answers: Vec<bool> = responses.into_values().flatten().collect();
+    // If no daemon runs, there are no readers to keep current, and nobody could meet the newcomers.
+    if answers.is_empty() {
+        return false;
+    }
+    let is_rolled_out = set.status.as_ref().is_some_and(|status| status.current_revision == status.update_revision);
+    is_rolled_out && answers.iter().all(|knows_newcomers| *knows_newcomers)
+}
+
+/// Whether the daemon that gave this response to `/readyz` reads the field `newcomers`.
+fn knows_newcomers(readyz: &str) -> bool {
+    version_in(readyz).is_some_and(|version| version >= NEWCOMERS_SINCE)
+}
+
+fn version_in(readyz: &str) -> Option<Version> {
+    let response: serde_json::Value = serde_json::from_str(readyz).ok()?;
+    let mut numbers = response.get("version")?.as_str()?.split('.');
+    let major = numbers.next()?.parse().ok()?;
+    let minor = numbers.next()?.parse().ok()?;
+    Some(Version { major, minor })
+}
+
+/// Stores the lowest ordinal of a newcomer for the next reconciliation.
+pub(crate) fn annotate(set: &mut StatefulSet, first: Option<u32>) {
+    if let Some(first) = first {
+        set.annotations_mut().insert(FIRST_NEWCOMER.to_owned(), first.to_string());
+    }
+}
+
+/// What [`annotate`] has stored.
+pub(super) fn stored_first_newcomer(set: &StatefulSet) -> Option<u32> {
+    set.annotations().get(FIRST_NEWCOMER)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn daemons_know_newcomers_from_version_0_4_on() {
+        for (version, knows) in [("0.3.0", false), ("0.4.0-rc.1", true), ("0.10.2", true), ("1.0.0", true)] {
+            assert_eq!(knows_newcomers(&format!(r#"{{"version": "{version}"}}"#)), knows, "{version}");
+        }
+        assert!(!knows_newcomers(r#"{"ready": true}"#));
+        assert!(!knows_newcomers("ok"));
+    }
+
+    #[test]
+    fn newcomers_are_named_only_if_their_names_and_the_earlier_peers_fit() {
+        for (replicas, fanout, fits) in
+            [(256, 16, true), (257, 6, false), (100, 32, true), (100, 34, false), (65, 64, true)]
+        {
+            let spec = serde_json::json!({ "replicas": replicas, "gossip": { "fanout": fanout } });
+            let node = OverlayNode::new("mesh", serde_json::from_value(spec).unwrap());
+            assert_eq!(has_room_for_newcomers(&node), fits, "{replicas} replicas with a fanout of {fanout}");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Changes a running mesh without losing what its daemons hold.
+//!
+//! Daemons keep messages, objects and values in memory, so stopping the wrong pod at the wrong time loses data or splits
+//! the mesh. Kubernetes can't tell, because it sees only readiness. Before the operator stops a daemon, it therefore
+//! surveys the mesh and asks the *gate* whether that is safe.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | `stateful_set`, `survey` | What state is the mesh in? |
+//! | `value_gate`, `gate` | May these daemons be stopped now? |
+//! | `notes`, `loss` | What is the user told about a wait or a loss? |
+//! | `growth`, `scale` | How does the mesh grow and shrink? |
+//! | `restart` | Which pod is replaced next? |
+//! | `upgrade` | Which mesh gets a new default image next? |
+//! | `earlier_daemons` | What do daemons of version 0.1 need? |
+//! | `rollout` | Do the daemons run the configuration that was written for them? |
+
+mod stateful_set;
+mod survey;
+mod value_gate;
+mod gate;
+mod notes;
+pub(crate) mod loss;
+pub(crate) mod growth;
+pub(crate) mod scale;
+pub(crate) mod restart;
+pub(crate) mod upgrade;
+pub(crate) mod earlier_daemons;
+pub(crate) mod rollout;
+
+#[cfg(test)]
+mod testing;
+
+pub(crate) use notes::Notes;

@@ -1,0 +1,290 @@
+//! Replaces the pods of a mesh one at a time, each when the gate allows it.
+//!
+//! A StatefulSet with the policy `Parallel` doesn't do that by itself. Kubernetes 1.37 replaces all unready pods at once,
+//! although an overloaded daemon is unready and still holds messages. In earlier versions, unready pods can block the
+//! very update that would repair them.
+//!
+//! The operator therefore paces a restart with the StatefulSet's `partition`, below which Kubernetes updates no pod. In a
+//! mesh of three, it writes a new pod template together with partition 3. When the gate allows it, the operator lowers
+//! the partition to 2 and deletes the pod with that ordinal. Then it does the same for 1 and 0.
+//!
+//! Between restarts the partition is 0, so that `kubectl rollout restart` works as usual, even without an operator. In
+//! such a *foreign restart*, Kubernetes waits for each new pod to be ready, which implies that it has its sessions. The
+//! operator raises the partition only for risks that readiness doesn't cover, because `kubectl rollout status` reports
+//! success as soon as an update reaches the partition.
+//!
+//! This file reads and writes the Kubernetes objects, and `order` makes the decisions.
+
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use serde_json::json;
+
+use self::order::Restart;
+use super::growth;
+use super::notes::Notes;
+use super::stateful_set;
+use super::survey;
+use super::survey::Member;
+use super::value_gate::ValueSettings;
+use crate::api::OverlayNode;
+use crate::build::{Objects, labels, names};
+use crate::controllers::dereference::{PodCounts, Reader};
+use crate::controllers::diff::digest;
+use crate::controllers::mesh::values::Answers;
+use crate::controllers::problem::Problem;
+use crate::k8s::foreign_fields;
+use crate::k8s::kind::ObjectKind;
+use crate::key_secrets::CaRenewal;
+
+mod order;
+
+/// The annotation of a StatefulSet with the digest of the pod template that the operator wrote.
+const TEMPLATE_DIGEST: &str = "overlay.rustyonions.io/template";
+/// The annotation of a StatefulSet during a foreign restart.
+const FOREIGN_RESTART: &str = "overlay.rustyonions.io/foreign-restart";
+/// The label in which Kubernetes notes the revision of a pod's template.
+const REVISION: &str = "controller-revision-hash";
+/// How often the operator checks a restart, or a mesh of one daemon, while the StatefulSet doesn't change.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What is left to do after the StatefulSet is applied.
+#[derive(Default)]
+pub(crate) struct Step {
+    /// The outdated pods to delete now.
+    pub delete: Vec<Pod>,
+    pub notes: Notes,
+}
+
+/// Decides the next step of a restart, and writes it into the desired `objects`: the partition of the StatefulSet, and
+/// whether the disruption budget allows an eviction.
+///
+/// # Errors
+/// A request to the API server fails.
+pub(crate) async fn pace(
+    reader: &Reader,
+    node: &OverlayNode,
+    cached: Option<&StatefulSet>,
+    renewal: Option<CaRenewal<'_>>,
+    values: &Answers,
+    objects: &mut Objects,
+) -> Result<Step, Problem> {
+    let pacer = Pacer {
+        reader,
+        node,
+        desired_replicas: stateful_set::replicas(&objects.stateful_set),
+        template_digest: template_digest(&objects.stateful_set)?,
+        renewal,
+        values,
+        value_settings: ValueSettings::of(node),
+        blocked_evictions: budget_blocks_evictions(reader, node),
+    };
+    let plan = pacer.plan(cached).await?;
+    pacer.write_stateful_set(&plan, &mut objects.stateful_set);
+    pacer.write_budget(&plan, &mut objects.disruption_budget);
+    Ok(plan.step)
+}
+
+/// The inputs of one call of [`pace`].
+struct Pacer<'a> {
+    reader: &'a Reader,
+    node: &'a OverlayNode,
+    desired_replicas: usize,
+    /// The digest of the desired pod template.
+    template_digest: String,
+    renewal: Option<CaRenewal<'a>>,
+    /// What the daemons said about their values in the last poll.
+    values: &'a Answers,
+    value_settings: ValueSettings,
+    /// The existing disruption budget allows no eviction.
+    blocked_evictions: bool,
+}
+
+/// What to write into the desired objects. The default is right for a mesh that needs no restart and has nothing at risk.
+#[derive(Default)]
+struct Plan {
+    partition: usize,
+    is_foreign: bool,
+    blocks_evictions: bool,
+    /// Every member has a pod, and none of these pods is outdated.
+    is_complete: bool,
+    step: Step,
+}
+
+impl Pacer<'_> {
+    async fn plan(&self, cached: Option<&StatefulSet>) -> Result<Plan, Problem> {
+        let idle = Plan { blocks_evictions: self.blocked_evictions, ..Plan::default() };
+        if !cached.is_some_and(|set| self.needs_attention(set)) {
+            return Ok(idle);
+        }
+        let Some(set) = stateful_set::get_live(self.reader, self.node).await? else { return Ok(idle) };
+
+        let replicas = stateful_set::replicas(&set).min(self.desired_replicas);
+        let notes = Notes { next: Some(POLL_INTERVAL), ..Notes::default() };
+        let polling = Plan { step: Step { delete: Vec::new(), notes }, ..idle };
+        if self.will_change_template(&set) {
+            // A restart begins, with a partition that protects every pod.
+            return Ok(Plan { partition: replicas, ..polling });
+        }
+
+        let partition = stateful_set::partition(&set).min(replicas);
+        let is_foreign = is_in_foreign_restart(&set);
+        let Some(revision) = stateful_set::latest_revision(&set) else {
+            // Without the revision, the operator can't tell which pods are outdated.
+            return Ok(Plan { partition, is_foreign, ..polling });
+        };
+
+        let members = survey::members(self.reader, self.node, replicas).await?;
+        let is_updated = |(ordinal, member): (usize, &Member)| match &member.pod {
+            Some(pod) => self.is_updated(pod, revision),
+            // The partition decides which template a missing pod comes back with.
+            None => ordinal >= partition,
+        };
+        let restart = Restart {
+            members: &members,
+            updated: members.iter().enumerate().take(replicas).map(is_updated).collect(),
+            partition,
+            is_foreign,
+            blocked_evictions: self.blocked_evictions,
+            has_storage: self.node.spec.storage.is_some(),
+            fanout: self.node.spec.gossip.fanout,
+            first_newcomer: growth::stored_first_newcomer(&set),
+            value_settings: &self.value_settings,
+            stop_regardless: self.node.spec.stop_regardless,
+        };
+        Ok(plan_next_step(&restart, &set))
+    }
+
+    /// Whether the mesh has to be surveyed. Most reconciliations can tell from the cache that it doesn't.
+    fn needs_attention(&self, set: &StatefulSet) -> bool {
+        self.will_change_template(set)
+            || is_restarting(set)
+            || self.renewal.is_some()
+            || self.blocked_evictions
+            || may_have_only_copies(set)
+            || self.may_lose_values(set)
+    }
+
+    /// Whether applying the desired StatefulSet may change the pod template of `set`. That includes the removal of fields
+    /// which somebody else has added.
+    fn will_change_template(&self, set: &StatefulSet) -> bool {
+        if set.annotations().get(TEMPLATE_DIGEST) != Some(&self.template_digest) {
+            return true;
+        }
+        let object = json!({ "metadata": set.metadata });
+        foreign_fields::taken_over(ObjectKind::StatefulSet, &object).is_some()
+    }
+
+    /// Whether the mesh has values without a source, and the last poll doesn't show that any one daemon can be replaced.
+    fn may_lose_values(&self, set: &StatefulSet) -> bool {
+        if !self.values.has_values_without_source() {
+            return false;
+        }
+        let is_redundant = self.desired_replicas > 1 && PodCounts::of(set).ready > 1;
+        let reports = &self.values.reports;
+        let are_all_complete = reports.iter().all(|report| report.is_complete());
+        let do_all_fit = reports.iter().all(|report| self.value_settings.check_room(report).is_none());
+        let is_safe = is_redundant && are_all_complete && do_all_fit;
+        !is_safe
+    }
+
+    /// Whether a pod has the latest template, and a certificate that doesn't have to be renewed.
+    fn is_updated(&self, pod: &Pod, latest_revision: &str) -> bool {
+        let has_latest_template = pod.labels().get(REVISION).is_some_and(|revision| revision == latest_revision);
+        let has_old_certificate = match (self.renewal, pod.creation_timestamp()) {
+            (Some(renewal), Some(created)) => created.0 < renewal.renew_before,
+            _ => false,
+        };
+        has_latest_template && !has_old_certificate
+    }
+
+    fn write_stateful_set(&self, plan: &Plan, set: &mut StatefulSet) {
+        let annotations = set.annotations_mut();
+        annotations.insert(TEMPLATE_DIGEST.to_owned(), self.template_digest.clone());
+        if plan.is_foreign {
+            annotations.insert(FOREIGN_RESTART.to_owned(), "true".to_owned());
+        }
+        if let Some(renewal) = self.renewal
+            && plan.is_complete
+        {
+            annotations.insert(labels::CERTIFIED_BY.to_owned(), renewal.signing_ca.to_owned());
+        }
+        if let Some(strategy) = set.spec.as_mut().and_then(|spec| spec.update_strategy.as_mut()) {
+            let partition = i32::try_from(plan.partition).ok();
+            strategy.rolling_update = Some(RollingUpdateStatefulSetStrategy { partition, max_unavailable: None });
+        }
+    }
+
+    fn write_budget(&self, plan: &Plan, budget: &mut PodDisruptionBudget) {
+        let Some(spec) = &mut budget.spec else { return };
+        if plan.blocks_evictions {
+            spec.max_unavailable = Some(IntOrString::Int(0));
+        }
+        // An unready daemon still has its data, so the budget has to protect unready pods too. For values it does that
+        // all the time, because overload makes all daemons unready at once, before the operator could react.
+        let may_have_values = self.values.has_values_without_source() || self.values.has_silent_daemon;
+        let protects_values = may_have_values && !self.node.spec.stop_regardless;
+        if plan.blocks_evictions || protects_values {
+            spec.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());
+        }
+    }
+}
+
+/// Turns the next step of `restart` into a plan.
+fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
+    let next = restart.next_step();
+
+    // A pod below the partition that Kubernetes has now would come back with the old template. It is deleted in a later
+    // reconciliation, when the lower partition has been written.
+    let deletable = next.replace.iter().filter(|ordinal| **ordinal >= restart.partition);
+    let delete = deletable.filter_map(|ordinal| restart.members.get(*ordinal)?.pod.clone()).collect();
+
+    let mut notes = next.notes;
+    let keeps_polling = !next.is_done || next.blocks_evictions || is_single_daemon(set);
+    if keeps_polling && notes.next.is_none() {
+        notes.next = Some(POLL_INTERVAL);
+    }
+    Plan {
+        partition: next.partition,
+        is_foreign: next.is_foreign,
+        blocks_evictions: next.blocks_evictions,
+        is_complete: next.is_done && restart.members.iter().all(|member| member.pod.is_some()),
+        step: Step { delete, notes },
+    }
+}
+
+fn template_digest(set: &StatefulSet) -> Result<String, Problem> {
+    let template = set.spec.as_ref().map(|spec| &spec.template);
+    let template = serde_json::to_value(template).map_err(|error| Problem::invalid_spec(&error))?;
+    Ok(digest(&template))
+}
+
+fn budget_blocks_evictions(reader: &Reader, node: &OverlayNode) -> bool {
+    let budget = reader.caches.object(ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
+    budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0)
+}
+
+fn is_restarting(set: &StatefulSet) -> bool {
+    let pods = PodCounts::of(set);
+    stateful_set::partition(set) > 0 || pods.updated < pods.existing || is_in_foreign_restart(set)
+}
+
+fn is_in_foreign_restart(set: &StatefulSet) -> bool {
+    set.annotations().contains_key(FOREIGN_RESTART)
+}
+
+/// Whether a ready daemon may have the only copy of an object, because it is alone or another daemon is missing.
+fn may_have_only_copies(set: &StatefulSet) -> bool {
+    let ready = usize::try_from(PodCounts::of(set).ready).unwrap_or(0);
+    let is_partly_ready = 0 < ready && ready < stateful_set::replicas(set);
+    is_partly_ready || is_single_daemon(set)
+}
+
+/// Whether the mesh is one ready daemon, which has the only copy of every object that it accepts.
+fn is_single_daemon(set: &StatefulSet) -> bool {
+    stateful_set::replicas(set) == 1 && PodCounts::of(set).ready == 1
+}

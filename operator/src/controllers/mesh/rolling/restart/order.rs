@@ -1,0 +1,295 @@
+//! Decides which pods a restart replaces next, and which partition keeps Kubernetes from stopping any other. This module
+//! performs no I/O.
+//!
+//! The first of these cases that applies gives the next step:
+//!
+//! | Case | Step |
+//! | --- | --- |
+//! | No pod is outdated | The partition returns to 0, unless a foreign restart could lose something |
+//! | Outdated pods are down | They are replaced together, since they have nothing to hand over |
+//! | The highest outdated pod has to wait | The partition protects it |
+//! | Otherwise | The highest outdated pod is replaced |
+
+use crate::controllers::mesh::rolling::gate::{Gate, Wait};
+use crate::controllers::mesh::rolling::loss;
+use crate::controllers::mesh::rolling::notes::Notes;
+use crate::controllers::mesh::rolling::survey::Member;
+use crate::controllers::mesh::rolling::value_gate::{Risk, ValueGate, ValueSettings};
+
+/// The state of a mesh whose StatefulSet's controller has seen the latest template.
+pub(super) struct Restart<'a> {
+    /// All members, including those that a scale-down has removed and whose pods still exist.
+    pub members: &'a [Member],
+    /// For each member that belongs to the mesh, whether its pod has the latest template or will come back with it.
+    pub updated: Vec<bool>,
+    /// The partition that the StatefulSet has now.
+    pub partition: usize,
+    /// An earlier reconciliation has found that this is a foreign restart.
+    pub is_foreign: bool,
+    /// The existing disruption budget allows no eviction.
+    pub blocked_evictions: bool,
+    /// The pods have disks, on which objects survive while a daemon is down.
+    pub has_storage: bool,
+    pub fanout: u32,
+    /// The lowest ordinal of a newcomer, if the peers files name any.
+    pub first_newcomer: Option<u32>,
+    pub value_settings: &'a ValueSettings,
+    /// The value of `spec.stopRegardless`.
+    pub stop_regardless: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct NextStep {
+    /// The ordinals of the pods to replace now.
+    pub replace: Vec<usize>,
+    pub partition: usize,
+    pub is_foreign: bool,
+    /// No pod is outdated.
+    pub is_done: bool,
+    /// The disruption budget must allow no eviction, because one could lose objects or values.
+    pub blocks_evictions: bool,
+    pub notes: Notes,
+}
+
+/// What could be lost if Kubernetes stopped a pod of its own choice, in a node drain or a foreign restart.
+#[derive(Default)]
+struct EvictionRisks {
+    objects: bool,
+    values: Option<Risk>,
+}
+
+impl EvictionRisks {
+    fn any(&self) -> bool {
+        self.objects || self.values.is_some()
+    }
+}
+
+/// A member whose pod has to be replaced.
+#[derive(Clone, Copy)]
+struct Outdated<'a> {
+    ordinal: usize,
+    member: &'a Member,
+}
+
+impl Restart<'_> {
+    pub(super) fn next_step(&self) -> NextStep {
+        let risks = self.eviction_risks();
+        let outdated = self.outdated();
+        let Some(&highest) = outdated.last() else { return self.finish(&risks) };
+
+        let down: Vec<Outdated<'_>> =
+            outdated.iter().copied().filter(|pod| self.may_go_first(*pod, &outdated)).collect();
+        if !down.is_empty() {
+            let notes = Notes { object_loss: self.disk_warning(&down), ..self.polling_notes(&risks) };
+            return self.replace(&down, notes, &risks);
+        }
+
+        if let Some(wait) = self.check_other_pods(highest).or_else(|| self.check_gate(highest)) {
+            return self.hold(highest, &wait, &risks);
+        }
+
+        // There can be a loss only if `spec.stopRegardless` has skipped the gate, or the daemon is not alive.
+        let object_loss = loss::object_warning(std::slice::from_ref(highest.member));
+        let value_loss = self.value_gate().check_replacement(highest.ordinal).as_ref().map(loss::value_warning);
+        let notes = Notes { object_loss, value_loss, ..self.polling_notes(&risks) };
+        self.replace(&[highest], notes, &risks)
+    }
+
+    /// The step when no pod is outdated.
+    fn finish(&self, risks: &EvictionRisks) -> NextStep {
+        let is_settled = !self.members.iter().any(Member::is_in_transition);
+        // A foreign restart lasts until its last pod is ready.
+        let is_foreign = self.is_foreign && !is_settled;
+        // While something is at risk, the partition keeps the next foreign restart from beginning.
+        let partition = if risks.any() && !is_foreign { self.partition_protecting(self.replicas()) } else { 0 };
+
+        let mut notes = self.polling_notes(risks);
+        if is_settled && risks.any() {
+            notes.eviction_warning = self.explain_blocked_evictions(risks);
+        }
+        // A single daemon that is terminating has nobody to hand its objects to.
+        if let [single] = self.members
+            && single.pod.is_none()
+        {
+            notes.object_loss = loss::object_warning(self.members);
+        }
+        NextStep { replace: Vec::new(), partition, is_foreign, is_done: true, blocks_evictions: risks.any(), notes }
+    }
+
+    /// The step that replaces `pods`, which are in ascending order.
+    fn replace(&self, pods: &[Outdated<'_>], notes: Notes, risks: &EvictionRisks) -> NextStep {
+        let lowest = pods.first().map_or(0, |pod| pod.ordinal);
+        let is_foreign = self.is_foreign_restart();
+        let partition = if !is_foreign {
+            self.partition.min(lowest)
+        } else if risks.values.is_some() {
+            // With partition 0, Kubernetes would go on with the other pods, or replace all unready ones at once.
+            self.partition_protecting(lowest)
+        } else {
+            0
+        };
+        let replace = pods.iter().map(|pod| pod.ordinal).collect();
+        NextStep { replace, partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
+    }
+
+    /// The step that keeps `next` running, because of `wait`.
+    fn hold(&self, next: Outdated<'_>, wait: &Wait, risks: &EvictionRisks) -> NextStep {
+        let is_foreign = self.is_foreign_restart();
+        let is_left_to_kubernetes = is_foreign && self.is_readiness_enough(next, risks);
+        let partition = if is_left_to_kubernetes { 0 } else { self.partition_protecting(next.ordinal + 1) };
+
+        // Every restart waits for the pod that it has just replaced, and the user needn't be told.
+        let is_ordinary = matches!(wait, Wait::Pod(_)) && self.members.iter().any(Member::will_settle);
+        let notes = if is_ordinary { Notes::poll_again() } else { Notes::waiting(next.member, wait) };
+        NextStep { replace: Vec::new(), partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
+    }
+
+    /// Whether a restart that has outdated pods counts as foreign. The sign of that is partition 0, since the
+    /// operator begins its own restarts with a higher partition.
+    fn is_foreign_restart(&self) -> bool {
+        self.is_foreign || self.partition == 0
+    }
+
+    /// Whether `next` is safe without a partition: Kubernetes is waiting for a new pod, and that pod's readiness will show
+    /// that nothing is at risk.
+    fn is_readiness_enough(&self, next: Outdated<'_>, risks: &EvictionRisks) -> bool {
+        let kubernetes_waits = self.mesh().iter().skip(next.ordinal + 1).any(|member| member.is_starting);
+        let are_values_safe = match risks.values {
+            None => true,
+            // Kubernetes spares the last old pod, if that is ready, until the new ones are ready and so have its values.
+            Some(Risk::NoOtherCopy { .. }) => next.ordinal == 0 && next.member.is_ready,
+            Some(_) => false,
+        };
+        kubernetes_waits && !risks.objects && are_values_safe
+    }
+
+    /// The partition that protects the pods below the ordinal `end`, as far as that is possible.
+    ///
+    /// The partition doesn't rise past a pod that is being replaced, because that pod would come back with the old
+    /// template.
+    fn partition_protecting(&self, end: usize) -> usize {
+        let is_being_replaced = |ordinal: &usize| self.members.get(*ordinal).is_some_and(|member| member.pod.is_none());
+        (self.partition..end).find(is_being_replaced).unwrap_or(end)
+    }
+
+    /// Whether `pod` is down, and can be replaced ahead of the outdated pods above it.
+    ///
+    /// For that, the partition has to drop to the ordinal of `pod`, and then no longer protects those pods. Kubernetes
+    /// spares them only if they are ready, and without its feature MaxUnavailableStatefulSet it stops the highest one
+    /// in any case. So each of them that runs has to be both ready and safe to stop.
+    fn may_go_first(&self, pod: Outdated<'_>, outdated: &[Outdated<'_>]) -> bool {
+        if pod.member.is_running {
+            return false;
+        }
+        let mut exposed = outdated.iter().filter(|other| other.ordinal > pod.ordinal && other.member.is_running);
+        if pod.member.is_in_transition() {
+            // The pod may still start by itself, so no running pod loses its protection for it.
+            return exposed.count() == 0;
+        }
+        exposed.all(|other| other.member.is_ready && self.may_be_stopped_by_kubernetes(*other))
+    }
+
+    fn may_be_stopped_by_kubernetes(&self, pod: Outdated<'_>) -> bool {
+        if self.stop_regardless {
+            return true;
+        }
+        let are_objects_safe = !pod.member.is_silent() && !pod.member.has_only_copies();
+        are_objects_safe && self.value_gate().check_replacement(pod.ordinal).is_none()
+    }
+
+    /// Checks that no other pod has to become ready or to terminate before `next` is replaced.
+    fn check_other_pods(&self, next: Outdated<'_>) -> Option<Wait> {
+        for (ordinal, other) in self.members.iter().enumerate() {
+            if ordinal != next.ordinal && self.must_wait_for(ordinal, other, next) {
+                return Some(Wait::Pod(other.name.clone()));
+            }
+        }
+        None
+    }
+
+    fn must_wait_for(&self, ordinal: usize, other: &Member, next: Outdated<'_>) -> bool {
+        let is_removed_by_scale_down = ordinal >= self.replicas();
+        if is_removed_by_scale_down {
+            return other.is_running || other.will_settle();
+        }
+        if self.stop_regardless {
+            return other.will_settle();
+        }
+        if other.is_in_transition() {
+            return true;
+        }
+        let is_updated = self.updated.get(ordinal) == Some(&true);
+        // If both daemons run and neither is ready, the updated one may be waiting for `next` to be replaced.
+        let may_depend_on_next = other.is_running && !next.member.is_ready;
+        is_updated && !other.is_ready && !may_depend_on_next
+    }
+
+    fn check_gate(&self, next: Outdated<'_>) -> Option<Wait> {
+        if self.stop_regardless {
+            return None;
+        }
+        let wait = Gate::new(self.mesh(), self.fanout, self.first_newcomer).check(&(next.ordinal..next.ordinal + 1));
+        wait.or_else(|| self.value_gate().check_replacement(next.ordinal).map(Wait::Values))
+    }
+
+    fn eviction_risks(&self) -> EvictionRisks {
+        if self.stop_regardless || self.replicas() == 0 {
+            return EvictionRisks::default();
+        }
+        let has_only_copies = self.members.iter().any(Member::has_only_copies);
+        // A silent daemon is no reason to block evictions, but it may be the one for which they were blocked.
+        let has_silent_daemon = self.members.iter().any(|member| member.is_alive() && member.is_silent());
+        let stays_blocked = self.blocked_evictions && has_silent_daemon;
+        EvictionRisks { objects: has_only_copies || stays_blocked, values: self.value_gate().check_evictions() }
+    }
+
+    fn explain_blocked_evictions(&self, risks: &EvictionRisks) -> Option<String> {
+        if let Some(Member { name, .. }) = self.members.iter().find(|member| member.has_only_copies()) {
+            return Some(format!(
+                "no drain can evict a daemon until another one has copied the objects that only {name} has"
+            ));
+        }
+        let risk = risks.values.as_ref()?;
+        Some(format!("no drain can evict a daemon, because {risk}"))
+    }
+
+    /// Asks for another check soon while evictions are blocked. A single daemon needs none, since nobody can copy its data.
+    fn polling_notes(&self, risks: &EvictionRisks) -> Notes {
+        let is_single = self.members.len() == 1;
+        if risks.any() && !is_single { Notes::poll_again() } else { Notes::default() }
+    }
+
+    /// Warns if several crashed daemons are replaced together with their disks, which may hold both copies of an object.
+    fn disk_warning(&self, down: &[Outdated<'_>]) -> Option<String> {
+        let crashed = down.iter().filter(|pod| pod.member.has_crashed).count();
+        (self.has_storage && crashed > 1)
+            .then(|| format!("objects may be lost: {crashed} daemons that are down are replaced with their disks"))
+    }
+
+    /// The outdated pods, in ascending order.
+    fn outdated(&self) -> Vec<Outdated<'_>> {
+        let mut outdated = Vec::new();
+        for (ordinal, member) in self.mesh().iter().enumerate() {
+            if self.updated.get(ordinal) == Some(&false) {
+                outdated.push(Outdated { ordinal, member });
+            }
+        }
+        outdated
+    }
+
+    fn replicas(&self) -> usize {
+        self.updated.len()
+    }
+
+    /// The members that belong to the mesh.
+    fn mesh(&self) -> &[Member] {
+        self.members.get(..self.replicas()).unwrap_or(self.members)
+    }
+
+    fn value_gate(&self) -> ValueGate<'_> {
+        ValueGate { members: self.members, replicas: self.replicas(), settings: self.value_settings }
+    }
+}
+
+#[cfg(test)]
+mod tests;

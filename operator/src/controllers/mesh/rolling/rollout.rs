@@ -1,0 +1,287 @@
+//! Checks that running daemons use the configuration that was written for them.
+//!
+//! Most changes need no restart, because they reach a pod through its volumes. But the kubelet updates volumes only
+//! about once a minute, and Kubernetes doesn't say when it has. So the operator changes an annotation of each pod, which
+//! makes the kubelet refresh its volumes at once. It then compares the hashes in each daemon's `/readyz` with those of
+//! the files that it wrote.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde::Deserialize;
+
+use super::survey;
+use crate::api::{OverlayNode, Release};
+use crate::build::{Inputs, labels, names};
+use crate::controllers::apply::Writer;
+use crate::controllers::dereference::{PodCounts, Reader};
+use crate::controllers::mesh::daemons;
+use crate::controllers::problem::describe;
+use crate::k8s::backoff::Backoff;
+use crate::log_target;
+
+/// The longest time between two checks of the same OverlayNode.
+const LONGEST_DELAY: Duration = Duration::from_secs(30);
+
+/// The hashes of the configuration that the daemons of an OverlayNode should run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TargetConfig {
+    /// The hash of the configuration that all daemons share.
+    config: String,
+    earlier: EarlierHashes,
+    /// The oldest release that the files and tokens were written for.
+    oldest: Release,
+    /// The hash of each daemon's peers file, by the daemon's name.
+    peers: BTreeMap<String, String>,
+}
+
+/// The hashes that earlier daemons report for the shared configuration. They differ, because each knows other settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct EarlierHashes {
+    first_release: String,
+    second_release: String,
+    version_0_2: String,
+}
+
+/// What a daemon's `/readyz` reports about its configuration.
+#[derive(Debug, Deserialize)]
+struct RunningConfig<'a> {
+    #[serde(borrow)]
+    config: Cow<'a, str>,
+    #[serde(borrow)]
+    peers: Cow<'a, str>,
+    /// Daemons of version 0.1 don't report their version.
+    version: Option<String>,
+}
+
+/// Whether one daemon runs the target configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DaemonState {
+    /// The daemon runs the target, and its hash shows that it is of this release.
+    Current(Release),
+    Outdated,
+    Unreachable,
+}
+
+impl TargetConfig {
+    /// Hashes the shared configuration and the peers file of each daemon.
+    ///
+    /// # Errors
+    /// One of them cannot be written as TOML.
+    pub(crate) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
+        let earlier = EarlierHashes {
+            first_release: inputs.earlier_config.first_release_hash()?,
+            second_release: inputs.earlier_config.hash()?,
+            version_0_2: inputs.config.for_version_0_2().hash()?,
+        };
+        let config = inputs.config.hash()?;
+        let mut peers = BTreeMap::new();
+        for file in inputs.peers {
+            peers.insert(file.name.clone(), file.hash()?);
+        }
+        Ok(Self { config, earlier, oldest, peers })
+    }
+
+    /// The hash of the configuration that all daemons share.
+    #[must_use]
+    pub(crate) fn config_hash(&self) -> &str {
+        &self.config
+    }
+
+    /// One hash of the whole target, as 16 hexadecimal digits.
+    #[must_use]
+    pub(crate) fn hash(&self) -> String {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(self.config.as_bytes());
+        hasher.update(self.earlier.first_release.as_bytes());
+        hasher.update(self.earlier.second_release.as_bytes());
+        // The first release gets other tokens, which have to reach the pods too.
+        hasher.update(&[u8::from(self.oldest == Release::First)]);
+        for (name, hash) in &self.peers {
+            // The input is unambiguous, because a zero byte ends the name and hashes have a fixed length.
+            hasher.update(name.as_bytes());
+            hasher.update(&[0]);
+            hasher.update(hash.as_bytes());
+        }
+        let mut hex = hasher.finalize().to_hex().to_string();
+        hex.truncate(16);
+        hex
+    }
+
+    /// Compares what the daemon `name` runs with the target. None if `readyz` is not the response of a daemon.
+    fn state_of(&self, name: &str, readyz: &str) -> Option<DaemonState> {
+        let running: RunningConfig<'_> = serde_json::from_str(readyz).ok()?;
+        let has_peers_file = self.peers.get(name).is_some_and(|hash| running.peers == *hash);
+        match self.matching_release(&running) {
+            Some(release) if has_peers_file => Some(DaemonState::Current(release)),
+            _ => Some(DaemonState::Outdated),
+        }
+    }
+
+    /// The release of a daemon that runs the target's shared configuration. None if it runs another configuration.
+    fn matching_release(&self, running: &RunningConfig<'_>) -> Option<Release> {
+        let hash: &str = &running.config;
+        match &running.version {
+            Some(_) if hash == self.config => Some(Release::Later),
+            Some(version) if version.starts_with("0.2.") && hash == self.earlier.version_0_2 => Some(Release::Later),
+            None if hash == self.earlier.first_release => Some(Release::First),
+            None if hash == self.earlier.second_release => Some(Release::Second),
+            _ => None,
+        }
+    }
+}
+
+/// How many daemons run their target configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rollout {
+    /// The number of daemons that run their target.
+    pub current: usize,
+    /// The number of all daemons.
+    pub total: usize,
+    /// The names of the running pods whose daemon does not respond.
+    pub unreachable: Vec<String>,
+    /// The oldest release that runs, if the responses show it.
+    pub oldest: Option<Release>,
+    /// The target was built for another release than `oldest`, and has to be built again.
+    pub is_for_other_release: bool,
+}
+
+impl Rollout {
+    /// Whether all daemons run their target configuration.
+    #[must_use]
+    pub(crate) fn is_complete(&self) -> bool {
+        self.current == self.total && !self.is_for_other_release
+    }
+}
+
+/// Checks the rollouts of all OverlayNodes, each less often the longer it takes.
+pub(crate) struct RolloutChecks {
+    backoff: Backoff,
+}
+
+impl RolloutChecks {
+    #[must_use]
+    pub(crate) fn new() -> Self {
+        Self { backoff: Backoff::new(LONGEST_DELAY) }
+    }
+
+    /// Checks whether the daemons of `node` run `target`, and refreshes the volumes of those that don't.
+    ///
+    /// Returns the result, together with the delay before the next check if the rollout is incomplete. Returns None if no
+    /// check is needed, because the status already confirms `target`.
+    pub(crate) async fn check(
+        &self,
+        reader: &Reader,
+        writer: &Writer,
+        node: &OverlayNode,
+        target: &TargetConfig,
+        pods: PodCounts,
+    ) -> Option<(Rollout, Option<Duration>)> {
+        let status = node.status.as_ref();
+        let confirmed_hash = status.and_then(|status| status.running_hash.as_ref());
+        // While pods are being replaced, the new ones may be of another release than the status says.
+        if pods.settled && confirmed_hash == Some(&target.hash()) {
+            self.backoff.reset(node);
+            return None;
+        }
+        let is_new_spec = status.is_none_or(|status| status.observed_generation != node.metadata.generation);
+        if is_new_spec {
+            self.backoff.reset(node);
+        }
+
+        let pods = pods_of_target(reader, node, target).await;
+        let states = refresh_and_query(writer, &pods, target).await;
+        let rollout = summarize(target, &states);
+        if rollout.is_complete() {
+            return Some((rollout, None));
+        }
+        let delay = self.backoff.failed(node, &reader.caches.nodes);
+        Some((rollout, Some(delay)))
+    }
+}
+
+/// The pods that should run `target`. If they cannot be listed, there are none, and so no daemon counts as current.
+async fn pods_of_target(reader: &Reader, node: &OverlayNode, target: &TargetConfig) -> Vec<Pod> {
+    let namespace = names::namespace(node);
+    let name = names::name(node);
+    let mut pods = match reader.pods(namespace, name).await {
+        Ok(pods) => pods,
+        Err(error) => {
+            tracing::warn!(target: log_target::ROLLING_ROLLOUT, namespace, name, "cannot list pods: {}", describe(&error));
+            return Vec::new();
+        }
+    };
+    pods.retain(|pod| target.peers.contains_key(&pod.name_any()) && !survey::is_terminating(pod));
+    pods
+}
+
+/// Refreshes the volumes of the pods that need it, and returns the state of each started daemon by its name.
+async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig) -> BTreeMap<String, DaemonState> {
+    let hash = target.hash();
+    for pod in pods {
+        if refresh_count(pod, &hash) == 0 {
+            request_refresh(writer, pod, &hash, 1).await;
+        }
+    }
+
+    let asked: Vec<&Pod> = pods.iter().collect();
+    let responses = daemons::readyz(&asked, |name, body| target.state_of(name, body)).await;
+    let states: BTreeMap<String, DaemonState> =
+        responses.into_iter().map(|(name, state)| (name, state.unwrap_or(DaemonState::Unreachable))).collect();
+
+    // If an earlier check has annotated a pod that is still outdated, its kubelet may have refreshed the volumes before
+    // it saw the new ConfigMap.
+    for pod in pods {
+        let earlier_refreshes = refresh_count(pod, &hash);
+        let is_outdated = states.get(&pod.name_any()) == Some(&DaemonState::Outdated);
+        if is_outdated && earlier_refreshes > 0 {
+            request_refresh(writer, pod, &hash, earlier_refreshes.saturating_add(1)).await;
+        }
+    }
+    states
+}
+
+fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> Rollout {
+    let mut rollout = Rollout { total: target.peers.len(), ..Rollout::default() };
+    let mut releases = Vec::new();
+    for name in target.peers.keys() {
+        match states.get(name) {
+            Some(DaemonState::Current(release)) => {
+                rollout.current += 1;
+                releases.push(*release);
+            }
+            Some(DaemonState::Unreachable) => rollout.unreachable.push(name.clone()),
+            Some(DaemonState::Outdated) | None => {}
+        }
+    }
+
+    let Some(oldest) = releases.into_iter().min() else { return rollout };
+    // One response proves that an old release runs, but it takes all responses to prove that it no longer does.
+    let is_proven = oldest <= target.oldest || rollout.current == rollout.total;
+    if is_proven {
+        rollout.oldest = Some(oldest);
+        rollout.is_for_other_release = oldest != target.oldest;
+    }
+    rollout
+}
+
+/// Makes the kubelet refresh a pod's volumes, by setting an annotation to `HASH.COUNT`. The count lets the annotation
+/// change again for the same target.
+async fn request_refresh(writer: &Writer, pod: &Pod, hash: &str, count: u32) {
+    if let Err(error) = writer.annotate_pod(pod, &format!("{hash}.{count}")).await {
+        tracing::warn!(target: log_target::ROLLING_ROLLOUT, pod = pod.metadata.name, "cannot annotate a pod: {}", describe(&error));
+    }
+}
+
+/// How often [`request_refresh`] has annotated a pod for the target with this hash.
+fn refresh_count(pod: &Pod, hash: &str) -> u32 {
+    let Some(annotation) = pod.annotations().get(labels::CONFIG_HASH) else { return 0 };
+    let count = annotation.strip_prefix(hash).and_then(|rest| rest.strip_prefix('.'));
+    count.and_then(|count| count.parse().ok()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! Reads a mesh's StatefulSet, and the fields that Kubernetes nests in several optional structs.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+
+use crate::api::OverlayNode;
+use crate::build::names;
+use crate::controllers::dereference::Reader;
+use crate::controllers::problem::Problem;
+
+/// Gets the StatefulSet of `node` from the API server. A decision to stop a daemon can't rely on the cache, which may
+/// not show the operator's previous step yet.
+///
+/// # Errors
+/// The request fails.
+pub(super) async fn get_live(reader: &Reader, node: &OverlayNode) -> Result<Option<StatefulSet>, Problem> {
+    let name = names::name(node);
+    let set = reader.get(names::namespace(node), name).await;
+    set.map_err(|error| Problem::request_failed("StatefulSet", name, &error))
+}
+
+/// The value of `spec.replicas`.
+pub(super) fn replicas(set: &StatefulSet) -> usize {
+    let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
+    usize::try_from(replicas.unwrap_or(0)).unwrap_or(0)
+}
+
+/// The partition of the rolling update. Kubernetes updates only the pods whose ordinal is at least this high.
+pub(super) fn partition(set: &StatefulSet) -> usize {
+    let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition);
+    usize::try_from(partition.unwrap_or(0)).unwrap_or(0)
+}
+
+/// The daemon's image in the pod template.
+pub(super) fn image(set: &StatefulSet) -> Option<&str> {
+    let pod = set.spec.as_ref()?.template.spec.as_ref()?;
+    let daemon = pod.containers.iter().find(|container| container.name == names::CONTAINER)?;
+    daemon.image.as_deref()
+}
+
+/// The revision of the pod template. None until the StatefulSet's controller has seen the latest spec.
+pub(super) fn latest_revision(set: &StatefulSet) -> Option<&str> {
+    let status = set.status.as_ref()?;
+    if status.observed_generation < set.metadata.generation {
+        return None;
+    }
+    status.update_revision.as_deref()
+}

@@ -1,0 +1,181 @@
+//! Takes a snapshot of a mesh, from which the other modules decide without any further I/O.
+//!
+//! Neither Kubernetes nor the daemons know enough alone. An unready pod may hold an overloaded daemon with data, and a
+//! running pod may be on a node that is gone. A [`Member`] combines the state of a pod with the report of its daemon.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+
+use crate::api::OverlayNode;
+use crate::build::{labels, names};
+use crate::controllers::dereference::Reader;
+use crate::controllers::mesh::daemons::{self, Report};
+use crate::controllers::problem::Problem;
+use crate::daemon_admin::values::ValueReport;
+
+/// How long a pod may take to become ready or to terminate, before the operator assumes that it won't. This is shorter
+/// than the time for which a new daemon waits for its sessions.
+const TRANSITION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+
+/// A pod that is coming or going.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transition {
+    /// The pod was created less than [`TRANSITION_TIMEOUT`] ago, and is not ready yet.
+    Created,
+    /// The pod is being deleted.
+    Terminating,
+    /// The pod should have terminated more than [`TRANSITION_TIMEOUT`] ago, as happens on a lost node.
+    StuckTerminating,
+}
+
+/// One ordinal of a StatefulSet, with or without a pod.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Member {
+    /// The name of the pod.
+    pub name: String,
+    /// None if there is no pod, or if it is being deleted.
+    pub pod: Option<Pod>,
+    pub transition: Option<Transition>,
+    /// Kubernetes says that the daemon runs, so it may hold messages.
+    pub is_running: bool,
+    /// The daemon is ready, which implies that it has the recent messages of its peers.
+    pub is_ready: bool,
+    /// The daemon is not ready, and either doesn't run or has run for less than [`TRANSITION_TIMEOUT`].
+    pub is_starting: bool,
+    /// The daemon's container has been restarted in this pod.
+    pub has_crashed: bool,
+    /// Kubernetes has marked the pod as unready, although its kubelet last said that the daemon is ready.
+    pub is_on_lost_node: bool,
+    /// None if the daemon was asked and did not answer. A daemon that was not asked has an empty report.
+    pub report: Option<Report>,
+}
+
+impl Member {
+    fn new(name: String, pod: Option<Pod>, report: Option<Report>, now: Timestamp) -> Self {
+        let is_recent = |time: Timestamp| now.duration_since(time) < TRANSITION_TIMEOUT;
+        let without_pod = Self { name, is_starting: true, report, ..Self::default() };
+        let Some(pod) = pod else { return without_pod };
+        if let Some(deadline) = &pod.metadata.deletion_timestamp {
+            let transition = if is_recent(deadline.0) { Transition::Terminating } else { Transition::StuckTerminating };
+            return Self { transition: Some(transition), ..without_pod };
+        }
+
+        let is_ready = is_ready(&pod);
+        let is_new = pod.creation_timestamp().is_some_and(|time| is_recent(time.0));
+        let container = daemons::container_status(&pod);
+        let running = container.and_then(|container| container.state.as_ref()?.running.as_ref());
+        let started_at = running.and_then(|running| running.started_at.as_ref());
+        Self {
+            transition: (is_new && !is_ready).then_some(Transition::Created),
+            is_running: is_ready || running.is_some(),
+            is_ready,
+            is_starting: !is_ready && started_at.is_none_or(|time| is_recent(time.0)),
+            has_crashed: container.is_some_and(|container| container.restart_count > 0),
+            is_on_lost_node: !is_ready && container.is_some_and(|container| container.ready),
+            pod: Some(pod),
+            ..without_pod
+        }
+    }
+
+    /// Whether the daemon takes part in the mesh.
+    ///
+    /// A daemon that doesn't answer may only be busy, so it counts as alive unless its node is lost too.
+    pub(super) fn is_alive(&self) -> bool {
+        let is_gone = self.is_on_lost_node && self.is_silent();
+        self.is_running && !is_gone
+    }
+
+    /// Whether the daemon was asked for its report and did not answer.
+    pub(super) fn is_silent(&self) -> bool {
+        self.report.is_none()
+    }
+
+    pub(super) fn is_in_transition(&self) -> bool {
+        self.transition.is_some()
+    }
+
+    /// Whether the pod is in a transition that can be expected to end by itself.
+    pub(super) fn will_settle(&self) -> bool {
+        matches!(self.transition, Some(Transition::Created | Transition::Terminating))
+    }
+
+    pub(super) fn sessions(&self) -> Option<usize> {
+        self.report?.sessions
+    }
+
+    /// Whether the daemon is known to be a keeper of any object.
+    pub(super) fn keeps_objects(&self) -> bool {
+        self.report.is_some_and(|report| report.kept_objects > 0)
+    }
+
+    /// Whether the daemon is known to have the only copy of an object.
+    pub(super) fn has_only_copies(&self) -> bool {
+        self.report.is_some_and(|report| report.only_copies > 0)
+    }
+
+    pub(super) fn values(&self) -> Option<ValueReport> {
+        self.report?.values
+    }
+
+    /// The hash of the settings that the daemon reads only when it starts, such as its tenants.
+    pub(super) fn restart_hash(&self) -> Option<&String> {
+        self.pod.as_ref()?.annotations().get(labels::RESTART_HASH)
+    }
+}
+
+/// The members of the mesh, indexed by ordinal. There are at least `replicas` of them, and more while pods
+/// with higher ordinals still exist.
+///
+/// # Errors
+/// The pods cannot be listed.
+pub(super) async fn members(reader: &Reader, node: &OverlayNode, replicas: usize) -> Result<Vec<Member>, Problem> {
+    let name = names::name(node);
+    let pods = list_pods(reader, names::namespace(node), name).await?;
+    // A terminating daemon is asked only if it is the last one, since no other could report what is lost with it.
+    let asked: Vec<&Pod> = pods.iter().filter(|pod| !is_terminating(pod) || pods.len() == 1).collect();
+    let mut reports = daemons::reports(node, &asked).await;
+
+    let mut pods_by_ordinal = BTreeMap::new();
+    for pod in pods {
+        if let Some(ordinal) = ordinal_of(&pod, name) {
+            pods_by_ordinal.insert(ordinal, pod);
+        }
+    }
+    let ordinals_in_use = pods_by_ordinal.last_key_value().map_or(0, |(highest, _)| highest + 1);
+
+    let now = Timestamp::now();
+    let mut members = Vec::new();
+    for ordinal in 0..replicas.max(ordinals_in_use) {
+        let pod_name = format!("{name}-{ordinal}");
+        let pod = pods_by_ordinal.remove(&ordinal);
+        let report = reports.remove(&pod_name).unwrap_or(Some(Report::default()));
+        members.push(Member::new(pod_name, pod, report, now));
+    }
+    Ok(members)
+}
+
+/// Lists the pods of the StatefulSet `name`.
+///
+/// # Errors
+/// The request fails.
+pub(super) async fn list_pods(reader: &Reader, namespace: &str, name: &str) -> Result<Vec<Pod>, Problem> {
+    reader.pods(namespace, name).await.map_err(|error| Problem::request_failed("StatefulSet", name, &error))
+}
+
+fn ordinal_of(pod: &Pod, set_name: &str) -> Option<usize> {
+    let pod_name = pod.name_any();
+    let digits = pod_name.strip_prefix(set_name)?.strip_prefix('-')?;
+    digits.parse::<u16>().ok().map(usize::from)
+}
+
+pub(super) fn is_ready(pod: &Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+pub(super) fn is_terminating(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some()
+}

@@ -1,0 +1,140 @@
+//! Which sidecar new pods of applications get, how many have it, and what to do about the others.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::core::PartialObjectMeta;
+use kube::{Resource, ResourceExt};
+
+use crate::api::{OverlayNode, SidecarStatus};
+use crate::build::{self, labels};
+
+/// What a pod's annotation says about its sidecar.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Current,
+    Outdated,
+    /// It was created without injection.
+    Missing,
+    /// It uses the network of its node.
+    HostNetwork,
+}
+
+/// The sidecar for new pods. It has the container of `latest` only once a daemon was ready with its image: a pod with an
+/// image that cannot be pulled never starts, not even after the spec is corrected.
+///
+/// # Errors
+/// As [`build::sidecar`].
+pub(crate) fn handed_out(
+    node: &OverlayNode,
+    latest: SidecarStatus,
+    is_proven: bool,
+) -> Result<Option<SidecarStatus>, serde_json::Error> {
+    let pull = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
+        (container.image.clone(), container.image_pull_policy.clone(), image_pull_secrets.clone())
+    };
+    let is_default_image =
+        node.spec.image.iter().all(|i| i.repository.is_none() && i.tag.is_none() && i.digest.is_none());
+    Ok(match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
+        Some(previous) if !is_proven && pull(previous) != pull(&latest) => {
+            Some(build::sidecar_with_users_of(previous, node)?)
+        }
+        Some(_) => Some(latest),
+        // No daemon will try the image of a mesh without replicas. The installation's own is taken on trust.
+        None => (is_proven || node.spec.replicas == 0 && is_default_image).then_some(latest),
+    })
+}
+
+/// Fills in the counts and the message of `status` from the running pods that have the label.
+pub(crate) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a PartialObjectMeta<Pod>>) {
+    let whole = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+    let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
+    let versions: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
+    for application in &mut status.applications {
+        application.pods = whole(
+            versions.iter().filter(|version| version.is_some_and(|hash| hash == application.latest_hash())).count(),
+        );
+    }
+    let states: Vec<State> = versions.into_iter().map(|version| state(version, status)).collect();
+    let count = |wanted: State| states.iter().filter(|state| **state == wanted).count();
+    let [current, outdated, missing, host_network] =
+        [State::Current, State::Outdated, State::Missing, State::HostNetwork].map(count);
+    status.pods = whole(current + outdated);
+    status.outdated_pods = whole(outdated);
+    status.missing_pods = whole(missing + host_network);
+    let advice = [
+        (
+            outdated,
+            "with an older sidecar: restart them, for instance with kubectl rollout restart. If the sidecar is in their \
+             manifest, run overlay-operator inject on that again, and apply it. Run overlay-operator check first: a pod \
+             whose entry in spec.sidecar.applications was removed may not start again",
+        ),
+        (
+            missing,
+            "without a sidecar: create them again. If that does not help, injection is off in this cluster or \
+             namespace, and overlay-operator inject adds the sidecar to their manifest",
+        ),
+        (host_network, "without a sidecar, because they use hostNetwork: remove hostNetwork, or the label"),
+    ];
+    let advice = advice.into_iter().filter(|(pods, _)| *pods > 0).map(|(pods, text)| format!("pods {text} ({pods})"));
+    let message = advice.collect::<Vec<_>>().join("; ");
+    status.message = (!message.is_empty()).then_some(message);
+}
+
+fn state(annotation: Option<&String>, status: &SidecarStatus) -> State {
+    match annotation {
+        None => State::Missing,
+        Some(text) if *text == status.hash || status.applications.iter().any(|own| own.latest_hash() == text) => {
+            State::Current
+        }
+        Some(text) if text == labels::NO_SIDECAR_ON_HOST_NETWORK => State::HostNetwork,
+        Some(_) => State::Outdated,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn status() -> SidecarStatus {
+        serde_json::from_value(json!({
+            "pods": 0, "outdatedPods": 0, "missingPods": 0, "hash": "new", "container": { "name": "overlay-sidecar" },
+            "volumes": [], "env": [], "volumeMounts": [],
+        }))
+        .unwrap()
+    }
+
+    fn pod(annotation: Option<&str>, deleted: bool) -> PartialObjectMeta<Pod> {
+        let annotations = annotation.map(|text| json!({ labels::SIDECAR_STATUS: text }));
+        let deleted = deleted.then_some("2027-01-01T00:00:00Z");
+        serde_json::from_value(json!({
+            "apiVersion": "v1", "kind": "Pod",
+            "metadata": { "name": "app", "annotations": annotations, "deletionTimestamp": deleted },
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn pods_are_counted_with_advice() {
+        let host_network = Some(labels::NO_SIDECAR_ON_HOST_NETWORK);
+        let table = [
+            (vec![pod(Some("new"), false), pod(None, true)], [1, 0, 0], vec![]),
+            (vec![pod(Some("new"), false), pod(Some("old"), false)], [2, 1, 0], vec!["older sidecar: restart them"]),
+            (
+                vec![pod(None, false), pod(None, false), pod(host_network, false)],
+                [0, 0, 3],
+                vec!["without a sidecar: create them again", "(2)", "hostNetwork", "(1)"],
+            ),
+        ];
+        for (pods, counts, parts) in table {
+            let mut status = status();
+            count_pods(&mut status, pods.iter());
+            assert_eq!([status.pods, status.outdated_pods, status.missing_pods], counts);
+            let message = status.message.unwrap_or_default();
+            assert!(
+                parts.iter().all(|part| message.contains(part)) && message.is_empty() == parts.is_empty(),
+                "{message}"
+            );
+        }
+    }
+}

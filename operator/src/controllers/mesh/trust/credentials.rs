@@ -1,0 +1,157 @@
+//! The certificates and tokens of an OverlayNode and its clients: reuses what its Secrets hold, and issues what
+//! is missing, invalid or due for renewal.
+//!
+//! Renewal is due after a third of a lifetime, and whenever the CA, the token root, the identity or
+//! the tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no
+//! writes.
+
+pub(crate) mod clients;
+mod stored;
+mod subject;
+
+use std::time::SystemTime;
+
+use k8s_openapi::api::core::v1::Secret;
+use overlay_core::grant::TOKEN_VERSION;
+use serde_json::Value;
+
+use self::clients::ValidClient;
+use self::stored::{Certificate, bytes, reusable_certificate, text};
+pub(crate) use self::subject::Subject;
+use super::tls_source::CertificateMode;
+use crate::build::{self, Credentials, TlsSecret};
+use crate::controllers::dereference::ExistingSecrets;
+use crate::key_secrets::InstallationKeys;
+use crate::trust::{TokenPair, TrustError, allows_objects, token_version};
+
+/// Valid credentials. No `Debug`: they contain private keys.
+pub(crate) struct ValidCredentials {
+    /// The contents of the Secrets.
+    pub credentials: Credentials,
+    /// When the first of them is due for renewal.
+    pub renew_at: SystemTime,
+    /// When the certificate expires that the pods share, if they do.
+    pub not_after: Option<SystemTime>,
+    /// Certificates that were issued now, rather than reused.
+    pub issued_certificates: u64,
+    /// Tokens that were issued now, rather than reused. Those of the daemons count as one.
+    pub issued_tokens: u64,
+}
+
+/// Returns valid credentials for `subject`: from `existing` where possible, else new ones.
+///
+/// # Errors
+/// Signing fails.
+pub(crate) fn reuse_or_issue(
+    existing: &ExistingSecrets,
+    keys: &InstallationKeys,
+    subject: Subject<'_>,
+    now: SystemTime,
+) -> Result<ValidCredentials, TrustError> {
+    let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, subject, now));
+    // Pods that run may read no other version.
+    let version = subject.token_version.or(stored_token_version(existing)).unwrap_or(TOKEN_VERSION);
+    let reusable = reusable.filter(|tokens| tokens.pair.version == version);
+    let issued_tokens = reusable.is_none();
+    let tokens = reusable.map_or_else(|| Tokens::issue(keys, subject, version, now), Ok)?;
+
+    let mut certificate = None;
+    let mut issued_certificate = false;
+    if subject.mode == CertificateMode::Shared {
+        let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, keys, subject.id, now));
+        issued_certificate = reusable.is_none();
+        certificate = Some(reusable.map_or_else(|| Certificate::issue(&keys.ca, subject.id, now), Ok)?);
+    }
+    // From before each pod had its own certificate.
+    let has_unused_key = subject.mode == CertificateMode::PerPod { complete: true } && holds_key(existing, subject.uid);
+
+    let clients = subject
+        .clients
+        .iter()
+        .map(|client| clients::reuse_or_issue(existing.clients.get(&client.secret), keys, subject, client, now));
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+
+    let certificate_due = certificate.as_ref().map(|certificate| certificate.renew_at);
+    let due = clients.iter().map(|client| client.renew_at).chain(certificate_due);
+    let issued = |is_issued: fn(&ValidClient) -> bool| clients.iter().filter(|client| is_issued(client)).count() as u64;
+    Ok(ValidCredentials {
+        renew_at: due.fold(tokens.pair.renew_at, SystemTime::min),
+        not_after: certificate.as_ref().map(|certificate| certificate.not_after),
+        issued_certificates: u64::from(issued_certificate) + issued(|client| client.issued_certificate),
+        issued_tokens: u64::from(issued_tokens) + issued(|client| client.issued_token),
+        credentials: Credentials {
+            tls_secret: match certificate {
+                Some(Certificate { certificate, key, .. }) => {
+                    TlsSecret::Present { certificate: certificate.into(), key: key.as_bytes().to_vec() }
+                }
+                None if has_unused_key => TlsSecret::Cleared,
+                None => TlsSecret::Absent,
+            },
+            ca: keys.ca_bundle.clone().into(),
+            token_keys: tokens.verification_keys.into(),
+            peer_token: tokens.pair.peer().as_bytes().to_vec(),
+            peer_token_versions: tokens.pair.peer_versions.each_ref().map(|token| token.as_bytes().to_vec()),
+            local_token: tokens.pair.local.as_bytes().to_vec(),
+            clients: clients.into_iter().map(|client| client.credentials).collect(),
+        },
+    })
+}
+
+/// The version of the token that daemons of version 0.1 present.
+#[must_use]
+pub(crate) fn stored_token_version(existing: &ExistingSecrets) -> Option<u16> {
+    text(existing.token.as_ref()?, build::PEER_TOKEN).map(token_version)
+}
+
+/// Whether the stored token for the daemons' sockets has rights for objects, which version 0.1 doesn't know.
+#[must_use]
+pub(crate) fn stored_token_allows_objects(existing: &ExistingSecrets) -> bool {
+    existing.token.as_ref().and_then(|secret| text(secret, build::LOCAL_TOKEN)).is_some_and(allows_objects)
+}
+
+/// Whether the Secret NAME-tls holds a private key and belongs to the OverlayNode `uid`.
+fn holds_key(existing: &ExistingSecrets, uid: &str) -> bool {
+    existing.tls.as_ref().is_some_and(|secret| {
+        let mut owners = secret.metadata.owner_references.iter().flatten();
+        let is_owned = owners.any(|owner| owner.controller == Some(true) && owner.uid == uid);
+        is_owned && bytes(secret, build::TLS_KEY).is_some_and(|key| !key.is_empty())
+    })
+}
+
+/// Tokens, with the JSON Web Key Set that verifies them.
+struct Tokens {
+    pair: TokenPair,
+    verification_keys: String,
+}
+
+impl Tokens {
+    fn issue(keys: &InstallationKeys, subject: Subject<'_>, version: u16, now: SystemTime) -> Result<Self, TrustError> {
+        let pair = TokenPair::mint(
+            &keys.tokens,
+            subject.id,
+            subject.tenants,
+            (version, subject.allows_objects_and_values()),
+            now,
+        )?;
+        Ok(Self { pair, verification_keys: keys.token_keys.clone() })
+    }
+}
+
+fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_>, now: SystemTime) -> Option<Tokens> {
+    let json = |text: &str| serde_json::from_str::<Value>(text).ok();
+    let verification_keys = text(secret, build::TOKEN_KEYS)?;
+    if json(verification_keys)? != json(&keys.token_keys)? {
+        return None;
+    }
+    let peer = text(secret, build::PEER_TOKEN)?;
+    let local = text(secret, build::LOCAL_TOKEN)?;
+    let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
+    let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
+    (now < pair.renew_at
+        && pair.peer() == peer
+        && pair.allows_objects_and_values == subject.allows_objects_and_values())
+    .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
+}
+
+#[cfg(test)]
+mod tests;

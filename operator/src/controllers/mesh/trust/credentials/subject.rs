@@ -1,0 +1,30 @@
+//! Whom credentials are for.
+
+use overlay_core::identity::{SpiffeId, TenantId};
+
+use crate::build::MeshClient;
+use crate::controllers::mesh::trust::tls_source::CertificateMode;
+
+/// Whose credentials they are.
+#[derive(Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    /// The UID of the OverlayNode.
+    pub uid: &'a str,
+    /// Its identity.
+    pub id: &'a SpiffeId,
+    /// The tenants whose messages it may carry.
+    pub tenants: &'a [TenantId],
+    /// How its pods get their certificates.
+    pub mode: CertificateMode,
+    /// Its clients in other pods.
+    pub clients: &'a [MeshClient<'a>],
+    /// The version of the tokens for daemons that read only one. None keeps the one that they have.
+    pub token_version: Option<u16>,
+}
+
+impl Subject<'_> {
+    /// Whether tokens may allow objects and values. Daemons of version 0.1 reject a token that does.
+    pub(super) fn allows_objects_and_values(self) -> bool {
+        self.token_version.is_none()
+    }
+}

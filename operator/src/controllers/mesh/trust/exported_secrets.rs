@@ -1,0 +1,122 @@
+//! The credentials of applications in other namespaces than their mesh.
+//!
+//! Both sides have to agree: the mesh lists the application, and a pod in its namespace asks for the mesh. Nothing
+//! in that namespace can stop the mesh, so problems are warnings. An owner must be in the same namespace: the Secret
+//! belongs to the application's ServiceAccount, and `status.exportedSecrets` says which ones to delete.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+
+use super::credentials::{Subject, clients};
+use super::distributed::Exported;
+use crate::api::OverlayNode;
+use crate::build::{self, SidecarUser, labels, names};
+use crate::controllers::diff::{DesiredObject, is_subset};
+use crate::controllers::mesh::context::Context;
+use crate::controllers::problem::{describe, quote};
+use crate::k8s::kind::ObjectKind;
+use crate::key_secrets::InstallationKeys;
+
+/// Characters of a label's value, at most.
+const MAX_LABEL: usize = 63;
+
+/// Renews the Secrets in other namespaces. If the spec `is_applied`, also creates and deletes them.
+pub(crate) async fn export(
+    context: &Context,
+    node: &OverlayNode,
+    keys: &InstallationKeys,
+    subject: Subject<'_>,
+    is_applied: bool,
+) -> Exported {
+    let secrets: BTreeSet<String> = node.status.iter().flat_map(|status| status.exported_secrets.clone()).collect();
+    let mut removed = secrets.clone();
+    let mut exported = Exported { secrets, ..Exported::default() };
+    for user in build::sidecar_users(node).filter(|user| user.namespace() != names::namespace(node)) {
+        let id = format!("{}/{}", user.namespace(), user.secret());
+        if !removed.remove(&id) && !is_applied {
+            continue;
+        }
+        match write(context, user, keys, subject).await {
+            Ok(true) => drop(exported.secrets.insert(id)),
+            Ok(false) => drop(exported.secrets.remove(&id)),
+            Err(cause) => {
+                let failure = format!("Secret {id}: {}", quote(&cause));
+                exported.warnings.push(format!("spec.sidecar.applications: {failure}"));
+                if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
+                    exported.renewal_failure = Some(failure);
+                }
+            }
+        }
+    }
+    for id in removed.into_iter().filter(|_| is_applied) {
+        match delete(context, node, &id).await {
+            Ok(()) => drop(exported.secrets.remove(&id)),
+            Err(error) => exported.warnings.push(format!("cannot delete Secret {id}: {}", quote(&describe(&error)))),
+        }
+    }
+    exported
+}
+
+/// Writes the Secret of an application if it is due. Returns whether it exists.
+async fn write(
+    Context { reader, writer, metrics, .. }: &Context,
+    user: SidecarUser<'_>,
+    keys: &InstallationKeys,
+    subject: Subject<'_>,
+) -> Result<bool, String> {
+    let namespace = user.namespace();
+    let reference = names::reference(user.node, user.namespace());
+    if !reader.scope.contains(namespace) {
+        return Err("the operator does not manage this namespace: add it to the chart's value namespaces".to_owned());
+    }
+    if reference.len() > MAX_LABEL {
+        return Err(format!("{reference} is too long for the label of a pod: give the OverlayNode a shorter name"));
+    }
+    let existing = reader.secret(namespace, &user.secret()).await.map_err(|error| describe(&error))?;
+    match &existing {
+        Some(secret) if !is_of(user.node, secret) => return Err("it belongs to something else: rename that".to_owned()),
+        None if !reader
+            .caches
+            .applications(user.node)
+            .iter()
+            .any(|pod| pod.namespace().as_deref() == Some(namespace)) =>
+        {
+            return Ok(false);
+        }
+        Some(_) | None => {}
+    }
+    let Some(application) = user.application else { return Ok(false) };
+    let account = reader.get::<ServiceAccount>(namespace, &application.service_account).await;
+    let Some(account) = account.map_err(|error| describe(&error))? else { return Ok(existing.is_some()) };
+
+    let client = user.client(subject.id).map_err(|error| error.to_string())?;
+    let valid = clients::reuse_or_issue(existing.as_ref(), keys, subject, &client, SystemTime::now());
+    let valid = valid.map_err(|error| error.to_string())?;
+    metrics.certificates.inc_by(valid.issued_certificate.into());
+    metrics.tokens.inc_by(valid.issued_token.into());
+    let mut secret = build::client_secret(user.node, &valid.credentials, keys.ca_bundle.as_bytes());
+    secret.metadata.namespace = Some(namespace.to_owned());
+    secret.metadata.labels = Some(labels::labels(&reference));
+    secret.metadata.owner_references = Some(account.owner_ref(&()).into_iter().collect());
+    let desired = DesiredObject::new(ObjectKind::Secret, &secret).map_err(|problem| problem.message)?;
+    if !is_subset(&desired.manifest, &json!(existing)) {
+        writer.apply(namespace, &desired).await.map_err(|error| describe(&error))?;
+    }
+    Ok(true)
+}
+
+async fn delete(Context { reader, writer, .. }: &Context, node: &OverlayNode, id: &str) -> Result<(), kube::Error> {
+    let Some((namespace, name)) = id.split_once('/').filter(|(at, _)| reader.scope.contains(at)) else { return Ok(()) };
+    match reader.secret(namespace, name).await?.filter(|secret| is_of(node, secret)) {
+        Some(secret) => writer.delete_unused(ObjectKind::Secret, &secret).await,
+        None => Ok(()),
+    }
+}
+
+fn is_of(node: &OverlayNode, secret: &Secret) -> bool {
+    secret.labels().get(labels::NAME) == Some(&names::reference(node, &secret.namespace().unwrap_or_default()))
+}

@@ -1,0 +1,96 @@
+//! Keeps certificates and tokens valid, also while the spec is not applied because of a problem or a pause: the daemons
+//! that run would stop within a day.
+
+use std::time::SystemTime;
+
+use kube::ResourceExt;
+use overlay_core::identity::{SpiffeId, TenantId};
+
+use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
+use super::distributed::Distributed;
+use super::distribution::distribute;
+use super::tls_source::{CertificateMode, source_of_set};
+use crate::api::OverlayNode;
+use crate::build::{self, Layout, names};
+use crate::controllers::apply::apply_changes;
+use crate::controllers::dereference::{ExistingSecrets, PodCounts, is_controlled_by};
+use crate::controllers::diff::DesiredObject;
+use crate::controllers::mesh::context::Context;
+use crate::controllers::mesh::rolling::earlier_daemons;
+use crate::controllers::problem::{Problem, Reason};
+use crate::k8s::kind::ObjectKind;
+use crate::key_secrets::InstallationKeys;
+use crate::trust::{ClientToken, TrustError};
+
+/// Reuses or issues credentials, and counts the new ones.
+///
+/// # Errors
+/// A token would be too long, or signing fails.
+pub(crate) fn credentials_for(
+    context: &Context,
+    existing: &ExistingSecrets,
+    keys: &InstallationKeys,
+    subject: Subject<'_>,
+) -> Result<ValidCredentials, Problem> {
+    let credentials = reuse_or_issue(existing, keys, subject, SystemTime::now()).map_err(|error| match error {
+        TrustError::TokenTooLong { .. } => Problem::invalid_spec(&error),
+        _ => Problem { reason: Reason::CaInvalid, message: format!("cannot issue certificate and tokens: {error}") },
+    })?;
+    context.metrics.certificates.inc_by(credentials.issued_certificates);
+    context.metrics.tokens.inc_by(credentials.issued_tokens);
+    Ok(credentials)
+}
+
+/// The result of [`renew`].
+#[derive(Clone, Debug)]
+pub(crate) struct Renewed {
+    /// When the certificate expires that the pods share, if they do.
+    pub not_after: Option<SystemTime>,
+    /// For which keys.
+    pub distributed: Distributed,
+}
+
+/// Renews what is due in the Secrets of a mesh that was applied before, and the CA in its ConfigMap.
+/// Tokens get the permissions of the current spec. If the keys have changed, [`distribute`] also annotates the daemons'
+/// pods, or deletes those of a revoked CA.
+///
+/// # Errors
+/// The first Secret that cannot be renewed. All others were.
+pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Option<Renewed>, Problem> {
+    let existing = context.reader.existing(node).await?;
+    let set = existing.stateful_set.as_deref();
+    let secrets = &existing.secrets;
+    // Pods may outlive their StatefulSet.
+    let reported = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
+    let Some(source) = set.map(source_of_set).or(reported) else { return Ok(None) };
+    // The daemons may carry other tenants than those of the spec.
+    let of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
+    let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(of_spec);
+    let keys = context.installation.keys().await?;
+    let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
+    let uid = node.uid().unwrap_or_default();
+    let mode = CertificateMode::new(source, set);
+    let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
+    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
+
+    let mut problems = Vec::new();
+    let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
+    let accepted: Vec<SpiffeId> = existing.stored_setting("clients").unwrap_or_default();
+    clients.retain(|client| secrets.clients.contains_key(&client.secret) || accepted.contains(&client.client.id));
+    clients.retain(|client| {
+        let token = ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now());
+        token.map_err(|error| problems.push(Problem::invalid_spec(&error))).is_ok()
+    });
+    let valid = credentials_for(context, secrets, &keys, Subject { clients: &clients, ..daemons })?;
+    for secret in build::secrets(node, &valid.credentials) {
+        let desired = [DesiredObject::new(ObjectKind::Secret, &secret)?];
+        let pods = &mut PodCounts::default();
+        problems.extend(apply_changes(&context.reader, &context.writer, node, secrets, &desired, pods).await.err());
+    }
+    if let Some(config) = existing.config_map.as_deref().filter(|config| is_controlled_by(*config, node)) {
+        let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
+        problems.extend(replaced.err().map(|error| Problem::request_failed("ConfigMap", &config.name_any(), &error)));
+    }
+    let distributed = distribute(context, node, &keys, daemons, false).await?;
+    problems.into_iter().next().map_or(Ok(Some(Renewed { not_after: valid.not_after, distributed })), Err)
+}

@@ -1,0 +1,103 @@
+//! Turns a spec into the configuration of its daemons, and checks that they will accept it.
+//!
+//! The API server has checked the spec already, but perhaps with an older CRD. Without this check,
+//! pods would restart with a configuration that they reject.
+
+use overlay_core::config::{self, DaemonConfig, PeersConfig};
+use overlay_core::identity::SpiffeId;
+
+use crate::api::{OverlayNode, TlsSource};
+use crate::build::{self, Layout, names};
+use crate::controllers::problem::Problem;
+
+/// The configuration of an OverlayNode's daemons, which they accept.
+pub(crate) struct ValidatedNode {
+    /// The OverlayNode's identity.
+    pub identity: SpiffeId,
+    /// The daemons' common configuration.
+    pub config: DaemonConfig,
+    /// The peers of each daemon, by ordinal.
+    pub peers: Vec<PeersConfig>,
+}
+
+/// Validates the spec of `node`. `pod_identities` says whether peers are configured with the
+/// identities of their pods, rather than with the OverlayNode's.
+///
+/// # Errors
+/// Daemons would reject the configuration.
+pub(crate) fn validate(
+    node: &OverlayNode,
+    trust_domain: &str,
+    tls_source: TlsSource,
+    pod_identities: bool,
+    first_newcomer: Option<u32>,
+) -> Result<ValidatedNode, Problem> {
+    check_sidecar_resources(node)?;
+    let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
+    let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
+    config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
+    config.applications = build::applications(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
+    let identities = (0..names::replicas(node)).map(|ordinal| match pod_identities {
+        true => identity.pod(&names::daemon(node, ordinal)),
+        false => Ok(identity.clone()),
+    });
+    let identities: Vec<SpiffeId> = identities.collect::<Result<_, _>>().map_err(|e| Problem::invalid_spec(&e))?;
+    let identity_of = |ordinal: u32| identities.get(ordinal as usize).unwrap_or(&identity).clone();
+    let address_of = |ordinal| names::pod_address(node, ordinal);
+    let peers = build::peers_configs(node, first_newcomer, &identity, identity_of, address_of);
+    check(&config, &peers)?;
+    Ok(ValidatedNode { identity, config, peers })
+}
+
+/// These names become keys in the status, which the API server refuses as a whole if one is too long or unprintable.
+fn check_sidecar_resources(node: &OverlayNode) -> Result<(), Problem> {
+    // A domain, a slash and a name.
+    const MAX_NAME: usize = 253 + 1 + 63;
+    let resources = node.spec.sidecar.iter().flat_map(|sidecar| &sidecar.resources);
+    let mut names = resources.flat_map(|resources| resources.limits.keys().chain(resources.requests.keys()));
+    if names.all(|name| name.len() <= MAX_NAME && name.bytes().all(|byte| byte.is_ascii_graphic())) {
+        return Ok(());
+    }
+    Err(Problem::invalid_spec(
+        &"spec.sidecar.resources: a key is no name of a resource: write cpu or memory, for example",
+    ))
+}
+
+/// Parses the files as a daemon does.
+fn check(config: &DaemonConfig, peers: &[PeersConfig]) -> Result<(), Problem> {
+    let join = |errors: Vec<config::ConfigError>| {
+        Problem::invalid_spec(&errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+    };
+    config::parse_daemon(&config.to_toml().map_err(|e| Problem::invalid_spec(&e))?).map_err(join)?;
+    // The peers files differ only in which replicas they name, so one is enough.
+    if let Some(first) = peers.first() {
+        config::parse_peers_for(&first.to_toml().map_err(|e| Problem::invalid_spec(&e))?, Some(config))
+            .map_err(join)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::controllers::problem::Reason;
+
+    /// The CRD's schema accepts some addresses that daemons reject.
+    #[test]
+    fn a_configuration_that_daemons_reject_is_invalid() {
+        for (address, rejected) in [("[::1]:9500", false), ("[::1::2]:9500", true)] {
+            let node: OverlayNode = serde_json::from_value(json!({
+                "apiVersion": "overlay.rustyonions.io/v1alpha1",
+                "kind": "OverlayNode",
+                "metadata": { "name": "mesh", "namespace": "a" },
+                "spec": { "replicas": 2, "peers": { "static": [{ "name": "far", "address": address }] } },
+            }))
+            .unwrap();
+            let problem = validate(&node, "overlay.local", TlsSource::SelfManaged, false, None).err();
+            assert_eq!(problem.as_ref().map(|p| p.reason), rejected.then_some(Reason::InvalidSpec), "{address}");
+            assert!(problem.is_none_or(|p| p.message.contains("address")));
+        }
+    }
+}

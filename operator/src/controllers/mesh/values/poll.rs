@@ -1,0 +1,121 @@
+//! Asks the daemons of each mesh about their values, and remembers the answers until the next poll is due.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kube::runtime::reflector::ObjectRef;
+use tokio::time::Instant;
+
+use crate::api::OverlayNode;
+use crate::build::names;
+use crate::controllers::dereference::{PodCounts, Reader};
+use crate::controllers::mesh::daemons;
+use crate::controllers::problem::Problem;
+use crate::daemon_admin::values::{ValueReport, restored_keys};
+
+/// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
+const INTERVAL: Duration = Duration::from_secs(30);
+const PODS_PER_INTERVAL: u32 = 100;
+/// The most daemons of a mesh that are asked. Each has all values.
+const MAX_ASKED: usize = 32;
+
+/// The result of a poll.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answers {
+    pub reports: Vec<ValueReport>,
+    /// A daemon has started, and does not answer.
+    pub has_silent_daemon: bool,
+    /// The delay before the next poll. None if no daemon has started.
+    pub next: Option<Duration>,
+}
+
+impl Answers {
+    /// Whether a daemon has said that it has values which no source brings back.
+    pub(crate) fn has_values_without_source(&self) -> bool {
+        self.reports.iter().any(ValueReport::has_values_without_source)
+    }
+}
+
+/// What makes a poll due at once when it changes.
+#[derive(PartialEq)]
+struct Occasion {
+    uid: Option<String>,
+    generation: Option<i64>,
+    are_all_ready: bool,
+    is_none_ready: bool,
+    restored_keys: u64,
+}
+
+struct LastPoll {
+    occasion: Occasion,
+    due: Instant,
+    answers: Answers,
+}
+
+/// The last poll of each OverlayNode. Those of deleted ones are removed when another is added.
+#[derive(Default)]
+pub(crate) struct ValuePolls(Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>);
+
+impl ValuePolls {
+    /// What the daemons of `node` say now, or have said a short while ago.
+    ///
+    /// # Errors
+    /// The pods cannot be listed.
+    pub(crate) async fn answers(
+        &self,
+        reader: &Reader,
+        node: &OverlayNode,
+        pods: PodCounts,
+    ) -> Result<Answers, Problem> {
+        let key = ObjectRef::from_obj(node);
+        if pods.existing == 0 {
+            self.lock().remove(&key);
+            return Ok(Answers::default());
+        }
+        let occasion = Occasion {
+            uid: node.metadata.uid.clone(),
+            generation: node.metadata.generation,
+            are_all_ready: pods.ready >= pods.existing,
+            is_none_ready: pods.ready == 0,
+            restored_keys: restored_keys(node),
+        };
+        if let Some(answers) = self.recent(&key, &occasion) {
+            return Ok(answers);
+        }
+        let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL);
+        let answers = poll(reader, node, interval).await?;
+        let mut polls = self.lock();
+        if !polls.contains_key(&key) {
+            polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
+        }
+        polls.insert(key, LastPoll { occasion, due: Instant::now() + interval, answers: answers.clone() });
+        Ok(answers)
+    }
+
+    fn recent(&self, key: &ObjectRef<OverlayNode>, occasion: &Occasion) -> Option<Answers> {
+        let polls = self.lock();
+        let last = polls.get(key).filter(|last| last.occasion == *occasion)?;
+        let left = last.due.checked_duration_since(Instant::now())?;
+        Some(Answers { next: last.answers.next.map(|_| left), ..last.answers.clone() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, LastPoll>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Daemons that are stopping are asked too: they may be the last ones that know of a value.
+async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result<Answers, Problem> {
+    let name = names::name(node);
+    let pods = reader.pods(names::namespace(node), name).await;
+    let pods = pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))?;
+    let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
+    let responses = daemons::reports(node, &asked).await;
+    let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
+    let is_silent = |name: &Option<String>| name.as_ref().and_then(|name| responses.get(name)) == Some(&None);
+    let has_silent_daemon =
+        asked.iter().any(|pod| pod.metadata.deletion_timestamp.is_none() && is_silent(&pod.metadata.name));
+    let next = (!asked.is_empty()).then_some(interval);
+    Ok(Answers { reports, has_silent_daemon, next })
+}

@@ -1,0 +1,116 @@
+//! `status.values`, which remembers enough to notice that the mesh has lost values. Performs no I/O.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+
+use crate::api::{OverlayNode, ValuesStatus};
+use crate::daemon_admin::values::{Trouble, ValueReport, troubles};
+
+/// What the status says about values.
+#[derive(Clone, Debug)]
+pub(crate) struct ValueState {
+    pub status: ValuesStatus,
+    pub troubles: Vec<Trouble>,
+}
+
+/// The state that follows from the `previous` one and the daemons' `reports`. None if the status stays as it is,
+/// because no daemon can tell.
+pub(crate) fn state(
+    node: &OverlayNode,
+    previous: Option<&ValuesStatus>,
+    reports: &[ValueReport],
+    now: Timestamp,
+) -> Option<ValueState> {
+    let is_stopped = node.spec.replicas == 0 && reports.is_empty() && previous.is_some();
+    if !is_stopped && !reports.iter().any(ValueReport::has_loaded) {
+        return None;
+    }
+    let mut status = next_status(previous.cloned().unwrap_or_default(), reports, now);
+    if is_stopped && status.has_keys_without_source {
+        status.has_keys_without_source = false;
+        status.lost_at = Timestamp::from_second(now.as_second()).ok().map(Time);
+    }
+    let troubles = troubles(node, reports, status.lost_at.as_ref().map(|time| time.0), now);
+    Some(ValueState { status, troubles })
+}
+
+fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) -> ValuesStatus {
+    let has_keys = reports.iter().any(ValueReport::has_values_without_source);
+    // Daemons that are cut off or have just started may disagree with the mesh for a while.
+    let complete: Vec<_> = reports.iter().filter(|report| report.is_complete()).collect();
+    if complete.is_empty() {
+        return ValuesStatus { has_keys_without_source: has_keys || previous.has_keys_without_source, ..previous };
+    }
+    let remembers_since = complete.iter().filter_map(|report| time(report.remembers_since?)).min();
+    let forgot_at = match (&previous.remembers_since, &remembers_since) {
+        (Some(before), Some(since)) => (since > before).then(|| since.clone()),
+        // Version 0.3 doesn't say since when it remembers. A key that is deleted or expires leaves a tombstone.
+        _ if reports.iter().all(|report| report.entries() == 0) => {
+            Timestamp::from_second(now.as_second()).ok().map(Time)
+        }
+        _ => None,
+    };
+    let lost_at = forgot_at.filter(|_| previous.has_keys_without_source).or(previous.lost_at);
+    ValuesStatus { has_keys_without_source: has_keys, remembers_since, lost_at }
+}
+
+fn time(seconds: u64) -> Option<Time> {
+    Timestamp::from_second(seconds.try_into().ok()?).ok().map(Time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Polls<'a> = &'a [&'a [ValueReport]];
+
+    /// The troubles after several polls, which are all at the time `now`.
+    fn after(polls: Polls<'_>, now: i64) -> Vec<Trouble> {
+        let node = OverlayNode::new("mesh", Default::default());
+        let now = Timestamp::from_second(now).unwrap();
+        let mut last: Option<ValueState> = None;
+        for reports in polls {
+            last = state(&node, last.as_ref().map(|last| &last.status), reports, now).or(last);
+        }
+        last.unwrap().troubles
+    }
+
+    #[test]
+    fn a_mesh_that_is_scaled_to_zero_has_lost_its_values() {
+        let mut node = OverlayNode::new("mesh", Default::default());
+        let now = Timestamp::from_second(2_000).unwrap();
+        let running = state(&node, None, &[ValueReport::healthy()], now).unwrap();
+        node.spec.replicas = 0;
+        let stopped = state(&node, Some(&running.status), &[], now).unwrap();
+        assert_eq!(stopped.status.lost_at, Some(Time(now)));
+    }
+
+    #[test]
+    fn a_loss_is_reported_only_if_values_without_a_source_are_forgotten() {
+        let full = ValueReport::healthy();
+        let sourced = ValueReport { without_source: Some(0), ..full };
+        let deleted = ValueReport { values: 0, tombstones: 10, ..sourced };
+        let restarted = ValueReport { values: 0, remembers_since: Some(2_000), ..sourced };
+        let loading = ValueReport { remembers_since: Some(0), is_current: false, ..restarted };
+        let rewritten = ValueReport { remembers_since: Some(2_000), ..full };
+        let old = ValueReport::of_version_0_3;
+        let cases: [(Polls<'_>, Option<i64>, &str); 11] = [
+            (&[&[full], &[], &[loading], &[restarted], &[rewritten]], Some(2_000), "all daemons have restarted"),
+            (&[&[full], &[rewritten]], Some(2_000), "some writes ended with their daemons"),
+            (&[&[full], &[full, loading], &[full, full]], None, "a rolling restart"),
+            (&[&[full], &[full, restarted], &[full, full]], None, "a new daemon has not met the others yet"),
+            (&[&[full], &[deleted]], None, "the keys were deleted"),
+            (&[&[full], &[deleted], &[restarted]], None, "they were deleted before the restart"),
+            (&[&[sourced], &[restarted]], None, "their source brings them back"),
+            (&[&[old(full)], &[old(restarted)]], Some(3_000), "daemons of version 0.3 have restarted"),
+            (&[&[old(full)], &[old(deleted)]], None, "their keys were deleted"),
+            (&[&[old(full)], &[old(full), full], &[full]], None, "they are upgraded"),
+            (&[&[old(full)], &[restarted]], Some(3_000), "they are upgraded all at once"),
+        ];
+        for (polls, lost_at, case) in cases {
+            let expected = lost_at.map(|at| Trouble::Lost(Timestamp::from_second(at).unwrap()));
+            assert_eq!(after(polls, 3_000), expected.as_slice(), "{case}");
+        }
+        assert_eq!(after(&[&[full], &[restarted]], 2_000 + 86_400), [], "a day later");
+    }
+}

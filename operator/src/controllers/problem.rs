@@ -1,0 +1,232 @@
+//! Problems of an OverlayNode, and the reasons that its conditions report.
+
+use crate::daemon_admin::values::Trouble;
+
+/// The reasons of an OverlayNode's conditions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// Every daemon is ready.
+    AllReady,
+    /// `spec.replicas` is 0, and no daemon runs.
+    ScaledToZero,
+    /// `spec.paused` is true.
+    Paused,
+    /// Pods are being created, updated or deleted.
+    Progressing,
+    /// The next daemon is not stopped until the mesh is whole without it.
+    WaitingForMesh,
+    /// All daemons are ready, but some still run an older configuration.
+    ConfigPending,
+    /// As [`Self::ConfigPending`], and the operator gets no answer from some daemons.
+    DaemonUnreachable,
+    /// All daemons were ready, and some no longer are.
+    DaemonsNotReady,
+    /// Something else owns an object with a name that the OverlayNode needs.
+    NameConflict,
+    /// Objects of a deleted OverlayNode with the same name still exist.
+    AwaitingCollection,
+    /// The configuration does not fit into a ConfigMap.
+    ConfigTooLarge,
+    /// The spec passed the CRD's schema, but daemons would reject the resulting configuration.
+    InvalidSpec,
+    /// The Secret of the CA or of the token root is missing while OverlayNodes depend on it.
+    CaMissing,
+    /// The CA or the token root cannot be used.
+    CaInvalid,
+    /// The cluster lacks a feature that the spec requires.
+    UnsupportedCluster,
+    /// The API server rejected an object as invalid.
+    Rejected,
+    /// A request to the API server failed; a retry may succeed.
+    ApplyFailed,
+    /// An image cannot be pulled.
+    ImagePullFailed,
+    /// A container crashes repeatedly.
+    CrashLooping,
+    /// A ResourceQuota prevents the creation of pods.
+    QuotaExceeded,
+    /// Pod Security, an admission policy or a webhook rejects pods.
+    AdmissionDenied,
+    /// Pods cannot be created for another reason.
+    PodsNotCreated,
+    /// The container runtime cannot create a container.
+    ContainerNotCreated,
+    /// A volume cannot be mounted.
+    VolumeNotMounted,
+    /// No node can run a pod.
+    Unschedulable,
+    /// Daemons run and report that they are not ready.
+    NotReady,
+    /// A Secret with certificates or tokens cannot be renewed.
+    RenewalFailed,
+    /// Certificates and tokens are valid.
+    Issued,
+    /// There is nothing left to do.
+    UpToDate,
+    /// Nothing has to be changed by a person.
+    NotStalled,
+    /// Nothing is wrong with the values.
+    Available,
+    /// Something is wrong with the values.
+    Values(Trouble),
+    /// All ConfigMaps are written, and all pods have applied their files.
+    FilesApplied,
+    /// That is not so yet, or the operator can't tell.
+    FilesPending,
+    /// A ConfigMap cannot be written.
+    FilesNotWritten,
+    /// A pod has refused a content.
+    FilesRefused,
+    /// A pod crashes or is unready since a change.
+    FilesUnhealthy,
+    /// Some pods are to try a content.
+    FilesRollingOut,
+    /// A content has failed in its rollout.
+    FilesRolledBack,
+}
+
+impl Reason {
+    /// The text in a condition.
+    #[must_use]
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::AllReady => "AllReady",
+            Self::ScaledToZero => "ScaledToZero",
+            Self::Paused => "Paused",
+            Self::Progressing => "Progressing",
+            Self::WaitingForMesh => "WaitingForMesh",
+            Self::ConfigPending => "ConfigPending",
+            Self::DaemonUnreachable => "DaemonUnreachable",
+            Self::DaemonsNotReady => "DaemonsNotReady",
+            Self::NameConflict => "NameConflict",
+            Self::AwaitingCollection => "AwaitingCollection",
+            Self::ConfigTooLarge => "ConfigTooLarge",
+            Self::InvalidSpec => "InvalidSpec",
+            Self::CaMissing => "CAMissing",
+            Self::CaInvalid => "CAInvalid",
+            Self::UnsupportedCluster => "UnsupportedCluster",
+            Self::Rejected => "Rejected",
+            Self::ApplyFailed => "ApplyFailed",
+            Self::ImagePullFailed => "ImagePullFailed",
+            Self::CrashLooping => "CrashLooping",
+            Self::QuotaExceeded => "QuotaExceeded",
+            Self::AdmissionDenied => "AdmissionDenied",
+            Self::PodsNotCreated => "PodsNotCreated",
+            Self::ContainerNotCreated => "ContainerNotCreated",
+            Self::VolumeNotMounted => "VolumeNotMounted",
+            Self::Unschedulable => "Unschedulable",
+            Self::NotReady => "NotReady",
+            Self::RenewalFailed => "RenewalFailed",
+            Self::Issued => "Issued",
+            Self::UpToDate => "UpToDate",
+            Self::NotStalled => "NotStalled",
+            Self::Available => "Available",
+            Self::Values(trouble) => trouble.reason(),
+            Self::FilesApplied => "Applied",
+            Self::FilesPending => "Pending",
+            Self::FilesNotWritten => "NotWritten",
+            Self::FilesRefused => "Refused",
+            Self::FilesUnhealthy => "Unhealthy",
+            Self::FilesRollingOut => "RollingOut",
+            Self::FilesRolledBack => "RolledBack",
+        }
+    }
+
+    /// Whether a person has to change something before a retry can succeed.
+    #[must_use]
+    pub(crate) fn is_stall(self) -> bool {
+        matches!(
+            self,
+            Self::NameConflict
+                | Self::ConfigTooLarge
+                | Self::InvalidSpec
+                | Self::CaMissing
+                | Self::CaInvalid
+                | Self::UnsupportedCluster
+                | Self::Rejected
+        )
+    }
+
+    /// Whether somebody should look at it. The others are a part of normal operation.
+    #[must_use]
+    pub(crate) fn is_warning(self) -> bool {
+        !matches!(
+            self,
+            Self::AllReady
+                | Self::ScaledToZero
+                | Self::Paused
+                | Self::Progressing
+                | Self::WaitingForMesh
+                | Self::ConfigPending
+                | Self::AwaitingCollection
+                | Self::Issued
+                | Self::UpToDate
+                | Self::NotStalled
+                | Self::Available
+                | Self::FilesApplied
+                | Self::FilesPending
+                | Self::FilesRollingOut
+        )
+    }
+
+    /// Whether it concerns the installation's CA or token root.
+    #[must_use]
+    pub(crate) fn is_about_trust(self) -> bool {
+        matches!(self, Self::CaMissing | Self::CaInvalid)
+    }
+}
+
+/// Something that keeps an OverlayNode from being applied, or its daemons from being ready.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The reason of the conditions that report it.
+    pub reason: Reason,
+    /// What is wrong, and what to do about it.
+    pub message: String,
+}
+
+impl Problem {
+    /// A spec that cannot be applied as it is.
+    #[must_use]
+    pub(crate) fn invalid_spec(error: &dyn std::fmt::Display) -> Self {
+        Self { reason: Reason::InvalidSpec, message: error.to_string() }
+    }
+
+    /// A failed request about the object `name`.
+    #[must_use]
+    pub(crate) fn request_failed(kind: &str, name: &str, error: &kube::Error) -> Self {
+        let rejected = matches!(error, kube::Error::Api(status) if status.is_invalid());
+        let reason = if rejected { Reason::Rejected } else { Reason::ApplyFailed };
+        Self { reason, message: format!("{kind} {name}: {}", describe(error)) }
+    }
+}
+
+/// The API server's message, or why there is none.
+#[must_use]
+pub(crate) fn describe(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Cuts `text` to at most `max` bytes, and marks the cut with an ellipsis.
+#[must_use]
+pub(crate) fn truncate(mut text: String, max: usize) -> String {
+    if text.len() > max {
+        let end = (0..=max).rev().find(|i| text.is_char_boundary(*i)).unwrap_or(0);
+        text.truncate(end);
+        text.push('…');
+    }
+    text
+}
+
+/// Longest quotation of somebody else's text in a message, in bytes.
+pub(crate) const MAX_QUOTE: usize = 400;
+
+/// Text from a pod, an event or a request, for use in a message: on one line, at most
+/// [`MAX_QUOTE`] bytes long.
+#[must_use]
+pub(crate) fn quote(text: &str) -> String {
+    truncate(text.split_whitespace().collect::<Vec<_>>().join(" "), MAX_QUOTE)
+}

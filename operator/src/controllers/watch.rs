@@ -1,0 +1,347 @@
+//! Watches OverlayNodes and the objects that the operator manages, and keeps them in caches.
+//! Each change also triggers a reconciliation.
+
+use std::fmt::Debug;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
+use kube::runtime::reflector::{self, ObjectRef, Store};
+use kube::runtime::utils::PredicateConfig;
+use kube::runtime::watcher::{self, Event};
+use kube::runtime::{Predicate, WatchStreamExt, predicates};
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::api::{LAST_APPLIED, NullSwitch, OverlayNode, OverlayNodeSpec};
+use crate::build::{SidecarUser, labels, names, sidecar_users};
+use crate::k8s::foreign_fields;
+use crate::k8s::kind::ObjectKind;
+use crate::k8s::retry::{LONGEST_RETRY, watch};
+use crate::k8s::scope::Scope;
+use crate::log_target;
+use crate::telemetry::health::{Health, Watch};
+use crate::telemetry::metrics::Metrics;
+
+/// How long a failed watch makes the operator unready, unless an object arrives. This is longer than
+/// any retry takes, so a watch that keeps failing keeps the operator unready.
+const UNREADY_FOR: Duration = LONGEST_RETRY.saturating_mul(3);
+
+/// A stream of changed objects.
+type Changes<K> = BoxStream<'static, Result<K, watcher::Error>>;
+
+/// The changes that trigger reconciliations. The caches are updated while these are polled.
+pub(crate) struct Watches {
+    /// OverlayNodes with a new spec. Status changes are left out: the operator makes them itself.
+    pub nodes: Changes<OverlayNode>,
+    /// StatefulSets that the operator manages.
+    pub stateful_sets: Changes<StatefulSet>,
+    /// ConfigMaps that the operator manages.
+    pub config_maps: Changes<ConfigMap>,
+    /// Services that the operator manages.
+    pub services: Changes<Service>,
+    /// ServiceAccounts that the operator manages.
+    pub service_accounts: Changes<ServiceAccount>,
+    /// PodDisruptionBudgets that the operator manages.
+    pub disruption_budgets: Changes<PodDisruptionBudget>,
+    /// Pods of applications that should have a sidecar, when they appear or disappear.
+    pub applications: Changes<PartialObjectMeta<Pod>>,
+    /// Notified when a list has replaced a cache. No change reports what was deleted while its watch was broken.
+    pub listed: Arc<Notify>,
+}
+
+/// The watched objects, as the API server last sent them. They lag behind the operator's own
+/// writes. There is no cache of Secrets: the operator may only read them by name.
+#[derive(Clone)]
+pub(crate) struct Caches {
+    /// All OverlayNodes, without annotations.
+    pub nodes: Store<OverlayNode>,
+    stateful_sets: Store<StatefulSet>,
+    config_maps: Store<ConfigMap>,
+    services: Store<Service>,
+    service_accounts: Store<ServiceAccount>,
+    disruption_budgets: Store<PodDisruptionBudget>,
+    /// Only their label and annotation about the sidecar.
+    applications: Store<PartialObjectMeta<Pod>>,
+}
+
+impl Caches {
+    /// An owned object; always None for Secrets and NetworkPolicies.
+    #[must_use]
+    pub(crate) fn object(&self, kind: ObjectKind, namespace: &str, name: &str) -> Option<Value> {
+        match kind {
+            ObjectKind::ServiceAccount => to_json(&self.service_accounts, namespace, name),
+            ObjectKind::Secret | ObjectKind::NetworkPolicy => None,
+            ObjectKind::ConfigMap => to_json(&self.config_maps, namespace, name),
+            ObjectKind::Service => to_json(&self.services, namespace, name),
+            ObjectKind::PodDisruptionBudget => to_json(&self.disruption_budgets, namespace, name),
+            ObjectKind::StatefulSet => to_json(&self.stateful_sets, namespace, name),
+        }
+    }
+
+    /// The StatefulSet `name`.
+    #[must_use]
+    pub(crate) fn stateful_set(&self, namespace: &str, name: &str) -> Option<Arc<StatefulSet>> {
+        self.stateful_sets.get(&ObjectRef::new(name).within(namespace))
+    }
+
+    /// The ConfigMap `name`.
+    #[must_use]
+    pub(crate) fn config_map(&self, namespace: &str, name: &str) -> Option<Arc<ConfigMap>> {
+        self.config_maps.get(&ObjectRef::new(name).within(namespace))
+    }
+
+    /// The running pods with a label that asks for the sidecar of `node`, in the namespaces that it serves.
+    #[must_use]
+    pub(crate) fn applications(&self, node: &OverlayNode) -> Vec<Arc<PartialObjectMeta<Pod>>> {
+        let mesh = (names::name(node), names::namespace(node));
+        let served = sidecar_users(node).map(SidecarUser::namespace);
+        let served: Vec<&str> = served.chain([mesh.1]).collect();
+        let asks = |pod: &PartialObjectMeta<Pod>| {
+            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            pod.labels().get(labels::SIDECAR).is_some_and(|label| names::resolve(label, namespace) == mesh)
+                && served.contains(&namespace)
+        };
+        self.applications.state().into_iter().filter(|pod| asks(pod)).collect()
+    }
+
+    /// Whether any OverlayNode reports a certificate in its status, and so depends on the
+    /// installation's CA.
+    #[must_use]
+    pub(crate) fn any_has_certificate(&self) -> bool {
+        self.nodes.find(|node| node.status.as_ref().is_some_and(|s| s.tls.is_some())).is_some()
+    }
+}
+
+fn to_json<K>(store: &Store<K>, namespace: &str, name: &str) -> Option<Value>
+where
+    K: Resource<DynamicType = ()> + Clone + Serialize + 'static,
+{
+    let object = store.get(&ObjectRef::new(name).within(namespace))?;
+    serde_json::to_value(&*object).ok()
+}
+
+/// Prepares all watches and their caches. Nothing is requested before the watches are polled.
+#[must_use]
+pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metrics: &Arc<Metrics>) -> (Watches, Caches) {
+    let listed = Arc::new(Notify::new());
+    let reporter = |watch| Reporter { watch, listed: listed.clone(), health: health.clone(), metrics: metrics.clone() };
+    let nodes = |api| {
+        let nodes = watch::<DeserializeGuard<OverlayNode>>(api, watcher::Config::default());
+        nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()))
+    };
+    let (nodes, cached_nodes) =
+        reflect(client, scope, nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
+            // They are the user's, up to 256 KiB, and the operator reads them only for this warning.
+            let has_warning = !NullSwitch::last_applied(node).is_empty();
+            node.annotations_mut().retain(|key, _| has_warning && key == LAST_APPLIED);
+            node.metadata.managed_fields = None;
+            node.status.take_if(|status| status.is_placeholder());
+        });
+    let changes = predicates::generation.combine(predicates::annotations);
+    let nodes = nodes.applied_objects().predicate_filter(changes, PredicateConfig::default()).boxed();
+    let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));
+    let (config_maps, cached_config_maps) = managed(client, scope, reporter(Watch::ConfigMap));
+    let (services, cached_services) = managed(client, scope, reporter(Watch::Service));
+    let (service_accounts, cached_service_accounts) = managed(client, scope, reporter(Watch::ServiceAccount));
+    let (disruption_budgets, cached_disruption_budgets) = managed(client, scope, reporter(Watch::PodDisruptionBudget));
+    let (applications, cached_applications) = applications(client, scope, reporter(Watch::Pod));
+    let caches = Caches {
+        nodes: cached_nodes,
+        stateful_sets: cached_stateful_sets,
+        config_maps: cached_config_maps,
+        services: cached_services,
+        service_accounts: cached_service_accounts,
+        disruption_budgets: cached_disruption_budgets,
+        applications: cached_applications,
+    };
+    let watches = Watches {
+        nodes,
+        stateful_sets,
+        config_maps,
+        services,
+        service_accounts,
+        disruption_budgets,
+        applications,
+        listed,
+    };
+    (watches, caches)
+}
+
+/// Watches the metadata of running pods that should have a sidecar. They may be many, and change often: only what
+/// `sidecars` counts is kept, and only changes of it are reported.
+fn applications(
+    client: &Client,
+    scope: &Scope,
+    reporter: Reporter,
+) -> (Changes<PartialObjectMeta<Pod>>, Store<PartialObjectMeta<Pod>>) {
+    let config = watcher::Config::default().labels(labels::SIDECAR);
+    let config = config.fields("status.phase!=Succeeded,status.phase!=Failed");
+    let objects = |api| watch(api, config.clone());
+    let (events, store) = reflect(client, scope, objects, reporter, |pod: &mut PartialObjectMeta<Pod>| {
+        pod.labels_mut().retain(|key, _| key == labels::SIDECAR);
+        pod.annotations_mut().retain(|key, _| key == labels::SIDECAR_STATUS);
+        pod.finalizers_mut().clear();
+        pod.metadata.managed_fields = None;
+    });
+    let counted = |pod: &PartialObjectMeta<Pod>| {
+        let mut hasher = DefaultHasher::new();
+        (pod.labels(), pod.annotations(), pod.metadata.deletion_timestamp.is_some()).hash(&mut hasher);
+        Some(hasher.finish())
+    };
+    (events.touched_objects().predicate_filter(counted, PredicateConfig::default()).boxed(), store)
+}
+
+/// Watches the objects with the operator's label. The stream also contains objects that were
+/// deleted or lost the label.
+fn managed<K>(client: &Client, scope: &Scope, reporter: Reporter) -> (Changes<K>, Store<K>)
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + DeserializeOwned
+        + Debug
+        + Send
+        + Sync
+        + 'static,
+{
+    let config = watcher::Config::default().labels(&format!("{}={}", labels::MANAGED_BY, labels::OPERATOR));
+    let objects = |api| watch(api, config.clone());
+    let (events, store) = reflect(client, scope, objects, reporter, |_| ());
+    (events.touched_objects().boxed(), store)
+}
+
+/// Leaves out OverlayNodes that the operator can't read. One of them must not stop the watch of all others, and its
+/// mesh stays as it is.
+fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<OverlayNode>> {
+    let valid = |DeserializeGuard(node): DeserializeGuard<OverlayNode>| {
+        node.inspect_err(|invalid| {
+            let namespace = invalid.metadata.namespace.as_deref();
+            let name = invalid.metadata.name.as_deref();
+            let generation = invalid.metadata.generation;
+            tracing::error!(target: log_target::WATCH,
+                namespace,
+                name,
+                generation,
+                error = invalid.error,
+                "cannot read an OverlayNode: correct its spec"
+            );
+        })
+        .ok()
+    };
+    match event {
+        Event::Apply(node) => valid(node).map(Event::Apply),
+        Event::InitApply(node) => valid(node).map(Event::InitApply),
+        Event::Delete(DeserializeGuard(node)) => Some(Event::Delete(node.unwrap_or_else(|invalid| OverlayNode {
+            metadata: invalid.metadata,
+            spec: OverlayNodeSpec::default(),
+            status: None,
+        }))),
+        Event::Init => Some(Event::Init),
+        Event::InitDone => Some(Event::InitDone),
+    }
+}
+
+/// Keeps the watched objects in a cache.
+fn reflect<A, K, S>(
+    client: &Client,
+    scope: &Scope,
+    watch: impl Fn(Api<A>) -> S,
+    reporter: Reporter,
+    trim: fn(&mut K),
+) -> (BoxStream<'static, watcher::Result<Event<K>>>, Store<K>)
+where
+    A: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
+    S: Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
+{
+    let (store, writer) = reflector::store();
+    let stream = scope
+        .watch(client, store.clone(), watch)
+        // Managed fields are half of an object's size, and the operator reads few of them.
+        .modify(move |object| {
+            object.managed_fields_mut().retain(foreign_fields::may_have_some);
+            trim(object);
+        })
+        .reflect(writer)
+        .inspect(move |event| reporter.report(event))
+        // The controller would pause all watches after an error of one, but each watch already
+        // has its own backoff.
+        .filter(|event| std::future::ready(event.is_ok()));
+    (stream.boxed(), store)
+}
+
+/// Reports the state of one watch to health and metrics.
+struct Reporter {
+    watch: Watch,
+    listed: Arc<Notify>,
+    health: Arc<Health>,
+    metrics: Arc<Metrics>,
+}
+
+impl Reporter {
+    fn report<K>(&self, event: &Result<Event<K>, watcher::Error>) {
+        match event {
+            // Every attempt to list begins so, also one that fails.
+            Ok(Event::Init) => {}
+            Ok(event) => {
+                self.health.handle_event(self.watch);
+                if matches!(event, Event::InitDone) {
+                    self.health.handle_synced(self.watch);
+                    self.listed.notify_one();
+                }
+            }
+            Err(error) => {
+                self.metrics.watch_errors.inc();
+                self.health.handle_error(self.watch, Instant::now() + UNREADY_FOR);
+                if self.watch == Watch::OverlayNode && is_not_served(error) {
+                    tracing::warn!(target: log_target::WATCH,
+                        "the API server does not know OverlayNodes: install the CRD (overlay-operator crd | kubectl apply -f -)"
+                    );
+                } else {
+                    tracing::warn!(target: log_target::WATCH, watch = ?self.watch, %error, "watch failed, retrying");
+                }
+            }
+        }
+    }
+}
+
+fn is_not_served(error: &watcher::Error) -> bool {
+    matches!(error, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An OverlayNode that the CRD lets pass, but that this version can't read, is left out. When it is deleted, so
+    /// is its last readable version.
+    #[test]
+    fn an_unreadable_overlay_node_does_not_stop_the_watch() {
+        let node = |replicas: Value| -> DeserializeGuard<OverlayNode> {
+            let metadata = serde_json::json!({ "name": "mesh", "namespace": "default" });
+            let api = "overlay.rustyonions.io/v1alpha1";
+            let kind = "OverlayNode";
+            let object = serde_json::json!({
+                "apiVersion": api, "kind": kind, "metadata": metadata, "spec": { "replicas": replicas },
+            });
+            serde_json::from_value(object).unwrap()
+        };
+        assert!(
+            matches!(valid_node(Event::Apply(node(3.into()))), Some(Event::Apply(node)) if node.spec.replicas == 3)
+        );
+        assert!(valid_node(Event::Apply(node("three".into()))).is_none());
+        assert!(valid_node(Event::InitApply(node("three".into()))).is_none());
+        let deleted = valid_node(Event::Delete(node("three".into())));
+        assert!(matches!(deleted, Some(Event::Delete(node)) if node.name_any() == "mesh"));
+    }
+}

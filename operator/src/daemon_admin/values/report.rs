@@ -1,0 +1,135 @@
+//! The metrics of one daemon's values.
+
+use overlay_core::values::MAX_CONTENT_BYTES;
+
+use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
+use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+
+/// The room that the largest value takes which is not an object, with its key and content type.
+const LARGEST_ENTRY_BYTES: u64 = MAX_CONTENT_BYTES as u64 + 1_024;
+
+/// What a daemon says about its values. Options are None for daemons of version 0.3, which don't say that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ValueReport {
+    /// Keys that have a value.
+    pub values: u64,
+    /// How many of these are under no source.
+    pub without_source: Option<u64>,
+    /// How many of those are targets, which the operator writes again. Daemons before version 0.6 don't say. They stay
+    /// in `without_source`, since an upgrade compares that count between daemons of different versions.
+    pub targets: u64,
+    pub tombstones: u64,
+    /// The memory of values and tombstones.
+    pub bytes: u64,
+    /// The part of that which tombstones take.
+    pub tombstone_bytes: Option<u64>,
+    pub max_keys: u64,
+    pub max_bytes: u64,
+    /// The Unix time since which the mesh has lost no write. It is 0 while the daemon loads the values of its peers.
+    pub remembers_since: Option<u64>,
+    /// Prefixes that wait for their source.
+    pub unknown_sources: u64,
+    /// Keys whose large content is lost.
+    pub lost_contents: u64,
+    /// It has every write that was accepted more than 10 s ago, unless it has dropped some.
+    pub is_current: bool,
+    /// It has dropped values of its peers for lack of room.
+    pub has_dropped: bool,
+    pub has_wrong_clock: bool,
+}
+
+/// The number of single keys that the operator writes from ConfigMaps. Daemons know only the sources of prefixes, and count
+/// these keys as having none.
+pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
+    let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
+    let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.all_sources()).collect();
+    let keys = config_maps.filter(|config_map| is_in_mesh(config_map)).map(|config_map| &config_map.target);
+    keys.filter(|key| key.prefix().is_none() && !sources.iter().any(|source| source.covers(key))).count() as u64
+}
+
+/// While a new version is rolled out, and after its rollback, the key has the stable version.
+fn is_in_mesh(config_map: &ConfigMapStatus) -> bool {
+    config_map.state == ConfigMapState::Written || config_map.trial().is_some()
+}
+
+impl ValueReport {
+    /// None for a daemon that has no values, because it is older than version 0.3.
+    pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
+        let count = |name| metrics.value(name).unwrap_or(0);
+        Some(Self {
+            values: metrics.value("overlay_values")?,
+            without_source: metrics.value("overlay_values_without_source"),
+            targets: count("overlay_value_targets"),
+            tombstones: count("overlay_value_tombstones"),
+            bytes: count("overlay_value_bytes"),
+            tombstone_bytes: metrics.value("overlay_value_tombstone_bytes"),
+            max_keys: metrics.value("overlay_value_keys_limit")?,
+            max_bytes: metrics.value("overlay_value_bytes_limit")?,
+            remembers_since: metrics.value("overlay_values_remembers_since_seconds"),
+            unknown_sources: count("overlay_value_unknown_sources"),
+            lost_contents: count("overlay_values_lost_contents"),
+            is_current: count("overlay_values_current") == 1,
+            has_dropped: count("overlay_values_full") == 1,
+            has_wrong_clock: count("overlay_values_wrong_clock") == 1,
+        })
+    }
+
+    /// Whether it has values that no source brings back. Any value of a daemon of version 0.3 may be one.
+    pub(crate) fn has_values_without_source(&self) -> bool {
+        self.without_source.unwrap_or(self.values) > self.targets
+    }
+
+    /// The same report, in which `restored` more keys have a source. See [`restored_keys`].
+    pub(crate) fn with_restored_keys(self, restored: u64) -> Self {
+        Self { without_source: self.without_source.map(|count| count.saturating_sub(restored)), ..self }
+    }
+
+    /// Keys with a value or a tombstone.
+    pub(crate) fn entries(&self) -> u64 {
+        self.values.saturating_add(self.tombstones)
+    }
+
+    /// Whether it has got the values of its peers since it started.
+    pub(crate) fn has_loaded(&self) -> bool {
+        self.remembers_since.map_or(self.is_current || self.has_dropped, |since| since > 0)
+    }
+
+    /// Whether it has all values of the mesh, as far as it can tell.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.has_loaded() && self.is_current && !self.has_dropped
+    }
+
+    /// Whether a new key can be refused for lack of room. Each of the `sources` takes a key.
+    pub(super) fn is_full(&self, sources: u64) -> bool {
+        // Tombstones can be evicted, except in daemons of version 0.3.
+        let keys = if self.tombstone_bytes.is_some() { self.values } else { self.entries() };
+        let bytes = self.bytes.saturating_sub(self.tombstone_bytes.unwrap_or(0));
+        let marks = sources.saturating_sub(self.unknown_sources);
+        self.has_dropped
+            || keys.saturating_add(marks) >= self.max_keys
+            || bytes.saturating_add(LARGEST_ENTRY_BYTES) > self.max_bytes
+    }
+}
+
+#[cfg(test)]
+impl ValueReport {
+    /// A daemon that has ten values without a source, and no trouble.
+    pub(crate) fn healthy() -> Self {
+        Self {
+            values: 10,
+            without_source: Some(10),
+            bytes: 2_000,
+            tombstone_bytes: Some(0),
+            max_keys: 100_000,
+            max_bytes: 8 << 20,
+            remembers_since: Some(1_000),
+            is_current: true,
+            ..Self::default()
+        }
+    }
+
+    /// The same from a daemon of version 0.3.
+    pub(crate) fn of_version_0_3(self) -> Self {
+        Self { without_source: None, tombstone_bytes: None, remembers_since: None, ..self }
+    }
+}

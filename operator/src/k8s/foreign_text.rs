@@ -1,0 +1,90 @@
+//! Makes text from programs, pods and specs safe to store in the API server.
+//!
+//! The API server parses the body of a server-side apply as YAML, which forbids some characters that JSON allows. Requests
+//! escape them, so that data keeps its meaning. Messages lose them, because people and tools read those as YAML too.
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::api::OverlayNodeStatus;
+
+/// Whether YAML forbids the character or takes it for a line break, or a terminal would obey it.
+fn is_unprintable(character: char) -> bool {
+    match character {
+        '\t' | '\n' => false,
+        '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => true,
+        _ => character.is_control(),
+    }
+}
+
+/// Replaces each unprintable character of a message with U+FFFD.
+pub(crate) fn clean(message: &str) -> String {
+    message.replace(is_unprintable, "\u{fffd}")
+}
+
+/// Cleans every message of a status.
+pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
+    let mut messages: Vec<&mut String> = status.warnings.iter_mut().collect();
+    messages.extend(status.conditions.iter_mut().map(|condition| &mut condition.message));
+    for config_map in &mut status.config_maps {
+        messages.extend(&mut config_map.message);
+        messages.extend(config_map.rollout.as_mut().and_then(|rollout| rollout.message.as_mut()));
+    }
+    for file in &mut status.files {
+        messages.extend(&mut file.message);
+        messages.extend(&mut file.warnings);
+        messages.extend(file.behind.iter_mut().map(|pod| &mut pod.reason));
+        let failures = file.last_change.iter_mut().flat_map(|change| &mut change.failures);
+        messages.extend(failures.map(|failure| &mut failure.message));
+    }
+    for message in messages {
+        *message = clean(message);
+    }
+}
+
+/// The body of a server-side apply: JSON that means the same as YAML.
+///
+/// # Errors
+/// None in practice: the escapes keep the JSON valid.
+pub(crate) fn apply_body(object: &Value) -> Result<Box<RawValue>, serde_json::Error> {
+    let json = object.to_string();
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if is_unprintable(character) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    RawValue::from_string(escaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_cleaned_wherever_the_status_quotes_it() {
+        let quoting = |text: &str| -> OverlayNodeStatus {
+            let time = "2026-01-01T00:00:00Z";
+            let failure = json!({ "application": "a", "refused": true, "message": text });
+            let rollout = json!({ "state": "RolledBack", "settings": {}, "message": text });
+            let status = json!({
+                "warnings": [text],
+                "conditions": [{ "type": "Ready", "status": "True", "reason": "A", "lastTransitionTime": time, "message": text }],
+                "configMaps": [{ "name": "a", "target": "a\u{ffff}", "state": "Failed", "message": text, "rollout": rollout }],
+                "files": [{
+                    "key": "a\u{ffff}", "state": "Refused", "pods": 1, "applied": 0, "refused": 1, "message": text,
+                    "warnings": [text], "behind": [{ "pod": "a", "reason": text }],
+                    "lastChange": { "content": "", "time": time, "failures": [failure] },
+                }],
+            });
+            serde_json::from_value(status).unwrap()
+        };
+        let mut status = quoting("é\u{ffff}\u{9b}\u{202e}");
+        clean_messages(&mut status);
+        assert_eq!(status, quoting("é\u{fffd}\u{fffd}\u{fffd}"));
+    }
+}

@@ -1,0 +1,74 @@
+//! A watch that goes on after errors, with growing pauses.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Resource};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep_until};
+
+use super::backoff::doubled;
+
+/// Delay before the first retry. Delays have no jitter: there are only a few watches, of one operator.
+const FIRST_RETRY: Duration = Duration::from_millis(500);
+/// Longest delay between retries: how long the operator may take to notice that the API server is back.
+pub(crate) const LONGEST_RETRY: Duration = Duration::from_secs(10);
+/// A watch that has not failed for this long starts again with [`FIRST_RETRY`].
+const RESET_AFTER: Duration = Duration::from_secs(60);
+
+/// Watches the objects that `config` selects. The stream never ends.
+pub(crate) fn watch<K>(
+    api: Api<K>,
+    config: watcher::Config,
+) -> impl Stream<Item = watcher::Result<Event<K>>> + Send + use<K>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    // A watcher skips an event that it cannot parse, and the cache would lack it for good. A new one lists again.
+    let events = stream::unfold((None, api, config), |(current, api, config)| async move {
+        let mut events: BoxStream<'static, _> = current.unwrap_or_else(|| watcher(api.clone(), config.clone()).boxed());
+        let event = events.next().await?;
+        let is_intact = !matches!(event, Err(watcher::Error::WatchFailed(kube::Error::SerdeError(_))));
+        Some((event, (is_intact.then_some(events), api, config)))
+    });
+    with_pauses(events.boxed())
+}
+
+/// Pauses after each error. kube's own backoff starts again at every event, and each attempt to list begins with one.
+fn with_pauses<K: Send, E: Send>(
+    events: BoxStream<'static, Result<Event<K>, E>>,
+) -> impl Stream<Item = Result<Event<K>, E>> + Send {
+    stream::unfold((events, 0, Instant::now()), |(mut events, mut failures, mut retry_at)| async move {
+        if Instant::now() < retry_at {
+            sleep_until(retry_at).await;
+        }
+        let event = events.next().await?;
+        match &event {
+            Ok(Event::Init | Event::InitApply(_)) => {}
+            Ok(_) => failures = 0,
+            Err(_) => {
+                failures = if retry_at.elapsed() < RESET_AFTER { failures } else { 0 };
+                retry_at = Instant::now() + doubled(FIRST_RETRY, failures, LONGEST_RETRY);
+                failures = failures.saturating_add(1);
+            }
+        }
+        Some((event, (events, failures, retry_at)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_double_until_a_list_is_complete() {
+        let failed_lists = (0..7).flat_map(|_| [Ok(Event::<()>::Init), Err(())]);
+        let events = failed_lists.chain([Ok(Event::Init), Ok(Event::InitDone), Err(()), Ok(Event::Init)]);
+        let times: Vec<_> = with_pauses(stream::iter(events).boxed()).map(|_| Instant::now()).collect().await;
+        let pauses = times.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).filter(|pause| *pause > 0);
+        assert_eq!(pauses.collect::<Vec<_>>(), [500, 1_000, 2_000, 4_000, 8_000, 10_000, 10_000, 500]);
+    }
+}

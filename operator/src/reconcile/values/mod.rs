@@ -1,7 +1,0 @@
-//! The values of a mesh in its status. They change without any event in Kubernetes, so the daemons are asked regularly.
-
-mod poll;
-mod status;
-
-pub(super) use poll::{Answers, ValuePolls};
-pub(super) use status::{ValueState, state};

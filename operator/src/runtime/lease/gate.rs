@@ -1,0 +1,118 @@
+//! Blocks writes to the API server while the operator does not hold the lease. The gate is a layer of
+//! the client, so no write can bypass it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use hyper::{Method, Request};
+use prometheus::IntCounter;
+use tokio::time::Instant;
+use tower::BoxError;
+use tower::filter::{FilterLayer, Predicate};
+
+/// The end of a gate that never closes.
+const FOREVER: u64 = u64::MAX;
+
+/// Lets writes pass until the lease may have expired.
+pub(crate) struct WriteGate {
+    started: Instant,
+    /// When the gate closes, in milliseconds after `started`.
+    open_until: AtomicU64,
+    rejected: IntCounter,
+}
+
+/// The error of a blocked write.
+#[derive(Debug, thiserror::Error)]
+#[error("not sent: the lease may have expired, and another operator may be the leader")]
+struct NotLeading;
+
+impl WriteGate {
+    /// A closed gate, which counts blocked writes in `rejected`.
+    #[must_use]
+    pub(crate) fn new(now: Instant, rejected: IntCounter) -> Self {
+        Self { started: now, open_until: AtomicU64::new(0), rejected }
+    }
+
+    /// Lets writes pass until `until`.
+    pub(super) fn open_until(&self, until: Instant) {
+        self.open_until.store(self.millis(until), Ordering::Release);
+    }
+
+    /// Lets all writes pass, for an operator without a lease.
+    pub(crate) fn open_forever(&self) {
+        self.open_until.store(FOREVER, Ordering::Release);
+    }
+
+    /// Blocks all writes.
+    pub(super) fn close(&self) {
+        self.open_until.store(0, Ordering::Release);
+    }
+
+    fn is_open(&self, now: Instant) -> bool {
+        self.millis(now) < self.open_until.load(Ordering::Acquire)
+    }
+
+    fn millis(&self, at: Instant) -> u64 {
+        u64::try_from(at.saturating_duration_since(self.started).as_millis()).unwrap_or(FOREVER - 1)
+    }
+
+    /// Lets reads always pass, and writes while the gate is open.
+    ///
+    /// # Errors
+    /// The request is a write, and the gate is closed.
+    fn admit<B>(&self, request: Request<B>, now: Instant) -> Result<Request<B>, NotLeading> {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+        if is_read || self.is_open(now) {
+            return Ok(request);
+        }
+        self.rejected.inc();
+        Err(NotLeading)
+    }
+}
+
+/// A client layer that sends every request through `gate`.
+#[must_use]
+pub(crate) fn layer(gate: &Arc<WriteGate>) -> FilterLayer<GatePredicate> {
+    FilterLayer::new(GatePredicate(gate.clone()))
+}
+
+/// The predicate of [`layer`].
+#[derive(Clone)]
+pub(crate) struct GatePredicate(Arc<WriteGate>);
+
+impl<B> Predicate<Request<B>> for GatePredicate {
+    type Request = Request<B>;
+    fn check(&mut self, request: Request<B>) -> Result<Request<B>, BoxError> {
+        Ok(self.0.admit(request, Instant::now())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn writes_pass_while_the_lease_is_valid() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let gate = WriteGate::new(start, IntCounter::new("refused", "refused").unwrap());
+        let passes = |method: Method, seconds| {
+            let request = Request::builder().method(method).uri("/").body(()).unwrap();
+            gate.admit(request, at(seconds)).is_ok()
+        };
+        let writes = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+        assert!(writes.iter().all(|w| !passes(w.clone(), 0)), "closed at first");
+        assert!(passes(Method::GET, 0));
+        gate.open_until(at(10));
+        assert!(writes.iter().all(|w| passes(w.clone(), 9) && !passes(w.clone(), 10)));
+        gate.open_until(at(12));
+        assert!(passes(Method::PATCH, 11), "renewed");
+        gate.close();
+        assert!(!passes(Method::PATCH, 11) && passes(Method::GET, 11));
+        gate.open_forever();
+        assert!(passes(Method::PATCH, 1_000_000));
+        assert_eq!(gate.rejected.get(), 9);
+    }
+}

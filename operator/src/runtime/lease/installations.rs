@@ -1,0 +1,62 @@
+//! Notices a second installation. Two operators with different CAs would overwrite each other's objects, so the one
+//! whose Lease is younger doesn't run. The chart refuses it too, but only `helm install` can see the cluster.
+
+use crate::log_target;
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt};
+use tokio::time::{sleep, timeout};
+
+/// How often the Leases are read, and how long that may take.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A Lease that wasn't renewed for so long is left over. This allows for clocks that differ.
+const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
+
+/// The installations of a cluster, as their Leases show them.
+pub(crate) struct Installations {
+    /// The API server.
+    pub client: Client,
+    /// The namespace of this one.
+    pub namespace: String,
+    /// The name of its Lease.
+    pub lease: String,
+    /// Whether this one manages all namespaces. Otherwise it may not look at others.
+    pub is_cluster_wide: bool,
+}
+
+impl Installations {
+    /// The namespace of an older installation that runs. None also if that cannot be found out: roles that were
+    /// written by hand may not allow it.
+    pub(crate) async fn older(&self) -> Option<String> {
+        if !self.is_cluster_wide {
+            return None;
+        }
+        let params = ListParams::default().fields(&format!("metadata.name={}", self.lease)).match_any();
+        let leases = timeout(INTERVAL, Api::<Lease>::all(self.client.clone()).list(&params)).await.ok()?;
+        let leases = leases.inspect_err(|error| tracing::debug!(target: log_target::LEASE_INSTALLATIONS, %error, "cannot look for other installations")).ok()?;
+        let is_own = |lease: &Lease| lease.metadata.namespace.as_ref() == Some(&self.namespace);
+        let running = leases.into_iter().filter(|lease| is_own(lease) || is_held(lease));
+        let oldest = running.min_by_key(|lease| (lease.creation_timestamp(), lease.namespace()))?;
+        oldest.namespace().filter(|_| !is_own(&oldest))
+    }
+
+    /// Waits until an older installation runs, and returns its namespace.
+    pub(crate) async fn until_older(&self) -> String {
+        loop {
+            sleep(INTERVAL).await;
+            if let Some(namespace) = self.older().await {
+                return namespace;
+            }
+        }
+    }
+}
+
+fn is_held(lease: &Lease) -> bool {
+    lease.spec.as_ref().is_some_and(|spec| {
+        spec.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty())
+            && spec.renew_time.as_ref().is_some_and(|at| Timestamp::now().duration_since(at.0).abs() < MAX_AGE)
+    })
+}

@@ -1,0 +1,215 @@
+//! Leader election: of several operators, only the one that holds the lease writes.
+//!
+//! Others may take the lease [`election::DURATION`] after they saw its last renewal. The leader
+//! itself relies on it only for the shorter [`TRUSTED`], counted from before it sent the renewal.
+//! The difference is for writes that are still in transit when the gate closes.
+//!
+//! A leader that loses the lease exits. This discards its caches and unfinished work, and Kubernetes
+//! restarts it as a standby.
+
+mod election;
+pub(crate) mod gate;
+pub(crate) mod installations;
+
+use std::collections::hash_map::RandomState;
+use std::hash::{BuildHasher, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::jiff::Timestamp;
+use kube::Client;
+use kube::api::{Api, PostParams};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use self::election::{Election, Step};
+use self::gate::WriteGate;
+use crate::build::labels;
+use crate::controllers::problem::describe;
+use crate::log_target;
+use crate::telemetry::health::Health;
+
+/// How often a standby checks the lease, and so the delay until it takes a released one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a leader renews the lease.
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// How long after the start of a renewal the leader may write.
+const TRUSTED: Duration = Duration::from_secs(10);
+/// Time limit for one attempt. [`TRUSTED`] leaves time for several.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why the lease was lost.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaseLost {
+    /// Another operator holds it.
+    #[error("{0} holds it now")]
+    Taken(String),
+    /// The API server did not accept a renewal in time.
+    #[error("it could not be renewed in time: {0}")]
+    NotRenewed(String),
+}
+
+/// An operator that waits for the lease or holds it.
+pub(crate) struct Candidate {
+    api: Api<Lease>,
+    name: String,
+    identity: String,
+    gate: Arc<WriteGate>,
+    election: Election,
+    /// The Lease as this operator last wrote it.
+    written: Option<Lease>,
+    /// Until when the operator may write.
+    trusted_until: Option<Instant>,
+}
+
+impl Candidate {
+    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must not pass `gate`.
+    #[must_use]
+    pub(crate) fn new(client: Client, namespace: &str, name: String, pod: &str, gate: Arc<WriteGate>) -> Self {
+        // A restarted container has the same pod name, but must not continue the previous lease.
+        let unique = RandomState::new().build_hasher().finish();
+        Self {
+            api: Api::namespaced(client, namespace),
+            name,
+            identity: format!("{pod}_{unique:016x}"),
+            gate,
+            election: Election::default(),
+            written: None,
+            trusted_until: None,
+        }
+    }
+
+    /// The identity of this operator in the Lease.
+    #[must_use]
+    pub(crate) fn identity(&self) -> &str {
+        &self.identity
+    }
+
+    /// Waits until this operator holds the lease, and opens the gate.
+    pub(crate) async fn acquire(&mut self, health: &Health) {
+        let mut last_error = None;
+        loop {
+            match self.attempt().await {
+                Ok(true) => return,
+                Ok(false) => {
+                    health.handle_lease(true);
+                    last_error = None;
+                }
+                Err(error) => {
+                    health.handle_lease(false);
+                    if last_error.as_ref() != Some(&error) {
+                        tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot read or acquire the lease, retrying: {error}");
+                    }
+                    last_error = Some(error);
+                }
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Renews the lease until it is lost, and closes the gate.
+    pub(crate) async fn renew_until_lost(&mut self) -> LeaseLost {
+        let mut last_error = "no response".to_owned();
+        loop {
+            let trusted_until = self.trusted_until.unwrap_or_else(Instant::now);
+            sleep(RENEW_INTERVAL).await;
+            match timeout_at(trusted_until, self.attempt()).await {
+                Ok(Ok(true)) => continue,
+                Ok(Ok(false)) => {
+                    if let Some(holder) = self.other_holder().await {
+                        self.gate.close();
+                        return LeaseLost::Taken(holder);
+                    }
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot renew the lease, retrying: {error}");
+                    last_error = error;
+                }
+                Err(_) => {}
+            }
+            if Instant::now() >= trusted_until {
+                self.gate.close();
+                return LeaseLost::NotRenewed(last_error);
+            }
+        }
+    }
+
+    /// Closes the gate and releases the lease, so that another operator can take it at once. If this
+    /// fails, the lease expires.
+    pub(crate) async fn release(&mut self) {
+        self.gate.close();
+        if self.trusted_until.is_none() {
+            return;
+        }
+        match timeout(ATTEMPT_TIMEOUT, self.try_release()).await {
+            Ok(Ok(true)) => {
+                tracing::info!(target: log_target::LEASE, lease = self.name, identity = self.identity, "released the lease")
+            }
+            Ok(Ok(false)) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot release the lease: {}", describe(&error))
+            }
+            Err(_) => {
+                tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot release the lease: no response")
+            }
+        }
+    }
+
+    async fn try_release(&self) -> Result<bool, kube::Error> {
+        // `written` may be stale: an unfinished renewal may have succeeded.
+        let Some(live) = self.api.get_opt(&self.name).await? else { return Ok(false) };
+        let holder = live.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref());
+        if holder != Some(&self.identity) {
+            return Ok(false);
+        }
+        let lease = election::without_holder(&live, Timestamp::now());
+        self.api.replace(&self.name, &params(), &lease).await.map(|_| true)
+    }
+
+    /// Tries to acquire or renew the lease. Returns whether this operator holds it.
+    async fn attempt(&mut self) -> Result<bool, String> {
+        match timeout(ATTEMPT_TIMEOUT, self.try_acquire()).await {
+            Ok(Ok(is_holder)) => Ok(is_holder),
+            Ok(Err(error)) => Err(describe(&error)),
+            Err(_) => Err(format!("no response within {} s", ATTEMPT_TIMEOUT.as_secs())),
+        }
+    }
+
+    async fn try_acquire(&mut self) -> Result<bool, kube::Error> {
+        let started = Instant::now();
+        // A renewal needs no read: the API server rejects it if the Lease has changed since.
+        let current = match self.written.take() {
+            Some(written) => Some(written),
+            None => self.api.get_opt(&self.name).await?,
+        };
+        let lease = election::with_holder(current.as_ref(), &self.name, &self.identity, Timestamp::now());
+        let result = match self.election.step(current.as_ref(), &self.identity, started) {
+            Step::Wait => return Ok(false),
+            Step::Create => self.api.create(&params(), &lease).await,
+            Step::Take | Step::Renew => self.api.replace(&self.name, &params(), &lease).await,
+        };
+        match result {
+            Ok(lease) => {
+                self.written = Some(lease);
+                let trusted_until = started + TRUSTED;
+                self.trusted_until = Some(trusted_until);
+                self.gate.open_until(trusted_until);
+                Ok(true)
+            }
+            // Another operator was faster.
+            Err(kube::Error::Api(status)) if status.is_conflict() || status.is_already_exists() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The holder of the lease, if it is another operator.
+    async fn other_holder(&self) -> Option<String> {
+        let live = timeout(ATTEMPT_TIMEOUT, self.api.get_opt(&self.name)).await.ok()?.ok()?;
+        let holder = live?.spec?.holder_identity.filter(|holder| !holder.is_empty())?;
+        (holder != self.identity).then_some(holder)
+    }
+}
+
+fn params() -> PostParams {
+    PostParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() }
+}

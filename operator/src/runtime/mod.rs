@@ -1,0 +1,256 @@
+//! `overlay-operator run`: keeps the daemon pods of every OverlayNode as its spec describes them.
+//!
+//! This module starts the operator, waits for the lease, and shuts down. `controller` turns
+//! changes into reconciliations, and `steps` shows what each of them does.
+//!
+//! `charts/overlay-operator/templates/rbac.yaml` lists the permissions that it needs, each with its purpose.
+
+mod args;
+mod server;
+mod lease;
+mod controller;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use kube::client::ClientBuilder;
+use kube::{Client, Config};
+use overlay_service::http::{self, Limits};
+use overlay_service::listen;
+use overlay_service::signals::{Signals, TERMINATION};
+use overlay_service::stderr::Escaped;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::k8s::time_limit;
+use crate::log_target;
+use crate::telemetry::health::Health;
+use crate::telemetry::metrics::Metrics;
+pub use args::{Args, LogFilter, LogFormat};
+use controller::Clients;
+use lease::Candidate;
+pub use lease::LeaseLost;
+use lease::gate::{self, WriteGate};
+use lease::installations::Installations;
+
+/// How long the HTTP server may take to close its connections at the end.
+const SERVER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why the operator stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The configuration for the API server is missing or invalid.
+    #[error("cannot connect to an API server: {0}")]
+    Client(#[source] kube::Error),
+    /// The HTTP server's address is in use or not available.
+    #[error("cannot listen on {address} (--admin-addr): {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The system's error.
+        source: std::io::Error,
+    },
+    /// Signals cannot be caught.
+    #[error("cannot catch signals: {0}")]
+    Signals(#[source] std::io::Error),
+    /// A metric is invalid.
+    #[error("metrics: {0}")]
+    Metrics(#[from] prometheus::Error),
+    /// A second signal arrived during the shutdown.
+    #[error("aborted by a second signal")]
+    Aborted,
+    /// Another operator may be the leader now.
+    #[error("lost the lease: {0}")]
+    LeaseLost(#[from] LeaseLost),
+    /// An older installation runs, in this namespace.
+    #[error(
+        "another installation of overlay-operator runs in namespace {0}, where it holds a Lease. One installation manages all namespaces: remove this one, or that one after you have copied its keys"
+    )]
+    SecondInstallation(String),
+    /// A task ended that runs until the shutdown.
+    #[error("{0} ended unexpectedly")]
+    TaskEnded(&'static str),
+}
+
+/// Runs the operator: waits for the lease, then reconciles until SIGTERM or Ctrl-C and finishes what
+/// has begun. A second signal aborts.
+///
+/// # Errors
+/// The operator cannot start, loses the lease, or is aborted.
+pub async fn run(args: Args) -> Result<(), RunError> {
+    start_logging(&args);
+    let metrics = Arc::new(Metrics::new()?);
+    let health = Arc::new(Health::new(Instant::now()));
+    let gate = Arc::new(WriteGate::new(Instant::now(), metrics.writes_blocked.clone()));
+    let (lease_client, clients) = clients(&args, &gate).await.map_err(RunError::Client)?;
+    let signals = Signals::catch(&TERMINATION).map_err(RunError::Signals)?;
+    let installations = Installations {
+        client: lease_client.clone(),
+        namespace: args.namespace.clone(),
+        lease: args.lease_name.clone(),
+        is_cluster_wide: args.watch_namespaces.is_empty(),
+    };
+    if let Some(namespace) = installations.older().await {
+        return Err(RunError::SecondInstallation(namespace));
+    }
+
+    let stop_server = CancellationToken::new();
+    let mut tasks = JoinSet::new();
+    let server = server(&args, &health, &metrics, stop_server.clone()).await?;
+    tasks.spawn(server.map(|()| "the HTTP server"));
+
+    let candidate = if args.leader_elect {
+        Some(Candidate::new(lease_client, &args.namespace, args.lease_name.clone(), &args.pod_name, gate))
+    } else {
+        gate.open_forever();
+        None
+    };
+    let mut operator = Operator { signals, tasks, health, metrics };
+    tokio::select! {
+        result = operator.run(candidate, clients, args) => result?,
+        namespace = installations.until_older() => return Err(RunError::SecondInstallation(namespace)),
+    }
+
+    // The HTTP server ends last, so that the shutdown can be observed.
+    operator.health.handle_stopping();
+    stop_server.cancel();
+    tokio::time::timeout(SERVER_SHUTDOWN_TIMEOUT, operator.tasks.join_next()).await.ok();
+    tracing::info!(target: log_target::RUNTIME, "stopped");
+    Ok(())
+}
+
+/// A started operator.
+struct Operator {
+    signals: Signals,
+    /// The HTTP server and, in a leader, the controller.
+    tasks: JoinSet<&'static str>,
+    health: Arc<Health>,
+    metrics: Arc<Metrics>,
+}
+
+impl Operator {
+    /// Runs until a signal arrives: as a standby until `candidate` has the lease, then as the leader.
+    async fn run(&mut self, mut candidate: Option<Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
+        if let Some(candidate) = &mut candidate {
+            tracing::info!(target: log_target::RUNTIME, identity = candidate.identity(), "waiting for the lease");
+            tokio::select! {
+                () = candidate.acquire(&self.health) => {}
+                () = self.signals.next() => return Ok(()),
+                Some(task) = self.tasks.join_next() => return Err(RunError::TaskEnded(task.unwrap_or("a task"))),
+            }
+        }
+        tracing::info!(target: log_target::RUNTIME, "leading: reconciling OverlayNodes");
+        self.health.handle_leading();
+        self.metrics.leader.set(1);
+        let result = self.lead(candidate.as_mut(), clients, args).await;
+        self.metrics.leader.set(0);
+        match (&result, &mut candidate) {
+            (Err(RunError::LeaseLost(error)), _) => {
+                tracing::error!(target: log_target::RUNTIME, "lost the lease, exiting at once: {error}")
+            }
+            (_, Some(candidate)) => candidate.release().await,
+            (_, None) => {}
+        }
+        result
+    }
+
+    /// Runs the controller until a signal arrives, then lets it finish what has begun. Returns at once
+    /// if the lease is lost.
+    async fn lead(&mut self, candidate: Option<&mut Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
+        let lease_lost = async {
+            match candidate {
+                Some(candidate) => candidate.renew_until_lost().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::pin!(lease_lost);
+        let stop = CancellationToken::new();
+        let controller = controller::run(clients, args, self.metrics.clone(), self.health.clone(), stop.clone());
+        self.tasks.spawn(controller.map(|()| "the controller"));
+        tokio::select! {
+            () = self.signals.next() => {}
+            error = &mut lease_lost => return Err(error.into()),
+            Some(task) = self.tasks.join_next() => return Err(RunError::TaskEnded(task.unwrap_or("a task"))),
+        }
+        tracing::info!(target: log_target::RUNTIME, "stopping: finishing what has begun");
+        self.health.handle_stopping();
+        stop.cancel();
+        tokio::select! {
+            _ = self.tasks.join_next() => Ok(()),
+            error = &mut lease_lost => Err(error.into()),
+            () = self.signals.next() => Err(RunError::Aborted),
+        }
+    }
+}
+
+/// Logs to standard error.
+fn start_logging(args: &Args) {
+    let builder = tracing_subscriber::fmt().with_env_filter(args.log_level.to_filter()).with_writer(|| Escaped);
+    // Reporting a closed standard error to standard error would panic.
+    let builder = builder.log_internal_errors(false).with_ansi(false);
+    let result = match args.log_format {
+        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => builder.try_init(),
+    };
+    // It fails if the process has a subscriber already, which is then used.
+    result.ok();
+}
+
+/// Binds the HTTP server. The returned future serves until `stop` is triggered.
+async fn server(
+    args: &Args,
+    health: &Arc<Health>,
+    metrics: &Arc<Metrics>,
+    stop: CancellationToken,
+) -> Result<impl Future<Output = ()> + use<>, RunError> {
+    let listen_error = |source| RunError::Listen { address: args.admin_addr, source };
+    let listener = listen::tcp(args.admin_addr).map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
+    tracing::info!(target: log_target::RUNTIME, version = env!("CARGO_PKG_VERSION"), admin = %address, namespace = args.namespace, "started");
+    let on_accept_error = |error: &std::io::Error| tracing::warn!(target: log_target::RUNTIME, %error, "the HTTP server cannot accept a connection");
+    let router = server::router(health.clone(), metrics.clone());
+    Ok(http::serve(listener, router, Limits::default(), on_accept_error, stop))
+}
+
+/// Creates a client for the lease, and those for everything else, whose writes pass `gate`.
+async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Clients), kube::Error> {
+    let mut config = args.cluster.config().await?;
+    // Callers retry with delays of their own.
+    config.default_retry = false;
+    let general = gated_client(config.clone(), gate)?;
+    let contents = gated_client(config.clone(), gate)?;
+    Ok((Client::try_from(config)?, Clients { general, contents }))
+}
+
+fn gated_client(config: Config, gate: &Arc<WriteGate>) -> Result<Client, kube::Error> {
+    let timeout = tower::layer::layer_fn(time_limit::TimeLimit);
+    Ok(ClientBuilder::try_from(config)?.with_layer(&timeout).with_layer(&gate::layer(gate)).build())
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::Api;
+    use prometheus::IntCounter;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::api::OverlayNode;
+    use crate::k8s::time_limit::REQUEST_TIMEOUT;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_without_a_response_times_out() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = silent.local_addr().unwrap();
+        let gate = Arc::new(WriteGate::new(Instant::now(), IntCounter::new("refused", "refused").unwrap()));
+        gate.open_forever();
+        let client = gated_client(Config::new(format!("http://{address}").parse().unwrap()), &gate).unwrap();
+        let started = Instant::now();
+        let nodes = Api::<OverlayNode>::all(client);
+        let response = tokio::time::timeout(10 * REQUEST_TIMEOUT, nodes.get("mesh")).await;
+        assert!(response.expect("the request ends").is_err());
+        assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());
+    }
+}

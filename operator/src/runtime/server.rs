@@ -1,0 +1,44 @@
+//! The operator's HTTP server: `/metrics`, `/healthz`, `/readyz` and `/version`.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use axum::{Json, Router};
+use serde_json::json;
+use tokio::time::Instant;
+
+use self::health::Health;
+use self::metrics::Metrics;
+
+/// The routes.
+pub(crate) fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
+    let version = json!({ "name": "overlay-operator", "version": env!("CARGO_PKG_VERSION") });
+    Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .route("/version", get(async || Json(version)))
+        .route("/readyz", get(readyz).with_state(health))
+        .route("/metrics", get(encode).with_state(metrics))
+}
+
+async fn readyz(State(health): State<Arc<Health>>) -> impl IntoResponse {
+    let missing = health.missing(Instant::now());
+    let role = health.role().as_str();
+    if missing.is_empty() {
+        return (StatusCode::OK, Json(json!({ "ready": true, "role": role })));
+    }
+    (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "ready": false, "role": role, "missing": missing })))
+}
+
+async fn encode(State(metrics): State<Arc<Metrics>>) -> impl IntoResponse {
+    match metrics.encode() {
+        Ok(text) => (StatusCode::OK, [(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text),
+        Err(error) => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            [(header::CONTENT_TYPE, "text/plain; charset=utf-8")],
+            error.to_string(),
+        ),
+    }
+}

@@ -1,0 +1,182 @@
+//! Whether the operator is ready: a leader needs all its watches, a standby must be able to read
+//! the lease.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use tokio::time::Instant;
+
+/// What the operator watches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Watch {
+    OverlayNode,
+    StatefulSet,
+    ConfigMap,
+    Service,
+    ServiceAccount,
+    PodDisruptionBudget,
+    Pod,
+}
+
+impl Watch {
+    /// Every watch.
+    const ALL: [Self; 7] = [
+        Self::OverlayNode,
+        Self::StatefulSet,
+        Self::ConfigMap,
+        Self::Service,
+        Self::ServiceAccount,
+        Self::PodDisruptionBudget,
+        Self::Pod,
+    ];
+}
+
+/// What an operator does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Waits for the lease.
+    Standby,
+    /// Reconciles.
+    Leader,
+}
+
+impl Role {
+    /// The text in `/readyz`.
+    #[must_use]
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Standby => "standby",
+            Self::Leader => "leader",
+        }
+    }
+}
+
+/// The state behind `/readyz`, updated by the parts of the operator.
+pub(crate) struct Health {
+    started: Instant,
+    watches: [WatchState; Watch::ALL.len()],
+    role: AtomicU8,
+    /// Whether a standby's last attempt to read the lease succeeded.
+    lease_read: AtomicBool,
+    stopping: AtomicBool,
+}
+
+#[derive(Default)]
+struct WatchState {
+    synced: AtomicBool,
+    /// Milliseconds since the operator started; 0 after an object arrived.
+    failed_until: AtomicU64,
+}
+
+impl Health {
+    /// A standby that has not read the lease yet.
+    #[must_use]
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            started: now,
+            watches: Default::default(),
+            role: AtomicU8::new(Role::Standby as u8),
+            lease_read: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// The operator holds the lease. It stays the leader until the process ends.
+    pub(crate) fn handle_leading(&self) {
+        self.role.store(Role::Leader as u8, Ordering::Release);
+    }
+
+    /// A standby tried to read the lease.
+    pub(crate) fn handle_lease(&self, read: bool) {
+        self.lease_read.store(read, Ordering::Release);
+    }
+
+    /// The current role.
+    #[must_use]
+    pub(crate) fn role(&self) -> Role {
+        if self.role.load(Ordering::Acquire) == Role::Leader as u8 { Role::Leader } else { Role::Standby }
+    }
+
+    /// The cache of `watch` is complete.
+    pub(crate) fn handle_synced(&self, watch: Watch) {
+        self.watches[watch as usize].synced.store(true, Ordering::Release);
+    }
+
+    /// `watch` received an object.
+    pub(crate) fn handle_event(&self, watch: Watch) {
+        self.watches[watch as usize].failed_until.store(0, Ordering::Release);
+    }
+
+    /// `watch` failed. It counts as failed until the next object, or until `until`.
+    pub(crate) fn handle_error(&self, watch: Watch, until: Instant) {
+        self.watches[watch as usize].failed_until.store(self.millis(until), Ordering::Release);
+    }
+
+    /// The operator received a termination signal.
+    pub(crate) fn handle_stopping(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+
+    /// What keeps the operator from being ready; empty when it is.
+    #[must_use]
+    pub(crate) fn missing(&self, now: Instant) -> Vec<String> {
+        let mut missing = match self.role() {
+            Role::Leader => self.missing_watches(now),
+            Role::Standby if self.lease_read.load(Ordering::Acquire) => Vec::new(),
+            Role::Standby => vec!["lease: cannot be read".to_owned()],
+        };
+        if self.stopping.load(Ordering::Acquire) {
+            missing.push("stopping".to_owned());
+        }
+        missing
+    }
+
+    fn missing_watches(&self, now: Instant) -> Vec<String> {
+        let missing = Watch::ALL.into_iter().filter_map(|watch| {
+            let state = &self.watches[watch as usize];
+            if !state.synced.load(Ordering::Acquire) {
+                Some(format!("watch {watch:?}: not synced yet"))
+            } else if self.millis(now) < state.failed_until.load(Ordering::Acquire) {
+                Some(format!("watch {watch:?}: failed"))
+            } else {
+                None
+            }
+        });
+        missing.collect()
+    }
+
+    fn millis(&self, now: Instant) -> u64 {
+        u64::try_from(now.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// I-6
+    #[test]
+    fn a_leader_is_ready_while_every_watch_works() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let health = Health::new(start);
+        assert_eq!(health.missing(at(0)), ["lease: cannot be read"]);
+        health.handle_lease(true);
+        assert_eq!((health.missing(at(0)), health.role()), (Vec::new(), Role::Standby), "ready to take over");
+        health.handle_leading();
+        assert_eq!((health.missing(at(0)).len(), health.role()), (Watch::ALL.len(), Role::Leader));
+        for watch in Watch::ALL {
+            health.handle_synced(watch);
+        }
+        assert!(health.missing(at(1)).is_empty());
+        health.handle_error(Watch::Service, at(32));
+        assert_eq!(health.missing(at(31)), ["watch Service: failed"]);
+        assert!(health.missing(at(32)).is_empty(), "no error since: the watch was resumed");
+        health.handle_error(Watch::Service, at(100));
+        health.handle_event(Watch::Service);
+        assert!(health.missing(at(71)).is_empty());
+        health.handle_stopping();
+        assert_eq!(health.missing(at(72)), ["stopping"]);
+    }
+}

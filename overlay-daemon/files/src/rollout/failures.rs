@@ -12,7 +12,7 @@ use super::cohort::Cohort;
 use super::facts::{Facts, Pod, Policy};
 use super::listing::Templates;
 use super::partners::Partners;
-use super::progress::{Progress, obstacle};
+use super::outcome::{Progress, obstacle};
 use super::template::Template;
 use super::timing::{DEADLINE, PROGRESS_DEADLINE, SAME_COMMIT};
 use super::trial::{Failure, Trial};

@@ -11,7 +11,7 @@ use super::facts::{Facts, Phase, Pod};
 use super::failures::{self, Failures};
 use super::listing::{self, Templates, follows_latest};
 use super::partners::{OtherRollout, Partners};
-use super::progress::Progress;
+use super::outcome::Progress;
 use super::state::State;
 use super::template::{MAX_TEMPLATES, Template};
 use super::timing::{DEADLINE, SAME_COMMIT};

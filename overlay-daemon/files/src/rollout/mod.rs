@@ -29,13 +29,13 @@ mod canary_health;
 mod cohort;
 mod downtime;
 mod canaries;
-mod progress;
+mod outcome;
 mod failures;
 mod judge;
 
 pub use facts::{Facts, Phase, Pod, PodReport, Policy, Request, Step};
 pub use judge::{Decision, Judge};
 pub use partners::OtherRollout;
-pub use progress::Progress;
+pub use outcome::Progress;
 pub use state::State;
 pub use template::Template;

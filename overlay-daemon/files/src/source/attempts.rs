@@ -6,7 +6,7 @@
 use overlay_client::ValueError;
 
 use super::error::SyncError;
-use super::original::Original;
+use super::input::Original;
 use super::snapshot::Snapshot;
 
 /// How often the original is read if it changes meanwhile, or if the mesh loses data.

@@ -14,10 +14,10 @@
 mod error;
 mod exclude;
 mod snapshot;
-mod original;
+mod input;
 mod writers;
 mod exposure;
-mod path_original;
+mod path_input;
 mod body;
 pub(crate) mod attempts;
 mod publish;
@@ -25,7 +25,7 @@ mod schedule;
 
 pub use error::SyncError;
 pub use exclude::Exclude;
-pub use original::Original;
-pub use path_original::{DEFAULT_WRITER_TIMEOUT, Empty, PathOptions, PathOriginal};
+pub use input::Original;
+pub use path_input::{DEFAULT_WRITER_TIMEOUT, Empty, PathOptions, PathOriginal};
 pub use publish::{Source, Synced};
 pub use snapshot::Snapshot;

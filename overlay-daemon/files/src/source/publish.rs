@@ -13,7 +13,7 @@ use tokio_util::io::StreamReader;
 use super::attempts::{self, Destination};
 use super::body::{Body, Digest};
 use super::error::SyncError;
-use super::original::Original;
+use super::input::Original;
 use super::snapshot::{Item, Shape, Snapshot};
 use crate::blocking::blocking;
 use crate::content::short_name;

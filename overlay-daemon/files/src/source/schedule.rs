@@ -8,7 +8,7 @@ use overlay_client::{Change, ObjectName, REPORT_PREFIX, TopicFilter, Unknown, Va
 use tokio::time::Instant;
 
 use super::error::SyncError;
-use super::original::Original;
+use super::input::Original;
 use super::publish::Source;
 use crate::changes::{Changes, Event, is_mistake};
 use crate::content::content_name;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::error::SyncError;
 use super::exclude::{Exclude, Excludes};
 use super::exposure::Exposure;
-use super::original::Original;
+use super::input::Original;
 use super::snapshot::Snapshot;
 use super::writers::Writers;
 use crate::blocking::blocking;

@@ -20,12 +20,12 @@ use super::evidence;
 use super::hanging;
 use super::owned::{NewFiles, OwnedConfigMap};
 use super::recovery::Recovery;
-use super::verdicts::Verdicts;
+use super::known_versions::Verdicts;
 use crate::api::{Rollout, RolloutStatus};
 use crate::controllers::files::observed::pods;
 use crate::controllers::files::observed::{Observed, ObservedRollout, Pods};
 use crate::controllers::files::sync::source::MISSING;
-use crate::controllers::files::sync::versions::Versions;
+use crate::controllers::files::sync::watches::Versions;
 use crate::controllers::problem::quote;
 use crate::k8s::config_map;
 

@@ -13,7 +13,7 @@ mod desired;
 mod owned;
 mod evidence;
 mod hanging;
-mod verdicts;
+mod known_versions;
 mod recovery;
 mod director;
 

@@ -15,7 +15,7 @@ use super::context::RolloutContext;
 use super::desired::{Desired, request};
 use super::error::RolloutError;
 use super::owned::{Found, NewFiles, OwnedConfigMap};
-use super::verdicts::Verdicts;
+use super::known_versions::Verdicts;
 
 const LOST: &str = "the stable content was lost, so the ConfigMap's content has become stable without a rollout";
 

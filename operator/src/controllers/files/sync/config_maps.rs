@@ -9,7 +9,7 @@ use kube::Api;
 use tokio::sync::Semaphore;
 
 use super::quota::{Permit, Quota};
-use super::versions::{Versions, Watches};
+use super::watches::{Versions, Watches};
 
 /// Concurrent requests for whole ConfigMaps. Each takes several times the size of its content.
 const MAX_REQUESTS: usize = 6;

@@ -1,6 +1,6 @@
 //! Writes ConfigMaps into a mesh.
 
-pub(super) mod versions;
+pub(super) mod watches;
 pub(super) mod quota;
 pub(super) mod config_maps;
 pub(super) mod stable_copy;

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::config_maps::ConfigMaps;
 use super::quota::Permit;
 use super::stable_copy::state_of;
-use super::versions::Versions;
+use super::watches::Versions;
 use crate::controllers::files::observed::{Observed, Written};
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::problem::{describe, quote};

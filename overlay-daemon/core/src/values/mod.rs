@@ -7,15 +7,16 @@
 //! These words are used throughout, and the module in brackets explains each:
 //!
 //! - An *entry* is a value or a tombstone, and a *draft* is an entry without its version (`model::entry`).
-//! - A *source* is a program that has the original of a prefix. It writes all its keys at once, with a *fill* or a
-//!   *replace* (`records::client_record`). That leaves a *mark*, which says that the prefix is complete (`storage::marks`).
+//! - A *source* is a program that has the authoritative data of a prefix. It writes all its keys at once, with a *fill*
+//!   or a *replace* (`records::client_record`). That leaves a *mark*, which says that the prefix is complete
+//!   (`storage::marks`).
 //! - A replace also leaves a *cutoff*, which deletes all older keys of its prefix (`storage::notes`).
 //! - A *purge* removes tombstones early. Writes up to its *fence* are refused (`storage::purge`).
-//! - A daemon's *standing* tells readers how far to trust it (`records::standing`). Its *horizon* is the part that says how far
-//!   back the mesh remembers (`storage::horizon`).
+//! - A daemon's *standing* tells readers how far to trust it (`records::standing`). Its *horizon* is the part that says
+//!   how far back the mesh remembers (`storage::horizon`).
 //!
-//! A daemon has an [`Engine`], which shares gossip's links. A client has a [`View`]. Each folder is a layer, which uses only
-//! the layers before it:
+//! A daemon has an [`Engine`], which shares gossip's links. A client has a [`View`]. Each folder is a layer, which uses
+//! only the layers before it:
 //!
 //! | Layer | Subject |
 //! | --- | --- |

@@ -273,7 +273,7 @@ impl Interests {
         let covering_grants = readable.iter().filter(|granted| granted.covers(key));
         let widest_grant = covering_grants.min_by_key(|granted| stem(granted).len())?;
         let shortest_length = widest_grant.prefix()?.len();
-        let popular = candidate_stems(key.as_str(), shortest_length).find(|stem| self.has_many_under(stem))?;
+        let popular = possible_stems(key.as_str(), shortest_length).find(|stem| self.has_many_under(stem))?;
         let prefix: TopicFilter = format!("{popular}*").parse().ok()?;
         if self.is_oversized(&prefix, now) {
             return None;
@@ -289,7 +289,7 @@ impl Interests {
 
 /// The beginnings of `key` that a mirror could hold as a prefix, the longest first. Each ends with a separator, except
 /// for the last one, which has `shortest_length` bytes.
-fn candidate_stems(key: &str, shortest_length: usize) -> impl Iterator<Item = &str> {
+fn possible_stems(key: &str, shortest_length: usize) -> impl Iterator<Item = &str> {
     let after_separators = key.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
     let longer_lengths = after_separators.filter(move |length| *length > shortest_length);
     longer_lengths.chain([shortest_length]).filter_map(|length| key.get(..length))

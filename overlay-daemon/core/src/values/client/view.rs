@@ -111,8 +111,8 @@ impl View {
     /// all of it, the watches of the mirror that has grown end.
     pub fn make_room(&mut self, grown: MirrorId, max_bytes: u64, now: Millis) {
         while let Some(excess) = self.bytes_above(max_bytes / 2) {
-            let candidates = self.mirrors.values_mut().filter(|mirror| mirror.has_unwatched());
-            let Some(mirror) = candidates.min_by_key(|mirror| mirror.used_at()) else { break };
+            let evictable = self.mirrors.values_mut().filter(|mirror| mirror.has_unwatched());
+            let Some(mirror) = evictable.min_by_key(|mirror| mirror.used_at()) else { break };
             mirror.evict_reads(excess, now);
         }
         if let Some(excess) = self.bytes_above(max_bytes)

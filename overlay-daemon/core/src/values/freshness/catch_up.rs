@@ -11,7 +11,7 @@
 //! 2. B passes those on to A, followed by its count 1. A then counts 2, and has the entries of C too.
 
 use crate::values::records::hop_countdown::max_hops;
-use crate::values::records::peer_record::Progress;
+use crate::values::records::peer_record::ReplicaStatus;
 
 /// The count of a daemon that has caught up with the whole mesh.
 pub(crate) const ALL_HOPS: u8 = u8::MAX;
@@ -46,7 +46,7 @@ impl CatchUpRound {
     }
 
     /// Updates the count from the last progress of each peer. `daemons` is the size of the mesh.
-    pub(crate) fn advance(&mut self, peers: impl Iterator<Item = Option<Progress>>, daemons: usize) {
+    pub(crate) fn advance(&mut self, peers: impl Iterator<Item = Option<ReplicaStatus>>, daemons: usize) {
         if self.is_complete() {
             return;
         }
@@ -62,7 +62,7 @@ impl CatchUpRound {
     }
 
     /// The count that one peer's progress justifies.
-    fn hops_through(&self, progress: Option<Progress>) -> u8 {
+    fn hops_through(&self, progress: Option<ReplicaStatus>) -> u8 {
         match progress {
             Some(progress) if progress.echo == self.round => progress.hops.saturating_add(1),
             Some(_) | None => 0,

@@ -28,14 +28,14 @@ pub(crate) fn prefixes_of_text<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, text: &
 
 /// The longest stem that `text` begins with, and its value.
 ///
-/// The candidate is the last stem that sorts before the text. For `a/bb` that may be `a/ba`, which is no prefix of it.
+/// The search tries the last stem that sorts before the text. For `a/bb` that may be `a/ba`, which is no prefix of it.
 /// Any real prefix is then also one of their common part `a/b`, so the search goes on with that.
 fn longest_prefix<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, mut text: &[u8]) -> Option<(&'a [u8], &'a V)> {
     loop {
-        let (candidate, value) = stems.range::<[u8], _>((Bound::Unbounded, Bound::Included(text))).next_back()?;
-        let common = candidate.iter().zip(text).take_while(|(one, other)| one == other).count();
-        if common == candidate.len() {
-            return Some((candidate, value));
+        let (preceding, value) = stems.range::<[u8], _>((Bound::Unbounded, Bound::Included(text))).next_back()?;
+        let common = preceding.iter().zip(text).take_while(|(one, other)| one == other).count();
+        if common == preceding.len() {
+            return Some((preceding, value));
         }
         text = &text[..common];
     }

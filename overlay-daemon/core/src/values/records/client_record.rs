@@ -46,7 +46,7 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         receipt: bool,
     },
-    /// Give a source the clock for a replace, before it reads its original.
+    /// Give a source the clock for a replace, before it reads its data.
     Begin {
         /// The prefix that the source is going to replace.
         prefix: TopicFilter,

@@ -63,7 +63,7 @@ pub(crate) struct Entries {
     pub(crate) number: u64,
     pub(crate) wants_ack: bool,
     /// Present if the sender has no more entries and notes to send.
-    pub(crate) progress: Option<Progress>,
+    pub(crate) progress: Option<ReplicaStatus>,
     /// The sender's write counts that have changed. They are sent only with a progress.
     pub(crate) write_counts: Vec<Serial>,
     pub(crate) extension: Option<Extension>,
@@ -72,9 +72,11 @@ pub(crate) struct Entries {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// The state of a daemon, which it reports whenever it has sent all its entries.
+/// The state of a daemon's replica, which the daemon reports whenever it has sent all its entries.
+///
+/// The protocol calls this part of a record the *progress*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct ReplicaStatus {
     /// The sender's round of catching up. See `catch_up`.
     pub(crate) round: u32,
     /// The last round of the receiver that the sender has heard of.
@@ -219,7 +221,7 @@ impl Entries {
         let mut progress = None;
         let mut write_counts = Vec::new();
         if has_progress {
-            progress = Some(Progress::decode(&mut from, Availability { is_full, is_draining })?);
+            progress = Some(ReplicaStatus::decode(&mut from, Availability { is_full, is_draining })?);
             write_counts = decode_list(&mut from, Serial::decode)?;
         }
         let mut extension = None;
@@ -234,7 +236,7 @@ impl Entries {
     }
 }
 
-impl Progress {
+impl ReplicaStatus {
     /// The availability is left out, since it travels in the flags of the record.
     fn encode(self, to: &mut Vec<u8>) {
         to.put_u32(self.round);

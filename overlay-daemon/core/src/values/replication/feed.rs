@@ -15,7 +15,7 @@ use crate::values::freshness::write_counts::WriteCounts;
 use crate::values::model::entry::{Entry, MAX_CONTENT_BYTES};
 use crate::values::model::store::Store;
 use crate::values::model::wire::Batch;
-use crate::values::records::peer_record::{Entries, Extension, MAX_WRITE_COUNTS, Progress};
+use crate::values::records::peer_record::{Entries, Extension, MAX_WRITE_COUNTS, ReplicaStatus};
 use crate::values::storage::accounting::bucket;
 use crate::values::storage::notes::{MAX_NOTE_BYTES, Note, Notes};
 use crate::values::storage::table::ValueTable;
@@ -49,7 +49,7 @@ pub(crate) struct Outgoing<'a> {
 /// What a daemon reports about itself. If it changes, the peer is sent a record even if there are no entries to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OwnStatus {
-    pub(crate) progress: Progress,
+    pub(crate) progress: ReplicaStatus,
     /// None for a peer of version 0.3, which gets no notes either.
     pub(crate) extension: Option<Extension>,
 }

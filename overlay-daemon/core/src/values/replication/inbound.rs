@@ -7,7 +7,7 @@
 use crate::time::{Millis, TICK_MS};
 use crate::values::freshness::promise::{BACKLOG_MS, LINK_LAG_MS};
 use crate::values::model::entry::Entry;
-use crate::values::records::peer_record::{Entries, Progress};
+use crate::values::records::peer_record::{Entries, ReplicaStatus};
 
 /// The most records that a peer may send without an acknowledgement.
 pub(crate) const WINDOW: u64 = 16;
@@ -37,7 +37,7 @@ pub(crate) struct Inbound {
     held_marks: Vec<Entry>,
     /// Since when the peer has had more to send. None if its last record had a progress.
     busy_since: Option<Millis>,
-    progress: Option<Progress>,
+    progress: Option<ReplicaStatus>,
     queueing: Queueing,
 }
 
@@ -74,7 +74,7 @@ fn first_number_of(comparison: u32) -> u64 {
 
 impl Inbound {
     /// What the peer reported when it last had no more entries to send.
-    pub(crate) fn progress(&self) -> Option<Progress> {
+    pub(crate) fn progress(&self) -> Option<ReplicaStatus> {
         self.progress
     }
 
@@ -157,7 +157,7 @@ impl Inbound {
     }
 
     /// Records that the peer has no more entries to send. Returns the marks that were held back until then.
-    pub(crate) fn handle_progress(&mut self, progress: Progress) -> Vec<Entry> {
+    pub(crate) fn handle_progress(&mut self, progress: ReplicaStatus) -> Vec<Entry> {
         self.progress = Some(progress);
         self.busy_since = None;
         std::mem::take(&mut self.held_marks)

@@ -20,7 +20,7 @@ use crate::values::freshness::write_counts::WriteCounts;
 use crate::values::model::entry::Entry;
 use crate::values::model::reports::WrittenKeys;
 use crate::values::records::hop_countdown::HopCountdown;
-use crate::values::records::peer_record::{Availability, Entries, Extension, PeerRecord, Progress};
+use crate::values::records::peer_record::{Availability, Entries, Extension, PeerRecord, ReplicaStatus};
 use crate::values::records::standing::{SourceState, Standing};
 use crate::values::storage::capacity;
 use crate::values::storage::notes::Note;
@@ -257,7 +257,7 @@ impl Replica {
     }
 
     /// Takes the write counts of a peer. Those of a full peer are valid too, since it took them while it had room.
-    fn merge_write_counts(&mut self, from: LinkId, counts: Vec<Serial>, progress: Progress) {
+    fn merge_write_counts(&mut self, from: LinkId, counts: Vec<Serial>, progress: ReplicaStatus) {
         if self.capacity == Capacity::Exceeded {
             return;
         }
@@ -271,7 +271,7 @@ impl Replica {
     }
 
     /// Handles the news that a peer has sent all its entries.
-    fn handle_progress(&mut self, id: LinkId, progress: Progress, cx: TableContext<'_>) {
+    fn handle_progress(&mut self, id: LinkId, progress: ReplicaStatus, cx: TableContext<'_>) {
         let link = self.peers.link(id);
         link.availability = progress.availability;
         let marks = link.inbound.handle_progress(progress);
@@ -412,7 +412,7 @@ impl Replica {
 
     /// Sends each peer what it is owed. Returns false if a lane was too full for something.
     pub(crate) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let progress = Progress {
+        let progress = ReplicaStatus {
             round: self.catch_up.round(),
             // Each link fills in the round of its own peer.
             echo: 0,

@@ -1,4 +1,16 @@
 //! The daemon's side of watches, and the engine that the rest of the daemon calls.
+//!
+//! | Module | Subject |
+//! | --- | --- |
+//! | `watcher` | Builds the updates of one stream |
+//! | `watch_index` | Finds the watchers that a changed key may concern |
+//! | `watchers` | All watchers of one tenant |
+//! | `tenant` | Authorizes a tenant's requests, and hands them to writers and watchers |
+//! | `tenants` | The limits that all tenants share |
+//! | `report_eviction` | Evicts another application's reports to admit a new report |
+//! | `objects` | Keeps the objects of large values alive |
+//! | `stats` | The figures for metrics and `status` |
+//! | `engine` | The entry point for the rest of the daemon |
 
 mod watcher;
 mod watch_index;

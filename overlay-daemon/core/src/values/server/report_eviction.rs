@@ -40,16 +40,16 @@ pub(crate) fn admit(
 /// The reports that would stay longest go first, since those of running followers have short lifetimes.
 fn evict(tenants: &mut Tenants, victim: &str, bytes: u64, now: Millis) {
     let Ok(all_reports) = format!("{REPORT_PREFIX}*").parse::<TopicFilter>() else { return };
-    let mut candidates: Vec<(TenantId, Entry)> = Vec::new();
+    let mut evictable: Vec<(TenantId, Entry)> = Vec::new();
     for (id, tenant) in &tenants.by_id {
         let reports = tenant.replica.table.store().matching(&all_reports);
         let of_victim = reports.filter(|report| !report.is_tombstone() && owner(report) == victim);
-        candidates.extend(of_victim.map(|report| (*id, report.clone())));
+        evictable.extend(of_victim.map(|report| (*id, report.clone())));
     }
-    candidates.sort_by_cached_key(|(_, report)| Reverse(report.stamp().at_ms));
+    evictable.sort_by_cached_key(|(_, report)| Reverse(report.stamp().at_ms));
 
     let mut freed = 0;
-    for (id, report) in candidates {
+    for (id, report) in evictable {
         let Some((tenant, cx)) = tenants.with_context(id, now) else { continue };
         tenant.replica.table.evict_report(&report, cx);
         freed += report.memory();

@@ -76,11 +76,11 @@ impl Tenants {
         if self.is_any_purging() {
             return Ok(());
         }
-        let mut candidates = Vec::new();
+        let mut purgeable = Vec::new();
         for replica in self.replicas().filter(|replica| purging::is_possible(replica)) {
-            candidates.extend(replica.table.purgeable_tombstones(replica.clock().mesh_ms(now)));
+            purgeable.extend(replica.table.purgeable_tombstones(replica.clock().mesh_ms(now)));
         }
-        let Some(watermark) = capacity::choose_tombstones(candidates, shortfall, &self.limits) else {
+        let Some(watermark) = capacity::choose_tombstones(purgeable, shortfall, &self.limits) else {
             let can_all_purge = self.replicas().all(purging::is_possible);
             let remark = if can_all_purge { capacity::KEPT_FOR_REPLACE } else { capacity::KEPT_FOR_DAEMONS };
             return Err(capacity::no_room(shortfall, &self.limits, remark));

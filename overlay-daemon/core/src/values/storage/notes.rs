@@ -1,10 +1,17 @@
-//! Some effects of a request can't be read from its entries. A *note* records such an effect:
+//! *Notes* record the effects of a write request that its entries don't show. There are two kinds.
 //!
-//! - A receipt says that a request was stored, so that a repetition of it is recognised after its entries are replaced.
-//! - The note on a prefix says that a replace has deleted all older keys, including those that the daemon has not seen.
+//! A *receipt* says that a request was stored. For example, a client sets `a`, the answer is lost, and another client
+//! overwrites `a`. No entry is left of the first request, but the daemon still recognises a retry by the receipt.
 //!
-//! Notes spread like entries and behind them, so whoever has a note also has the entries of its request. Daemons of
-//! version 0.3 get none.
+//! A *prefix note* records the replaces of a prefix. A *replace* sets all keys under a prefix and deletes the rest. For
+//! example, a client replaces `flags/*` at clock 100, while `flags/old` with clock 90 is still on its way from a peer.
+//! The daemon can't write a tombstone for a key that it has not seen. So the note has the *cutoff* 100: any older entry
+//! under the prefix counts as deleted, whenever it arrives.
+//!
+//! A *clock* is the timestamp in a version. Fields that end in `_ms` are plain milliseconds instead.
+//!
+//! Daemons replicate notes after entries, so a daemon that has a note also has the entries of the same request. Daemons
+//! of version 0.3 get no notes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,33 +22,39 @@ use crate::values::model::filters::{overlap, prefixes_of_text};
 use crate::values::model::targets::is_spared;
 use crate::values::model::wire::{decode_filter, encode_filter};
 
-/// Above these numbers, the oldest note of the kind is evicted.
+/// The most receipts that a table keeps. Beyond this, the oldest receipt is evicted.
 const MAX_RECEIPTS: usize = 16_384;
+/// The most prefix notes that a table keeps. Beyond this, the note with the oldest replace is evicted.
 const MAX_PREFIXES: usize = 1_024;
-/// The bytes of the largest note on the wire.
+/// The size of the largest encoded note: the kind, five numbers, and a prefix with its length.
 pub(crate) const MAX_NOTE_BYTES: usize = 1 + 5 * 8 + 1 + 255;
 
+// The first byte of an encoded note.
 const RECEIPT: u8 = 0;
 const PREFIX: u8 = 1;
 
-/// What replaces have done to a prefix. Each field only grows, so two notes are merged by taking the higher of each.
+/// The content of a prefix note. Each field only grows, so merging two notes takes the maximum of each field.
+///
+/// A replace has two steps: its client, the *source*, gets a clock, and later writes the data that it has read
+/// meanwhile. A purge of tombstones in between can forbid entries with so old a clock. The replace is then *lifted*:
+/// its entries are stored with a later clock. `writes::versioning` has the rules, which use the last three fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PrefixClocks {
-    /// The clock of the last replace. Older entries under the prefix are deleted, whenever they arrive.
+    /// The clock of the last completed replace. Older entries under the prefix are deleted, whenever they arrive.
     pub(crate) cutoff: u64,
-    /// The clock that a source was given before it began to read.
+    /// The latest clock that a source was given before it began to read its data.
     pub(crate) begun: u64,
     /// A replace that began up to this time is refused, because a later tombstone under the prefix may have been
     /// purged.
     pub(crate) outdated_ms: u64,
-    /// The clock of the last replace that has asked to be lifted above the fence. See `versioning`.
+    /// The clock of the last replace that has asked to be lifted. Of two overlapping replaces, only one may be lifted.
     pub(crate) claimed: u64,
     /// The time to which a replace was last lifted.
     pub(crate) lifted_ms: u64,
 }
 
 impl PrefixClocks {
-    fn join(self, other: Self) -> Self {
+    fn merge(self, other: Self) -> Self {
         Self {
             cutoff: self.cutoff.max(other.cutoff),
             begun: self.begun.max(other.begun),
@@ -51,24 +64,23 @@ impl PrefixClocks {
         }
     }
 
-    /// The clock of the last replace, whether that has ended or not.
+    /// The clock of the last replace, completed or only begun.
     pub(crate) fn last_clock(self) -> u64 {
         self.cutoff.max(self.begun)
     }
 
-    /// Whether a source has begun to read, and its replace has not come yet.
+    /// Whether a source has begun a replace, and has not completed it yet.
     pub(crate) fn awaits_replace(self) -> bool {
         self.cutoff < self.begun
     }
 }
 
+/// A receipt or a prefix note.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
-    /// The request with this tag was stored with this clock. If it is repeated, it gets the same one.
-    Receipt {
-        tag: u64,
-        clock: u64,
-    },
+    /// The request that `tag` identifies was stored with `clock`. A retry of the request gets the same clock.
+    Receipt { tag: u64, clock: u64 },
+    /// The state of the replaces of a prefix.
     Prefix(TopicFilter, PrefixClocks),
 }
 
@@ -92,6 +104,7 @@ impl Note {
         }
     }
 
+    /// Reads one note and advances `from`. Returns `None` if the bytes are malformed.
     pub(crate) fn decode(from: &mut &[u8]) -> Option<Self> {
         match from.try_get_u8().ok()? {
             RECEIPT => {
@@ -115,38 +128,47 @@ impl Note {
     }
 }
 
-/// A receipt, ordered by its age.
+/// The sort key of a receipt: the oldest receipt comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReceiptKey {
     clock: u64,
     tag: u64,
 }
 
-/// Notes in the order of their arrival. As in a store, one that changes moves to the end.
+/// The notes of one table, as a log with indexes.
+///
+/// A new or changed note gets the next *position* in the log, and loses its old position. So a sender only has to
+/// remember the last position that it has sent, and continues with [`Self::after`].
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     by_position: BTreeMap<u64, Note>,
+    /// The last position that was assigned. Positions start at 1.
     head: u64,
     /// The position of each receipt, by its tag.
-    receipts: BTreeMap<u64, u64>,
+    receipt_positions: BTreeMap<u64, u64>,
+    /// The order in which receipts are evicted.
     receipts_by_age: BTreeSet<ReceiptKey>,
-    /// The position of each prefix, by its text without the `*`.
-    prefixes: BTreeMap<Box<[u8]>, u64>,
+    /// The position of each prefix note, by the prefix's [`stem`].
+    prefix_positions: BTreeMap<Box<[u8]>, u64>,
 }
 
+/// The text of a prefix without its final `*`.
 fn stem(prefix: &TopicFilter) -> &[u8] {
     prefix.prefix().unwrap_or_default().as_bytes()
 }
 
 impl Notes {
+    /// The last position that was assigned, or 0 before the first note.
     pub(crate) fn head(&self) -> u64 {
         self.head
     }
 
+    /// The notes that were added or changed after `position`, each with its own position.
     pub(crate) fn after(&self, position: u64) -> impl Iterator<Item = (u64, &Note)> {
         self.by_position.range(position + 1..).map(|(position, note)| (*position, note))
     }
 
+    /// Appends a note to the log, and returns its position. The caller updates the indexes.
     fn push(&mut self, note: Note) -> u64 {
         self.head += 1;
         self.by_position.insert(self.head, note);
@@ -155,12 +177,14 @@ impl Notes {
 
     /// The clock with which the request with this tag was stored.
     pub(crate) fn receipt(&self, tag: u64) -> Option<u64> {
-        match self.by_position.get(self.receipts.get(&tag)?)? {
+        let position = self.receipt_positions.get(&tag)?;
+        match self.by_position.get(position)? {
             Note::Receipt { clock, .. } => Some(*clock),
             Note::Prefix(..) => None,
         }
     }
 
+    /// Records that a request was stored. Of two receipts with the same tag, the higher clock wins.
     pub(crate) fn add_receipt(&mut self, tag: u64, clock: u64) {
         let receipt = ReceiptKey { clock, tag };
         if let Some(known_clock) = self.receipt(tag) {
@@ -168,23 +192,23 @@ impl Notes {
                 return;
             }
             self.remove_receipt(ReceiptKey { clock: known_clock, tag });
-        } else if self.receipts.len() == MAX_RECEIPTS
+        } else if self.receipt_positions.len() == MAX_RECEIPTS
             && let Some(&oldest) = self.receipts_by_age.first()
         {
-            // A receipt that was evicted must not come back from a peer, or it would circle for ever.
+            // A peer may send an evicted receipt back. If daemons accepted that, the receipt would circulate for ever.
             if receipt < oldest {
                 return;
             }
             self.remove_receipt(oldest);
         }
         let position = self.push(Note::Receipt { tag, clock });
-        self.receipts.insert(tag, position);
+        self.receipt_positions.insert(tag, position);
         self.receipts_by_age.insert(receipt);
     }
 
     fn remove_receipt(&mut self, receipt: ReceiptKey) {
         self.receipts_by_age.remove(&receipt);
-        if let Some(position) = self.receipts.remove(&receipt.tag) {
+        if let Some(position) = self.receipt_positions.remove(&receipt.tag) {
             self.by_position.remove(&position);
         }
     }
@@ -197,32 +221,33 @@ impl Notes {
     }
 
     fn prefixes(&self) -> impl Iterator<Item = (&TopicFilter, PrefixClocks)> {
-        self.prefixes.values().filter_map(|position| self.prefix_at(*position))
+        self.prefix_positions.values().filter_map(|position| self.prefix_at(*position))
     }
 
+    /// The note on exactly this prefix.
     pub(crate) fn prefix(&self, prefix: &TopicFilter) -> Option<PrefixClocks> {
-        let position = self.prefixes.get(stem(prefix))?;
+        let position = self.prefix_positions.get(stem(prefix))?;
         let (_, clocks) = self.prefix_at(*position)?;
         Some(clocks)
     }
 
-    /// What is known of the prefixes that share keys with this one.
+    /// The notes on all prefixes that share keys with `prefix`, including `prefix` itself.
     pub(crate) fn overlapping<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = PrefixClocks> {
         let overlapping = self.prefixes().filter(|(other, _)| overlap(prefix, other));
         overlapping.map(|(_, clocks)| clocks)
     }
 
-    /// The prefixes whose replace affects a key, the longest first.
+    /// The notes on the prefixes whose replace affects `key`, the longest prefix first.
     pub(crate) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
-        let prefixes = prefixes_of_text(&self.prefixes, key).filter_map(|position| self.prefix_at(*position));
+        let prefixes = prefixes_of_text(&self.prefix_positions, key).filter_map(|position| self.prefix_at(*position));
         prefixes.filter(move |(prefix, _)| !is_spared(key, prefix.as_str()))
     }
 
-    /// The lowest position of a note on a wanted prefix.
+    /// The lowest position among the notes whose prefix `is_wanted` accepts.
     pub(crate) fn first_prefix_position(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Option<u64> {
         let is_on_wanted_prefix =
             |position: &u64| self.prefix_at(*position).is_some_and(|(prefix, _)| is_wanted(prefix));
-        self.prefixes.values().copied().filter(is_on_wanted_prefix).min()
+        self.prefix_positions.values().copied().filter(is_on_wanted_prefix).min()
     }
 
     /// The highest cutoff among the prefixes of a key. Entries of the key with a lower clock are deleted.
@@ -230,33 +255,36 @@ impl Notes {
         self.covering(key).map(|(_, clocks)| clocks.cutoff).max().unwrap_or(0)
     }
 
-    /// The note that would be evicted to make room for one on this prefix.
+    /// The note that a new note on `prefix` would evict. `None` if capacity is left, or if `prefix` has a note already.
     pub(crate) fn evicted_for(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, PrefixClocks)> {
-        if self.prefixes.len() < MAX_PREFIXES || self.prefixes.contains_key(stem(prefix)) {
+        if self.prefix_positions.len() < MAX_PREFIXES || self.prefix_positions.contains_key(stem(prefix)) {
             return None;
         }
         self.prefixes().min_by_key(|(_, clocks)| clocks.last_clock())
     }
 
-    /// Adds to what is known of a prefix.
+    /// Merges `clocks` into the note on `prefix`, or creates that note.
     pub(crate) fn add_prefix(&mut self, prefix: &TopicFilter, clocks: PrefixClocks) {
         let known = self.prefix(prefix);
-        let joined = known.unwrap_or_default().join(clocks);
-        if known == Some(joined) {
+        let merged = known.unwrap_or_default().merge(clocks);
+        // An unchanged note keeps its position, so that peers are not sent the note again.
+        if known == Some(merged) {
             return;
         }
         if let Some((oldest, oldest_clocks)) = self.evicted_for(prefix) {
-            if oldest_clocks.last_clock() >= joined.last_clock() {
+            // As with receipts, an evicted note must not return from a peer.
+            if oldest_clocks.last_clock() >= merged.last_clock() {
                 return;
             }
             self.remove_prefix(&oldest.clone());
         }
-        let position = self.push(Note::Prefix(prefix.clone(), joined));
-        if let Some(earlier) = self.prefixes.insert(stem(prefix).into(), position) {
-            self.by_position.remove(&earlier);
+        let position = self.push(Note::Prefix(prefix.clone(), merged));
+        if let Some(old_position) = self.prefix_positions.insert(stem(prefix).into(), position) {
+            self.by_position.remove(&old_position);
         }
     }
 
+    /// Removes the prefix notes that have expired.
     pub(crate) fn remove_prefixes(&mut self, is_expired: impl Fn(PrefixClocks) -> bool) {
         let expired = self.prefixes().filter(|(_, clocks)| is_expired(*clocks));
         let expired: Vec<TopicFilter> = expired.map(|(prefix, _)| prefix.clone()).collect();
@@ -266,7 +294,7 @@ impl Notes {
     }
 
     fn remove_prefix(&mut self, prefix: &TopicFilter) {
-        if let Some(position) = self.prefixes.remove(stem(prefix)) {
+        if let Some(position) = self.prefix_positions.remove(stem(prefix)) {
             self.by_position.remove(&position);
         }
     }

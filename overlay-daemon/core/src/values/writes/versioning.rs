@@ -7,7 +7,7 @@
 //!
 //! # Slow replaces
 //!
-//! A replace takes its clock even earlier, before its source reads the original. Suppose that it takes the clock 100,
+//! A replace takes its clock even earlier, before its source reads its input. Suppose that it takes the clock 100,
 //! and that a purge raises the fence to 130 while the source reads. No entry with the clock 100 may be stored any more.
 //! The replace is then *lifted*: it still wins only over entries older than 100, but its own are stored with the clock
 //! 131. The daemon has every write up to the fence, so this changes no order among single writes.

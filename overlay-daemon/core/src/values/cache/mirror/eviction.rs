@@ -124,16 +124,16 @@ impl Mirror {
     /// Ends its largest watches, until `bytes` are free or none is left. Those that are just loading go first, so that
     /// a list ends no watch.
     pub(crate) fn end_watches(&mut self, bytes: u64) {
-        let mut candidates = self.largest_first(|interest| interest.load_state == LoadState::Loading);
-        candidates.extend(self.largest_first(|interest| interest.load_state == LoadState::Loaded));
-        self.evict_until_free(candidates, bytes);
+        let mut evictable = self.largest_first(|interest| interest.load_state == LoadState::Loading);
+        evictable.extend(self.largest_first(|interest| interest.load_state == LoadState::Loaded));
+        self.evict_until_free(evictable, bytes);
     }
 
     /// Evicts interests in this order, and ends their readers, until `bytes` are free. Returns the evicted ones.
-    fn evict_until_free(&mut self, candidates: Vec<TopicFilter>, bytes: u64) -> Vec<TopicFilter> {
+    fn evict_until_free(&mut self, evictable: Vec<TopicFilter>, bytes: u64) -> Vec<TopicFilter> {
         let target_bytes = self.store().bytes().saturating_sub(bytes);
         let mut evicted = Vec::new();
-        for filter in candidates {
+        for filter in evictable {
             self.interests.end_readers(&filter, ReadError::TooLarge);
             self.remove_interest(&filter);
             evicted.push(filter);

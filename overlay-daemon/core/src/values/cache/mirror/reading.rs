@@ -91,7 +91,7 @@ impl Mirror {
         if is_loaded && let Some(answer) = self.empty_answer(&reader.keys) {
             return Some(answer.state);
         }
-        self.own_doubt.filter(|_| self.is_disconnected()).map(State::unanswered)
+        if self.is_disconnected() { self.own_doubt.map(State::unanswered) } else { None }
     }
 
     /// An answer for these loaded keys that has their state, and no values yet.

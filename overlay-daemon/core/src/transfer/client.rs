@@ -98,14 +98,14 @@ pub(super) enum Stage {
     },
 }
 
-/// What a step has led to, unless the request is refused.
-pub(super) enum Progress {
+/// The state of a request after a step that did not refuse it.
+pub(super) enum StepOutcome {
     Pending,
     /// The stream ends with this offer.
     Finished(Box<Offer>),
 }
 
-pub(super) type Step = Result<Progress, Refusal>;
+pub(super) type Step = Result<StepOutcome, Refusal>;
 
 /// The stream of one request.
 #[derive(Debug)]
@@ -160,7 +160,7 @@ impl Client {
             }
             _ => return Err(ILLEGAL.into()),
         }
-        Ok(Progress::Pending)
+        Ok(StepOutcome::Pending)
     }
 
     /// Takes a piece that passes through, if it is the next one that this client waits for. The piece is not stored, so
@@ -184,7 +184,7 @@ impl Client {
             Stage::Searching { lookup, goal } => {
                 let goal = *goal;
                 match lookup.advance(state, goal.access())? {
-                    LookupResult::Pending => Ok(Progress::Pending),
+                    LookupResult::Pending => Ok(StepOutcome::Pending),
                     LookupResult::Found(offer) => Ok(self.handle_found(state, goal, offer)),
                     // A value names the object, so it probably exists at a daemon that is out of reach.
                     LookupResult::NotWithinReach
@@ -205,20 +205,20 @@ impl Client {
             Stage::Reading { .. } if state.cx.is_draining => Err(STOPPING.into()),
             Stage::Reading { requested, .. } if !requested.is_empty() => self.send_pieces(state),
             Stage::Reading { .. } | Stage::Uploading(_) if is_idle => Err(IDLE.into()),
-            Stage::Reading { .. } | Stage::Uploading(_) => Ok(Progress::Pending),
+            Stage::Reading { .. } | Stage::Uploading(_) => Ok(StepOutcome::Pending),
         }
     }
 
-    fn handle_found(&mut self, state: &mut State, goal: Goal, offer: Box<Offer>) -> Progress {
+    fn handle_found(&mut self, state: &mut State, goal: Goal, offer: Box<Offer>) -> StepOutcome {
         let key = self.key_of(&offer.description);
         let now_ms = state.cx.time.unix_ms;
         match goal {
-            Goal::Has => return Progress::Finished(offer),
+            Goal::Has => return StepOutcome::Finished(offer),
             Goal::Remove => {
                 // The put may have been stamped by a clock that is ahead of this one.
                 let at_ms = now_ms.max(offer.description.put_at_ms);
                 state.remove_everywhere(key, at_ms, None);
-                return Progress::Finished(offer);
+                return StepOutcome::Finished(offer);
             }
             Goal::Get => self.begin_reading(state, key, *offer),
             Goal::Extend { ttl_ms } => {
@@ -227,7 +227,7 @@ impl Client {
             }
             Goal::Claim => self.begin_extending(state, Question { key, subject: Subject::Claim(now_ms) }, offer),
         }
-        Progress::Pending
+        StepOutcome::Pending
     }
 
     fn begin_reading(&mut self, state: &mut State, key: ObjectKey, offer: Offer) {
@@ -249,7 +249,7 @@ impl Client {
     /// Sends a reader the pieces that are here, and has those passed through that will not come soon.
     fn send_pieces(&mut self, state: &mut State) -> Step {
         let State { cx, copies, pass_throughs, .. } = state;
-        let Stage::Reading { description, requested } = &mut self.stage else { return Ok(Progress::Pending) };
+        let Stage::Reading { description, requested } = &mut self.stage else { return Ok(StepOutcome::Pending) };
         let key = ObjectKey { tenant: self.tenant, name: description.layout.name };
         let now = cx.time.now;
         while let Some(&index) = requested.front() {
@@ -276,7 +276,7 @@ impl Client {
                 pass_throughs.want(key, description.layout, index, Requester::Client, now);
             }
         }
-        Ok(Progress::Pending)
+        Ok(StepOutcome::Pending)
     }
 
     /// Frees what the stream holds.
@@ -313,7 +313,7 @@ fn poll_replication(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> St
     match copy.role.partner_search() {
         Some(partner_search) if state.cx.links.has_peers() => {
             if partner_search.failed_rounds < MAX_ROUNDS {
-                return Ok(Progress::Pending);
+                return Ok(StepOutcome::Pending);
             }
             Err(give_up_put(state, key).into())
         }
@@ -329,14 +329,14 @@ fn accept_put(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> Step {
     if lifetime == Lifetime::Leased {
         leases::confirm_claim(state, key);
     }
-    Ok(Progress::Finished(Box::new(offer)))
+    Ok(StepOutcome::Finished(Box::new(offer)))
 }
 
 /// Drops the provisional copy of a `put` that has found no second keeper. Returns why it has found none.
 fn give_up_put(state: &mut State, key: ObjectKey) -> Rejection {
     let rejection = if state.cx.links.is_cut_off(key.tenant) {
         NO_PEER
-    } else if keepers::candidates(state, key).is_empty() {
+    } else if keepers::eligible_partners(state, key).is_empty() {
         NO_OTHER_NODE
     } else {
         NO_KEEPER
@@ -352,9 +352,9 @@ fn poll_extension(state: &mut State, census: CensusId, offer: &Offer) -> Step {
     let keepers = state.censuses.poll_result(census);
     let needed = if state.cx.links.has_peers() { Tally::ENOUGH } else { 1 };
     if keepers.found >= needed {
-        Ok(Progress::Finished(Box::new(offer.clone())))
+        Ok(StepOutcome::Finished(Box::new(offer.clone())))
     } else if keepers.state == Counted::Pending {
-        Ok(Progress::Pending)
+        Ok(StepOutcome::Pending)
     } else {
         Err(NOT_EXTENDED.into())
     }

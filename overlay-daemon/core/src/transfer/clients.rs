@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::client::{Client, Goal, Progress, Stage, Step};
+use super::client::{Client, Goal, Stage, Step, StepOutcome};
 use super::context::STOPPING;
 use super::events::{Command, Purpose, StreamId};
 use super::key::ObjectKey;
@@ -109,8 +109,8 @@ impl Clients {
     /// Ends a stream with its answer, if this step was its last.
     fn end_if_last(&mut self, state: &mut State, id: StreamId, step: Step) {
         match step {
-            Ok(Progress::Pending) => return,
-            Ok(Progress::Finished(offer)) => finish(state, id, &ObjectRecord::Offer(*offer)),
+            Ok(StepOutcome::Pending) => return,
+            Ok(StepOutcome::Finished(offer)) => finish(state, id, &ObjectRecord::Offer(*offer)),
             Err(refusal) => reject(state, id, refusal),
         }
         self.remove(state, id);

@@ -120,7 +120,7 @@ impl Engine {
         let lost = self.loss_detector.advance(state);
         if state.cx.is_draining {
             let only_copies = state.copies.matching(|key, copy| keepers::is_only_copy(&state.cx, key, copy));
-            state.cx.links.tell_only_copies(&only_copies);
+            state.cx.links.report_only_copies(&only_copies);
         }
 
         let commands = state.cx.links.take_commands();
@@ -298,7 +298,7 @@ impl Engine {
             ObjectRecord::Release(name) => keepers::handle_release(state, link, key(name)),
             ObjectRecord::Lease(name, lease) => leases::handle_lease(state, link, key(name), lease),
             ObjectRecord::Leaving => keepers::handle_leaving(state, link),
-            ObjectRecord::OnlyCopies(count) => cx.links.set_only_copies(link, count),
+            ObjectRecord::OnlyCopies(count) => cx.links.set_peer_only_copies(link, count),
             ObjectRecord::Remove(name, at_ms) => state.remove_everywhere(key(name), at_ms, Some(link)),
 
             // Only daemons of version 0.2 send NoRoom. The fetch then stalls, and turns to another peer.

@@ -107,12 +107,12 @@ pub(super) fn is_given_up(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> boo
 /// Sends Keep to the next peer of this round, or ends the round if none is left. Returns whether it has asked a peer.
 fn ask_next_peer(state: &mut State, key: ObjectKey) -> bool {
     leases::reclaim_if_named(state, key);
-    let candidates = candidates(state, key);
+    let eligible = eligible_partners(state, key);
     let now = state.cx.time.now;
     let Some(copy) = state.copies.get_mut(key) else { return false };
     let Role::LoneKeeper(partner_search) = &mut copy.role else { return false };
     partner_search.awaits_offers = false;
-    partner_search.asked = candidates.into_iter().find(|link| !partner_search.tried.contains(link));
+    partner_search.asked = eligible.into_iter().find(|link| !partner_search.tried.contains(link));
     if let Some(link) = partner_search.asked {
         partner_search.tried.insert(link);
         partner_search.next_at = now.after(ANSWER_TIMEOUT_MS);
@@ -157,22 +157,22 @@ impl PeerCopy {
 ///
 /// Peers on other nodes come first, and among these the ones that need no transfer. Ties are broken by rendezvous
 /// hashing, so all daemons have the same order for an object, and two lone keepers choose each other.
-pub(super) fn candidates(state: &State, key: ObjectKey) -> Vec<StreamId> {
+pub(super) fn eligible_partners(state: &State, key: ObjectKey) -> Vec<StreamId> {
     let links = &state.cx.links;
     // For an object that was accepted, a second copy on this node is better than none.
     let is_accepted = state.copies.get(key).is_some_and(|copy| !copy.is_provisional);
     let may_share_node = is_accepted || !links.excludes_own_node();
-    let mut candidates =
+    let mut eligible =
         links.matching(|link| link.tenant == key.tenant && !link.is_leaving() && (may_share_node || !link.shares_node));
 
     let object_seed = key.name.0.first_chunk().copied().map_or(0, u64::from_be_bytes);
-    candidates.sort_by_cached_key(|id| {
+    eligible.sort_by_cached_key(|id| {
         let link = links.get(*id)?;
         // The first number of a generator with this seed serves as the hash.
         let hash = Jitter::new(object_seed ^ link.daemon.0).below(u64::MAX);
         Some((link.shares_node, PeerCopy::of(&state.search, key, *id), hash))
     });
-    candidates
+    eligible
 }
 
 /// Tells the peers that drain that they need not wait for this object.

@@ -1,5 +1,15 @@
-//! The engine has no sessions of its own. It knows a peer only as a *link*: one stream for each tenant, which the node
-//! opens and closes. This module has the open links, and collects the commands that the engine returns to the node.
+//! The engine's view of its peers, and its queue of commands for the node.
+//!
+//! The node owns all sessions, so the engine can neither see nor write to a connection. The engine knows a peer only by
+//! its *links*: one stream for each tenant, which the node opens and closes. To send a record, the engine queues a
+//! [`Command`] here.
+//!
+//! An open link is not enough to rely on a peer. For example, let a daemon have links to both of its peers, and let one
+//! peer drain before a restart. A copy of an object at that peer would soon be gone. So the peer announces that it is
+//! *leaving*, and only the links to *staying* peers count when the engine asks which peers it can reach.
+//!
+//! An *only copy* is an object that may be lost if its daemon stops now. A draining daemon reports the number of its
+//! only copies to its peers, which outlive the daemon and can report the loss.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,143 +19,153 @@ use crate::config::MAX_PEERS;
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectRecord;
 
-/// How many banned daemons are remembered. The oldest is evicted.
+/// How many banned daemons are remembered. Beyond this, the oldest ban is evicted.
 const MAX_BANNED: usize = 4 * MAX_PEERS;
 
-/// What is known about the peer at the other end of a link.
+/// The peer at the other end of a link.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     pub(super) tenant: TenantId,
+    /// The peer's process. A restarted peer has another incarnation.
     pub(super) daemon: Incarnation,
     /// Whether the peer runs on this daemon's Kubernetes node.
     pub(super) shares_node: bool,
-    /// Whether the peer has version 0.4 or later, and so understands leases and roll calls.
+    /// Whether the peer has version 0.4 or later, and so understands the records of `leases` and `roll_call`.
     pub(super) knows_leases: bool,
     pub(super) drain: DrainReports,
 }
 
-/// What the two ends of a link have told each other about their drains.
+/// The reports about draining that have crossed a link, in both directions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DrainReports {
-    /// The peer drains, and takes on nothing new.
+    /// The peer accepts no new work, because it drains or has banned this daemon.
     is_leaving: bool,
-    /// Of how many objects the peer has the only copy.
+    /// The number of only copies in the peer's last report. If the link closes, these objects may be lost.
     pub(super) peer_only_copies: u32,
-    /// Of how many objects this daemon has the only copy, as the peer was last told.
-    own_only_copies: u32,
+    /// The number of only copies in this daemon's last report to the peer.
+    sent_only_copies: u32,
 }
 
 impl Link {
-    /// Whether the peer drains.
+    /// Whether the peer has announced that it accepts no new work.
     pub(super) fn is_leaving(&self) -> bool {
         self.drain.is_leaving
     }
 }
 
+/// The open links of all tenants, and the commands that wait for the node.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    peers: Peers,
-    links: BTreeMap<StreamId, Link>,
-    /// The daemons that have sent a false piece, newest first.
+    /// The peers that this daemon should have links to.
+    configured: Peers,
+    by_stream: BTreeMap<StreamId, Link>,
+    /// The daemons that have sent a piece of an object with a wrong hash, newest first.
     banned: VecDeque<Incarnation>,
     commands: Vec<Command>,
 }
 
 impl Links {
     pub(super) fn new(peers: Peers) -> Self {
-        Self { peers, ..Self::default() }
+        Self { configured: peers, ..Self::default() }
     }
 
     pub(super) fn set_peers(&mut self, peers: Peers) {
-        self.peers = peers;
+        self.configured = peers;
     }
 
     /// Whether any peer is configured, connected or not.
     pub(super) fn has_peers(&self) -> bool {
-        self.peers.count > 0
+        self.configured.count > 0
     }
 
-    /// Whether a new object needs its second keeper on another Kubernetes node.
+    /// Whether a new object's second copy must be on another Kubernetes node.
     pub(super) fn excludes_own_node(&self) -> bool {
-        self.peers.excludes_own_node
+        self.configured.excludes_own_node
     }
 
-    /// The links of a tenant to peers that don't drain.
+    /// A tenant's links to the peers that are not leaving.
     pub(super) fn staying(&self, tenant: TenantId) -> Vec<StreamId> {
         self.matching(|link| link.tenant == tenant && !link.is_leaving())
     }
 
-    /// Whether peers are configured, but each is disconnected or drains.
+    /// Whether peers are configured, but every peer is disconnected or leaving.
     pub(super) fn is_cut_off(&self, tenant: TenantId) -> bool {
         self.has_peers() && self.staying(tenant).is_empty()
     }
 
+    /// Whether a tenant has at least as many staying links as there are configured peers.
     pub(super) fn reaches_all_peers(&self, tenant: TenantId) -> bool {
-        self.staying(tenant).len() >= self.peers.count
+        self.staying(tenant).len() >= self.configured.count
     }
 
-    /// Whether the links are exactly those to the configured peers, and each of these stays and answers roll calls.
+    /// Whether a tenant's links lead to exactly the configured peers, and every peer stays and answers roll calls.
+    ///
+    /// A *roll call* asks all daemons which of some objects they have. This check is stricter than
+    /// [`Self::reaches_all_peers`], where the open link of a former peer can hide that a configured peer is missing.
     pub(super) fn are_settled(&self, tenant: TenantId) -> bool {
-        let links = || self.links.values().filter(|link| link.tenant == tenant);
-        let daemons: BTreeSet<Incarnation> = links().map(|link| link.daemon).collect();
-        let has_all = !self.peers.is_any_missing && daemons.len() == self.peers.count;
-        has_all && links().all(|link| link.knows_leases && !link.is_leaving())
+        let tenant_links = || self.by_stream.values().filter(|link| link.tenant == tenant);
+        let daemons: BTreeSet<Incarnation> = tenant_links().map(|link| link.daemon).collect();
+        let matches_configuration = !self.configured.is_any_missing && daemons.len() == self.configured.count;
+        matches_configuration && tenant_links().all(|link| link.knows_leases && !link.is_leaving())
     }
 
-    /// Adds a link, unless its daemon is banned. Returns whether there is a new link now.
+    /// Adds a link, unless its daemon is banned. Returns false if the daemon is banned or the stream was a link
+    /// already.
     pub(super) fn insert(&mut self, id: StreamId, link: Link) -> bool {
         if self.banned.contains(&link.daemon) {
             return false;
         }
-        let replaced = self.links.insert(id, link);
+        let replaced = self.by_stream.insert(id, link);
         replaced.is_none()
     }
 
     pub(super) fn remove(&mut self, id: StreamId) -> Option<Link> {
-        self.links.remove(&id)
+        self.by_stream.remove(&id)
     }
 
     /// The link on a stream. None if the stream is not a link.
     pub(super) fn get(&self, id: StreamId) -> Option<Link> {
-        self.links.get(&id).copied()
+        self.by_stream.get(&id).copied()
     }
 
+    /// The streams of the links that `matches` accepts.
     pub(super) fn matching(&self, matches: impl Fn(&Link) -> bool) -> Vec<StreamId> {
-        self.links.iter().filter(|(_, link)| matches(link)).map(|(id, _)| *id).collect()
+        self.by_stream.iter().filter(|(_, link)| matches(link)).map(|(id, _)| *id).collect()
     }
 
+    /// Records a peer's announcement that it is leaving.
     pub(super) fn set_leaving(&mut self, id: StreamId) {
-        if let Some(link) = self.links.get_mut(&id) {
+        if let Some(link) = self.by_stream.get_mut(&id) {
             link.drain.is_leaving = true;
         }
     }
 
-    pub(super) fn set_only_copies(&mut self, id: StreamId, count: u32) {
-        if let Some(link) = self.links.get_mut(&id) {
+    /// Records a peer's report of how many only copies it has.
+    pub(super) fn set_peer_only_copies(&mut self, id: StreamId, count: u32) {
+        if let Some(link) = self.by_stream.get_mut(&id) {
             link.drain.peer_only_copies = count;
         }
     }
 
-    /// Tells the peers of how many objects this daemon has the only copy, if that has changed. They outlive it, and can
-    /// report the loss.
-    pub(super) fn tell_only_copies(&mut self, only_copies: &[ObjectKey]) {
-        for (id, link) in &mut self.links {
+    /// Sends each peer the number of this daemon's only copies in the link's tenant, if the number has changed.
+    pub(super) fn report_only_copies(&mut self, only_copies: &[ObjectKey]) {
+        for (id, link) in &mut self.by_stream {
             let count = only_copies.iter().filter(|key| key.tenant == link.tenant).count();
             let count = u32::try_from(count).unwrap_or(u32::MAX);
-            if link.drain.own_only_copies != count {
-                link.drain.own_only_copies = count;
+            if link.drain.sent_only_copies != count {
+                link.drain.sent_only_copies = count;
                 self.commands.push(Command::Send(*id, ObjectRecord::OnlyCopies(count).encode()));
             }
         }
     }
 
-    /// Refuses further links to a daemon's process.
+    /// Refuses new links to a daemon until that daemon restarts. The caller removes the existing links.
     pub(super) fn ban(&mut self, daemon: Incarnation) {
         self.banned.push_front(daemon);
         self.banned.truncate(MAX_BANNED);
     }
 
-    /// Sends a record to a peer or a client.
+    /// Sends a record to a peer or a client. Clients, and peers before version 0.4, get the encoding without a lease.
     pub(super) fn send(&mut self, id: StreamId, record: &ObjectRecord) {
         let knows_leases = self.get(id).is_some_and(|link| link.knows_leases);
         let payload = if knows_leases { record.encode() } else { record.encode_without_lease() };
@@ -157,7 +177,7 @@ impl Links {
         self.broadcast_except(tenant, None, record);
     }
 
-    /// Sends a record to all peers of a tenant but the one that it came from, if any.
+    /// Sends a record on all links of a tenant but `except`, the link on which a forwarded record has arrived.
     pub(super) fn broadcast_except(&mut self, tenant: TenantId, except: Option<StreamId>, record: &ObjectRecord) {
         for id in self.matching(|link| link.tenant == tenant) {
             if Some(id) != except {
@@ -166,10 +186,12 @@ impl Links {
         }
     }
 
+    /// Queues a command for the node.
     pub(super) fn push(&mut self, command: Command) {
         self.commands.push(command);
     }
 
+    /// Empties the queue of commands, and returns them in order.
     pub(super) fn take_commands(&mut self) -> Vec<Command> {
         std::mem::take(&mut self.commands)
     }

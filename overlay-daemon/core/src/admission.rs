@@ -268,11 +268,22 @@ mod tests {
 
     const SESSION: Scope = Scope::Session { daemon_rps: 500, daemon_inflight: 500 };
 
+    /// Asks for a token ten times, and returns how many were granted.
+    fn take_up_to_ten(bucket: &mut TokenBucket, now: Millis) -> usize {
+        let mut taken = 0;
+        for _ in 0..10 {
+            if bucket.take(now) {
+                taken += 1;
+            }
+        }
+        taken
+    }
+
     /// I-9, G-6: an empty bucket says when it has the next token.
     #[test]
     fn a_bucket_refills_with_time() {
         let mut bucket = TokenBucket::new(200, 3, Millis(0));
-        let taken = (0..10).filter(|_| bucket.take(Millis(0))).count();
+        let taken = take_up_to_ten(&mut bucket, Millis(0));
         assert_eq!((taken, bucket.wait_ms(Millis(0))), (3, 5));
         assert!(!bucket.take(Millis(4)) && bucket.take(Millis(5)));
     }
@@ -283,7 +294,7 @@ mod tests {
         for jump in [0, 86_400_000, u64::MAX] {
             let mut bucket = TokenBucket::new(u32::MAX, 4, Millis(1_000));
             while bucket.take(Millis(1_000)) {}
-            assert_eq!((0..10).filter(|_| bucket.take(Millis(jump))).count(), if jump > 1_000 { 4 } else { 0 });
+            assert_eq!(take_up_to_ten(&mut bucket, Millis(jump)), if jump > 1_000 { 4 } else { 0 });
         }
     }
 

@@ -86,7 +86,10 @@ impl SpiffeId {
 impl FromStr for SpiffeId {
     type Err = NameError;
     fn from_str(s: &str) -> Result<Self, NameError> {
-        let rest = s.strip_prefix("spiffe://").filter(|_| s.len() <= MAX_SPIFFE_ID_BYTES).ok_or(NameError::Identity)?;
+        if s.len() > MAX_SPIFFE_ID_BYTES {
+            return Err(NameError::Identity);
+        }
+        let rest = s.strip_prefix("spiffe://").ok_or(NameError::Identity)?;
         let parts: Vec<&str> = rest.split('/').collect();
         let segment = |p: &&str| {
             !matches!(*p, "" | "." | "..") && p.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
@@ -151,7 +154,10 @@ pub struct TenantId(pub u128);
 impl FromStr for TenantId {
     type Err = NameError;
     fn from_str(s: &str) -> Result<Self, NameError> {
-        let hex = |s: &str| u128::from_str_radix(s, 16).ok().filter(|_| s.bytes().all(|b| b.is_ascii_hexdigit()));
+        let hex = |s: &str| {
+            // `from_str_radix` alone would accept a leading `+`.
+            if s.bytes().all(|b| b.is_ascii_hexdigit()) { u128::from_str_radix(s, 16).ok() } else { None }
+        };
         let value = match s.len() {
             1 if s == "0" => Some(0),
             26 => s.bytes().try_fold(0_u128, |acc, b| {

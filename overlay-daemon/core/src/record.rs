@@ -417,7 +417,10 @@ impl Publish {
             MESSAGE => Some(Self::Message { number, headers, payload: from }),
             BEGIN => {
                 let size = from.try_get_u32().ok()?;
-                let hash = array(&mut from).filter(|_| from.is_empty())?;
+                let hash = array(&mut from)?;
+                if !from.is_empty() {
+                    return None;
+                }
                 Some(Self::Begin { number, headers, size, hash })
             }
             _ => None,

@@ -413,7 +413,10 @@ impl<K> Session<K> {
     /// The ping to send after a frame has arrived, if half of the interval is over. On an idle session, that frame is the
     /// other side's ping. The answer and this ping then leave together, so the two sides need three packets, not four.
     pub fn poll_early_ping(&mut self, now: Millis) -> Option<Frame> {
-        let schedule = self.ping_schedule.filter(|_| self.pinged_at.is_none())?;
+        if self.pinged_at.is_some() {
+            return None;
+        }
+        let schedule = self.ping_schedule?;
         if now.since(schedule.last_ping_at) < self.ping_interval_ms() / 2 {
             return None;
         }

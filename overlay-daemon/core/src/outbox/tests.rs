@@ -62,7 +62,12 @@ fn a_full_lane_rejects() {
 #[test]
 fn s1_a_lane_is_bounded_in_bytes() {
     let mut outbox = Outbox::new(65_536);
-    let pushed = (0..1_000).filter(|_| outbox.push(TrafficClass::Bulk, frame(CHUNK_BYTES)).is_ok()).count();
+    let mut pushed = 0_usize;
+    for _ in 0..1_000 {
+        if outbox.push(TrafficClass::Bulk, frame(CHUNK_BYTES)).is_ok() {
+            pushed += 1;
+        }
+    }
     assert!((100..=128).contains(&pushed), "{pushed}");
     assert!(outbox.bytes() <= MAX_LANE_BYTES && outbox.utilization() >= 95 && outbox.room(TrafficClass::Bulk) == 0);
     assert_eq!(outbox.cost(), pushed as u64 * FRAME_BYTES, "shared payloads are counted elsewhere");

@@ -192,7 +192,11 @@ pub fn decode_publish(mut from: Bytes) -> Option<Publish> {
         BEGIN => {
             from.advance(1);
             let size = from.try_get_u32().ok()?;
-            Some(Publish::begin(size, array(&mut from).filter(|_| from.is_empty())?))
+            let hash = array(&mut from)?;
+            if !from.is_empty() {
+                return None;
+            }
+            Some(Publish::begin(size, hash))
         }
         _ => Publish::decode(from).filter(|record| matches!(record, Publish::Chunk(_))),
     }

@@ -190,7 +190,7 @@ impl Connectivity {
         let was_scaling = self.is_scaling && !self.is_settled(now);
         self.is_scaling = is_replanned || was_scaling || !mesh.newcomers.is_empty();
         self.plan = mesh.plan.to_vec();
-        let member = mesh.only_absent_member().filter(|_| !self.is_scaling);
+        let member = if self.is_scaling { None } else { mesh.only_absent_member() };
         self.absence = member.map(|member| Absence { member, since: now });
     }
 

@@ -339,7 +339,7 @@ impl Follower {
 
     /// The stream, unless the subscription counts as disconnected anyway, as it does until its request is answered.
     fn connected_stream(&self) -> Option<&Stream> {
-        self.stream.as_ref().filter(|_| self.doubt.actual_cause() != Some(Cause::Disconnected))
+        if self.doubt.actual_cause() == Some(Cause::Disconnected) { None } else { self.stream.as_ref() }
     }
 
     /// When the daemon will count as silent.

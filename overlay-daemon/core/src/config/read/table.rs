@@ -386,9 +386,9 @@ fn wrong_type(want: &str, value: &DeValue<'_>) -> String {
 
 /// The known name that is most similar to `name`, if it is a likely misspelling.
 fn nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
-    let close = |candidate: &str| (candidate.len() / 3).max(1);
-    let ranked = known.iter().map(|candidate| (distance(name, candidate), *candidate));
-    ranked.filter(|(far, candidate)| *far <= close(candidate)).min().map(|(_, candidate)| candidate)
+    let close = |known_name: &str| (known_name.len() / 3).max(1);
+    let ranked = known.iter().map(|known_name| (distance(name, known_name), *known_name));
+    ranked.filter(|(far, known_name)| *far <= close(known_name)).min().map(|(_, known_name)| known_name)
 }
 
 /// The Levenshtein distance.

@@ -48,7 +48,7 @@ struct OriginState {
 impl OriginState {
     fn of(origin: Incarnation, sequence: &Sequence, table: &OriginTable, snapshot: &PeerSnapshot) -> Self {
         let reachability = table.membership.reachability();
-        let last_row = table.membership.row(origin).filter(|_| reachability.ended.contains(&origin));
+        let last_row = if reachability.ended.contains(&origin) { table.membership.row(origin) } else { None };
         Self {
             have: sequence.have(),
             heard: sequence.heard(),

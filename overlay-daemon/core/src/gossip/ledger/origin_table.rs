@@ -39,9 +39,10 @@ impl OriginTable {
 
     /// Whether this daemon waits for the numbers of another known origin up to this one.
     pub(super) fn lacks(&self, series: Series, Serial { origin, number }: Serial) -> bool {
-        let Some(sequence) = self.sequences.get(origin).filter(|_| origin != self.sequences.own()) else {
+        if origin == self.sequences.own() {
             return false;
-        };
+        }
+        let Some(sequence) = self.sequences.get(origin) else { return false };
         match series {
             // What only a lost origin has offered was never accepted.
             Series::Messages if !self.membership.reaches(origin) => sequence.logged() < number.min(sequence.heard()),

@@ -409,26 +409,39 @@ fn two_peers_that_end_together_are_a_gap_but_one_is_not() {
     }
 }
 
+/// The rows of daemon 70 and of process 61, an earlier process of daemon 60. Each has a session with the other.
+fn missing_and_replaced_rows() -> [Row; 2] {
+    let session = |name, origin| vec![(Name(name), Contact::Live(Incarnation(origin)))];
+    let missing = Row { peers: session(60, 61), ..Row::new(Incarnation(70), Name(70)) };
+    let replaced = Row { peers: session(70, 70), ..Row::new(Incarnation(61), Name(60)) };
+    [missing, replaced]
+}
+
+/// A ledger that has merged `rows`. Its peer 60 is within reach, and its peer 70 is missing.
+fn ledger_with_missing_peer(rows: Vec<Row>) -> LedgerTest {
+    let mut test = LedgerTest::new(&[60]);
+    test.snapshot.peers.push((Name(70), Contact::None));
+    for row in rows {
+        test.hear(row.origin, 0);
+        test.ledger.merge_row(row);
+    }
+    test
+}
+
 #[test]
 fn a_missing_daemon_and_its_peer_are_one_gap_once_that_peer_is_replaced() {
-    // The daemon with the name 60 is within reach, and 70 is missing. 61 is an earlier process of 60.
-    let session = |name, origin| vec![(Name(name), Contact::Live(Incarnation(origin)))];
-    let row = |origin, name, peers| Row { peers, ..Row::new(Incarnation(origin), Name(name)) };
-    let missing = row(70, 70, session(60, 61));
-    let replaced = row(61, 60, session(70, 70));
-    let unnamed = [row(70, 70, live(&[OWN])), row(80, 80, session(70, 70))];
+    let [missing, replaced] = missing_and_replaced_rows();
+    let unnamed = [
+        Row { peers: live(&[OWN]), ..missing.clone() },
+        Row { peers: replaced.peers.clone(), ..Row::new(Incarnation(80), Name(80)) },
+    ];
     for (rows, retired, case) in [
         (vec![missing.clone(), replaced.clone()], vec![61], "both have rows"),
         (vec![missing], vec![61], "the replaced one is only named"),
         (vec![replaced], vec![61], "the missing one is only named"),
         (unnamed.to_vec(), vec![], "the peer is not replaced, and only its own row names the pair"),
     ] {
-        let mut test = LedgerTest::new(&[60]);
-        test.snapshot.peers.push((Name(70), Contact::None));
-        for row in rows {
-            test.hear(row.origin, 0);
-            test.ledger.merge_row(row);
-        }
+        let mut test = ledger_with_missing_peer(rows);
         test.run_seconds(4);
         assert_eq!((test.cause(), test.take_lost_numbers()), (Some(Cause::Partition), vec![]), "{case}");
         test.run_seconds(60);
@@ -442,16 +455,8 @@ fn a_missing_daemon_and_its_peer_are_one_gap_once_that_peer_is_replaced() {
 /// The missing daemon brings a later row of the crashed one, and is within reach only a moment after that.
 #[test]
 fn a_daemon_that_returns_right_after_the_gap_of_its_pair_causes_no_second_one() {
-    // The daemon with the name 60 is within reach, and 70 is missing. 61 is an earlier process of 60.
-    let session = |name, origin| vec![(Name(name), Contact::Live(Incarnation(origin)))];
-    let missing = Row { peers: session(60, 61), ..Row::new(Incarnation(70), Name(70)) };
-    let replaced = Row { peers: session(70, 70), ..Row::new(Incarnation(61), Name(60)) };
-    let mut test = LedgerTest::new(&[60]);
-    test.snapshot.peers.push((Name(70), Contact::None));
-    for row in [missing, replaced.clone()] {
-        test.hear(row.origin, 0);
-        test.ledger.merge_row(row);
-    }
+    let [missing, replaced] = missing_and_replaced_rows();
+    let mut test = ledger_with_missing_peer(vec![missing, replaced.clone()]);
     test.run_seconds(5);
     assert_eq!(test.take_lost_numbers().len(), 1);
 

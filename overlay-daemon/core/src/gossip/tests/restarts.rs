@@ -154,7 +154,12 @@ fn restarts_on_a_starved_machine_lose_nothing() {
                     mesh.disconnect(member, peer);
                     mesh.connect(member, peer);
                 }
-                mesh.paused = (2..5).filter(|_| stalls.below(3) == 0).collect();
+                mesh.paused.clear();
+                for other in 2..5 {
+                    if stalls.below(3) == 0 {
+                        mesh.paused.insert(other);
+                    }
+                }
                 let ms = stalls.below(500);
                 mesh.publish_steadily(&mut publishers, ms);
             }

@@ -13,7 +13,7 @@ pub(super) struct Call {
     pub(super) began_at: u64,
     /// None for a read, and while a source has no version for its replace.
     pub(super) write: Option<Write<Drafts>>,
-    /// While a source reads its original: when it will have done so.
+    /// While a source reads its input: when it will have done so.
     pub(super) reading_until: Option<u64>,
     pub(super) deadline: u64,
     /// While an attempt waits for its answer: when it is abandoned.

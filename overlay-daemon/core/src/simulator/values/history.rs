@@ -242,7 +242,7 @@ impl History {
         let mut keys: Vec<String> = contents.keys().cloned().collect();
         for (key, content) in contents {
             if content.is_none() {
-                let is_explained = self.candidates(&key).any(|write| self.explains(write, &key, None));
+                let is_explained = self.possible_writes(&key).any(|write| self.explains(write, &key, None));
                 assert!(is_explained, "{}: watcher {host} is told to drop {key}, which nobody has deleted", self.now);
             }
             let held = &mut self.watchers.get_mut(&host).unwrap().contents;
@@ -286,7 +286,7 @@ impl History {
     }
 
     /// The writes that may have had an effect on a key.
-    fn candidates(&self, key: &str) -> impl Iterator<Item = &RecordedWrite> + use<'_> {
+    fn possible_writes(&self, key: &str) -> impl Iterator<Item = &RecordedWrite> + use<'_> {
         let writes = self.writes_concerning(key).map(|index| &self.writes[index]);
         writes.filter(|write| !matches!(write.outcome, Some(Outcome::Refused(_))))
     }
@@ -297,7 +297,7 @@ impl History {
             return content.is_none() && write.may_delete(key);
         };
         // Under a source, the end of the longest lifetime makes a key unknown, and not absent.
-        let imposed_ms = self.mesh.max_lifetime_ms.filter(|_| !is_within(key, REVOKED));
+        let imposed_ms = if is_within(key, REVOKED) { None } else { self.mesh.max_lifetime_ms };
         let latest_clock = self.now + self.mesh.skew_ms + CLIENT_ERROR_MS;
         let may_have_expired = effect.lifetime_ms.or(imposed_ms).is_some_and(|ms| write.began_at + ms <= latest_clock);
         effect.content.as_deref() == content || (content.is_none() && may_have_expired)
@@ -366,7 +366,7 @@ impl History {
             !is_outdated && !has_expired
         };
         let may_be_unwritten = content.is_none() && owed.is_empty();
-        let is_right = may_be_unwritten || self.candidates(key).any(may_be_shown);
+        let is_right = may_be_unwritten || self.possible_writes(key).any(may_be_shown);
         assert!(
             is_right,
             "{}: client {} has {key} = {:?} in the state {:?}, after these writes: {:#?}",

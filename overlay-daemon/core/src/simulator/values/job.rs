@@ -15,7 +15,7 @@ pub(super) enum JobKind {
     Write,
     /// Writes the drafts, and marks the prefix as complete.
     Fill(&'static str),
-    /// Takes a version, reads the original at once, and replaces the prefix with that `read_ms` later.
+    /// Takes a version, reads the input at once, and replaces the prefix with that `read_ms` later.
     Replace {
         prefix: &'static str,
         read_ms: u64,
@@ -48,7 +48,7 @@ impl Job {
         Self::slow_replace(drafts, prefix, 0)
     }
 
-    /// A replace whose source takes `read_ms` to read its original.
+    /// A replace whose source takes `read_ms` to read its input.
     pub(super) fn slow_replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
         Self { kind: JobKind::Replace { prefix, read_ms }, ..Self::write(drafts) }
     }

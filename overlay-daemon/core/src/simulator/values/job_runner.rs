@@ -29,7 +29,7 @@ pub(super) struct JobRunner {
     /// The version of each key that a read has last returned.
     read_versions: BTreeMap<String, Version>,
     /// What a source reads when it has the version for a replace. With None, it uses the drafts of its job.
-    pub(super) original: Option<Vec<Entry>>,
+    pub(super) input: Option<Vec<Entry>>,
     /// The version of the records with which it writes.
     pub(super) records: u16,
     pub(super) last_outcome: Option<Outcome>,
@@ -47,7 +47,7 @@ impl JobRunner {
             queue: VecDeque::new(),
             call: None,
             read_versions: BTreeMap::new(),
-            original: None,
+            input: None,
             records: VERSION,
             last_outcome: None,
             last_answer: None,
@@ -180,10 +180,10 @@ impl JobRunner {
             write.handle_accepted(payload, &mut app.view, time).unwrap();
             self.finish(Outcome::Accepted, app, network);
         } else if let JobKind::Replace { prefix, read_ms } = call.job.kind {
-            // The source has its version, and reads its original.
+            // The source has its version, and reads its input.
             let prefix = prefix.parse().unwrap();
             let version = values::handle_begun(&prefix, payload, &mut app.view, time).unwrap();
-            let drafts = self.original.clone().unwrap_or_else(|| call.job.drafts.clone());
+            let drafts = self.input.clone().unwrap_or_else(|| call.job.drafts.clone());
             call.prepare_replace(&prefix, version, &drafts, network.now + read_ms);
             app.observe(Event::SourceRead(drafts), network);
         } else {

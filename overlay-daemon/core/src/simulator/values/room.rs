@@ -174,14 +174,14 @@ fn replaces_at_two_daemons_stay_below_the_hard_cap() {
     assert_eq!(scene.assert_converged().len(), MAX_KEYS);
 }
 
-/// A source replaces its prefix, a service changes the original and then single keys, and short-lived keys keep the
+/// A source replaces its prefix, a service changes the input and then single keys, and short-lived keys keep the
 /// mesh full.
 struct Run {
     scene: Scene,
     source: Host,
     service: Host,
     churner: Host,
-    original: Vec<Entry>,
+    input: Vec<Entry>,
     sessions: usize,
 }
 
@@ -190,12 +190,12 @@ impl Run {
         let scene = &mut self.scene;
         if scene.client(self.service).is_idle() && scene.random().one_in(2) {
             let key = format!("revoked/{}", scene.random().index(8));
-            self.original.retain(|entry| entry.key() != key);
+            self.input.retain(|entry| entry.key() != key);
             let write = if scene.random().one_in(3) { deletion(&key) } else { draft(&key, &scene.now().to_string()) };
             if !write.is_tombstone() {
-                self.original.push(write.clone());
+                self.input.push(write.clone());
             }
-            scene.client_mut(self.source).jobs.original = Some(self.original.clone());
+            scene.client_mut(self.source).jobs.input = Some(self.input.clone());
             scene.queue(self.service, Job::write(vec![write]).until_accepted());
         }
         if scene.client(self.source).is_idle() && scene.random().one_in(4) {
@@ -242,7 +242,7 @@ fn with_replaces_and_faults(seed: u64) {
     let [source, service] = [0, 1].map(|daemon| scene.add(REVOKED, At::First(daemon)));
     let churner = scene.add("sessions/*", At::First(2));
     let watcher = scene.add("*", At::First(random.index(3)));
-    let mut run = Run { scene, source, service, churner, original: Vec::new(), sessions: 0 };
+    let mut run = Run { scene, source, service, churner, input: Vec::new(), sessions: 0 };
     for _ in 0..4 {
         for _ in 0..random.pick(&[3, 15]) {
             run.act();
@@ -260,7 +260,7 @@ fn with_replaces_and_faults(seed: u64) {
     run.scene.accept(source, Job::replace(Vec::new(), REVOKED));
     run.scene.pass(PAST_PROMISE_MS);
     let content = |entry: &Entry| (entry.key().to_owned(), String::from_utf8_lossy(entry.content()).into_owned());
-    assert_eq!(run.scene.assert_converged(), run.original.iter().map(content).collect());
+    assert_eq!(run.scene.assert_converged(), run.input.iter().map(content).collect());
     assert!(run.scene.client(watcher).is_synced());
     assert!(run.scene.checked() > 10, "only {} comparisons", run.scene.checked());
 }

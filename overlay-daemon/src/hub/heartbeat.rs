@@ -29,9 +29,10 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// When the one after a heartbeat `at` is due. An idle hub waits for the node's tick, which wakes it anyway.
-    pub(super) fn due_after(at: Millis, has_news: bool) -> Millis {
-        if has_news { at.after(INTERVAL_MS).min(at.next_tick()) } else { at.next_tick() }
+    /// When the next heartbeat is due, if the last was published `at`. An idle hub waits for the node's tick, which
+    /// wakes the hub anyway.
+    pub(super) fn due_after(at: Millis, has_activity: bool) -> Millis {
+        if has_activity { at.after(INTERVAL_MS).min(at.next_tick()) } else { at.next_tick() }
     }
 
     /// For how long the hub has been silent although the next heartbeat is due.

@@ -1,4 +1,17 @@
-//! The hub's state: the node, and the channels of all sessions.
+//! Connects the [`Node`], which decides everything but performs no I/O, to the tasks that read and write sockets.
+//!
+//! A write to a socket for each frame would be slow, and waiting for one socket would delay all other sessions. So the
+//! hub works in *turns*, and never waits within a turn:
+//!
+//! 1. [`HubState::begin_turn`] reads the clock once for the whole turn.
+//! 2. The `handle_*` methods pass the waiting inputs to the node.
+//! 3. [`HubState::finish_turn`] hands a batch of frames to each idle writer, and carries out the node's other outputs.
+//!
+//! For example, ten small messages for one subscriber arrive in a turn. If the subscriber's writer task is idle, it
+//! gets them as one batch. If the writer is still sending, the messages stay in the node until the writer is done.
+//!
+//! Other tasks can't read the node. So the hub regularly publishes a [`Heartbeat`], a snapshot of the node's state for
+//! the readiness monitor and the drain, and updates the metrics.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,6 +23,8 @@ use overlay_core::frame::AppProto;
 use overlay_core::node::{ApplicationStats, Arrival, Node, Output, SessionId};
 use overlay_core::time::{Millis, Time};
 use overlay_sync::ReadGate;
+use overlay_transport::clock::Clock;
+use overlay_transport::credentials::KeyExchangeGroup;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -17,39 +32,41 @@ use super::heartbeat::Heartbeat;
 use super::input::{BatchSender, Input, Peers, ReadinessState};
 use super::outages::Outages;
 use crate::metrics::{ActiveSession, Metrics};
-use overlay_transport::clock::Clock;
-use overlay_transport::credentials::KeyExchangeGroup;
 
 /// The capacity that the table of sessions keeps when most sessions are gone.
 const MIN_TABLE_CAPACITY: usize = 256;
 
-/// The hub's side of one session.
+/// The hub's connection to the reader task and the writer task of one session.
 struct SessionHandle {
-    /// `None` while the writer is sending a batch.
-    writer: Option<BatchSender>,
+    /// The channel for the writer's next batch. `None` while the writer is sending a batch.
+    idle_writer: Option<BatchSender>,
+    /// Tells the reader whether HELLO was accepted, and until when to pause.
     gate: Arc<ReadGate>,
-    group: Option<KeyExchangeGroup>,
-    /// Set once the session is active.
+    /// The TLS key exchange, for the metrics. `None` on the Unix socket.
+    key_exchange: Option<KeyExchangeGroup>,
+    /// Counts the session in the metrics until it is dropped. `None` until the session is established.
     active: Option<ActiveSession>,
 }
 
+/// The node, and the channels and metrics that its outputs go to.
 pub(super) struct HubState {
     node: Node,
     clock: Clock,
     /// The moment from which [`Arrival::received_at`] counts.
-    origin: Instant,
+    clock_origin: Instant,
     /// When this turn began.
     time: Time,
     metrics: Arc<Metrics>,
     peers: Peers,
+    /// Decides when problems, such as an unreachable peer, are logged.
     outages: Outages,
     heartbeat: watch::Sender<Heartbeat>,
     last_heartbeat: Heartbeat,
-    /// Something besides HELLO and pings has happened since.
-    has_news: bool,
+    /// Whether any input but a control frame, such as HELLO or a ping, has arrived since the last heartbeat.
+    has_activity: bool,
     sessions: HashMap<SessionId, SessionHandle, RandomState>,
-    /// What the metrics already include.
-    application_stats: Vec<ApplicationStats>,
+    /// The applications' totals at the last export. Only applications whose totals differ are exported again.
+    exported_application_stats: Vec<ApplicationStats>,
 }
 
 impl HubState {
@@ -60,23 +77,23 @@ impl HubState {
         peers: Peers,
         heartbeat: watch::Sender<Heartbeat>,
     ) -> Self {
-        let sessions = HashMap::default();
         Self {
             node,
             clock,
-            origin: clock.instant_at(Millis(0)),
+            clock_origin: clock.instant_at(Millis(0)),
             time: clock.time(),
             last_heartbeat: Heartbeat::default(),
-            has_news: true,
+            has_activity: true,
             metrics,
             peers,
             outages: Outages::default(),
             heartbeat,
-            sessions,
-            application_stats: Vec::new(),
+            sessions: HashMap::default(),
+            exported_application_stats: Vec::new(),
         }
     }
 
+    /// Takes the node's events for the thread that transfers objects.
     pub(super) fn poll_object_events(&mut self) -> Vec<overlay_core::transfer::Event> {
         self.node.poll_object_events()
     }
@@ -87,35 +104,44 @@ impl HubState {
         self.node.handle_reader_memory(read_bytes);
     }
 
+    /// Passes on the readiness monitor's latest result, which says whether to shed writes.
     pub(super) fn handle_readiness(&mut self, ReadinessState { report, shedding, expiry }: ReadinessState) {
         self.node.handle_readiness(report, shedding);
         self.node.handle_credential_expiry(expiry);
     }
 
+    /// A session's writer has sent its batch, and waits for the next batch on the channel `writer`.
     pub(super) fn handle_idle_writer(&mut self, id: SessionId, writer: BatchSender) {
-        // Of a closed session, `writer` is dropped, which ends the writer.
+        // If the session is closed, this drops the channel, which ends the writer task.
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        session.writer = Some(writer);
+        session.idle_writer = Some(writer);
         self.node.handle_sent(id, self.time.now);
     }
 
+    /// Passes one input to the node. Any frames in response wait for [`Self::finish_turn`].
     pub(super) fn handle_input(&mut self, input: Input) {
-        self.has_news |= !matches!(&input, Input::Frame { frame, .. } if frame.app == AppProto::CONTROL);
+        // An idle daemon exchanges pings too. Control frames must not make its heartbeats more frequent.
+        let is_control_frame = matches!(&input, Input::Frame { frame, .. } if frame.app == AppProto::CONTROL);
+        if !is_control_frame {
+            self.has_activity = true;
+        }
         match input {
             Input::Connected { id, session, group, writer, gate } => {
-                // Added first, because the node may send HELLO at once.
-                self.sessions.insert(id, SessionHandle { writer: Some(writer), gate, group, active: None });
-                if !self.node.handle_open(id, session, self.time.now) {
+                // Add the handle first, because the node may send HELLO at once.
+                let handle = SessionHandle { idle_writer: Some(writer), gate, key_exchange: group, active: None };
+                self.sessions.insert(id, handle);
+                let is_open = self.node.handle_open(id, session, self.time.now);
+                if !is_open {
                     self.remove_session(id);
                 }
             }
             Input::Frame { id, frame, grant, received, memory } => {
-                let may_establish = frame.app == AppProto::CONTROL;
-                let arrival = Arrival { time: self.time, received_at: received.duration_since(self.origin) };
+                let arrival = Arrival { time: self.time, received_at: received.duration_since(self.clock_origin) };
                 self.node.handle_frame(id, frame, grant, arrival);
+                // The node has taken the frame, so its bytes no longer count as the readers' memory.
                 drop(memory);
-                if may_establish {
-                    self.open_gate(id);
+                if is_control_frame {
+                    self.open_gate_after_hello(id);
                 }
             }
             Input::NotDecompressed(id, frame, rejection) => {
@@ -140,11 +166,13 @@ impl HubState {
         }
     }
 
+    /// Switches to a new table of configured peers.
     fn replace_peers(&mut self, peers: Peers) {
-        // Pending outputs refer to the old table.
+        // Pending outputs name peers by their index in the old table.
         self.apply_outputs();
         self.peers = peers;
         self.node.handle_peers(self.peers.table.clone(), self.time);
+        // Tell each peer's dialer whether a session exists already.
         for (index, connected) in self.peers.table.indices().zip(&self.peers.connected) {
             connected.send_replace(self.node.is_peer_connected(index));
         }
@@ -153,15 +181,19 @@ impl HubState {
     /// Removes a session, and ends its reader and writer.
     fn remove_session(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
-            // The reader discards what the client still sends.
+            // An endless pause makes the reader discard any bytes that the client still sends.
             session.gate.pause_until(Millis::NEVER.0);
         }
         shrink(&mut self.sessions);
     }
 
-    /// Opens the gate of a session whose HELLO was just accepted.
-    fn open_gate(&mut self, id: SessionId) {
-        if let Some(session) = self.sessions.get(&id).filter(|session| session.active.is_none())
+    /// Tells a session's reader if the node has just accepted the session's HELLO.
+    ///
+    /// The reader must know before the answer is sent. [`Output::Established`] would be too late, because outputs are
+    /// applied after the batches have gone to the writers.
+    fn open_gate_after_hello(&mut self, id: SessionId) {
+        if let Some(session) = self.sessions.get(&id)
+            && session.active.is_none()
             && self.node.is_established(id)
         {
             session.gate.set_established();
@@ -171,26 +203,35 @@ impl HubState {
     /// Ends a turn: handles timeouts, sends batches to idle writers, applies outputs and publishes the
     /// heartbeat. Returns when the next turn is due, even if nothing happens.
     pub(super) fn finish_turn(&mut self) -> Millis {
-        let time = self.time;
-        if self.node.poll_timeout().is_some_and(|at| at <= time.now) {
-            self.node.handle_timeout(time);
+        // Timeouts come first, so that the frames that they cause leave in this turn.
+        let now = self.time.now;
+        if self.node.poll_timeout().is_some_and(|deadline| deadline <= now) {
+            self.node.handle_timeout(self.time);
         }
-        while let Some((id, batch)) = self.node.poll_transmit(time.now) {
-            if let Some(writer) = self.sessions.get_mut(&id).and_then(|session| session.writer.take()) {
+        self.send_batches(now);
+        self.apply_outputs();
+        self.publish_state(now);
+
+        let node_deadline = self.node.poll_timeout().unwrap_or(Millis::NEVER);
+        node_deadline.min(self.next_heartbeat())
+    }
+
+    /// Hands a batch to each idle writer whose session has frames to send.
+    fn send_batches(&mut self, now: Millis) {
+        while let Some((id, batch)) = self.node.poll_transmit(now) {
+            let Some(session) = self.sessions.get_mut(&id) else { continue };
+            if let Some(writer) = session.idle_writer.take() {
                 // If the writer is gone, `Input::Disconnected` follows.
                 let _disconnected = writer.send(batch);
             }
         }
-        self.apply_outputs();
-        let drained = self.node.is_draining() && self.node.is_drained();
-        self.publish_state(time.now, drained);
-        self.node.poll_timeout().unwrap_or(Millis::NEVER).min(self.next_heartbeat())
     }
 
+    /// When the next heartbeat is due. An idle hub publishes heartbeats less often.
     fn next_heartbeat(&self) -> Millis {
-        // Starting and shedding can end without any input.
+        // The startup phase and load shedding can end without any input, and readiness must follow soon.
         let may_change = self.last_heartbeat.is_starting || self.node.is_shedding();
-        Heartbeat::due_after(self.last_heartbeat.at, self.has_news || may_change)
+        Heartbeat::due_after(self.last_heartbeat.at, self.has_activity || may_change)
     }
 
     fn apply_outputs(&mut self) {
@@ -199,6 +240,7 @@ impl HubState {
         }
     }
 
+    /// Carries out one decision of the node: notifies a task, logs an event or updates a metric.
     fn apply_output(&mut self, output: Output) {
         match output {
             Output::Close(id) => self.remove_session(id),
@@ -225,17 +267,17 @@ impl HubState {
                 "a daemon that is not in the peers file has taken this one for its peer for a minute: list each in the \
                  other's file, or neither"
             ),
-            // Scaling causes that for a moment.
+            // No warning yet: while the mesh is scaled, the peers files of two daemons briefly disagree.
             Output::UnlistedDaemon { name, identity, has_lasted: false } => tracing::info!(
                 name,
                 identity,
                 "a daemon that is not in the peers file takes this one for its peer: its messages are rejected"
             ),
-            // A daemon that stops ends its own sessions, and serves no reader any more.
+            // A draining daemon closes its own sessions and serves no more readers, so falling behind is no outage.
             Output::Current(_) if self.node.is_draining() => {}
             Output::Current(doubt) => self.outages.handle_doubt(doubt, self.time.now),
             Output::RequestEnded { route, received_at } => {
-                let latency = self.origin.elapsed().saturating_sub(received_at);
+                let latency = self.clock_origin.elapsed().saturating_sub(received_at);
                 self.metrics.latency(route).observe(latency.as_secs_f64());
             }
             Output::Rejected(reason) => self.metrics.rejected(reason).inc(),
@@ -246,7 +288,7 @@ impl HubState {
             }
             Output::Established(id) => {
                 if let Some(session) = self.sessions.get_mut(&id) {
-                    session.active = Some(self.metrics.sessions.activate(session.group));
+                    session.active = Some(self.metrics.sessions.activate(session.key_exchange));
                 }
             }
         }
@@ -256,29 +298,58 @@ impl HubState {
         self.peers.table.get(peer).map_or("", |peer| &peer.name)
     }
 
+    /// Warns of the outages that have lasted long enough, unless the daemon drains.
     fn log_lasting_outages(&mut self, now: Millis) {
         let Self { outages, peers, node, .. } = self;
-        outages.retain_peers(|name| peers.table.iter().any(|(at, peer)| peer.name == name && !node.is_peer_ready(at)));
+        // A peer's outage ends when the peer is ready again, or is no longer configured.
+        outages.retain_peers(|name| {
+            peers.table.iter().any(|(index, peer)| peer.name == name && !node.is_peer_ready(index))
+        });
         if !node.is_draining() {
             outages.handle_timeout(now);
         }
     }
 
-    fn publish_state(&mut self, now: Millis, drained: bool) {
+    /// Updates gossip's counters in every turn, and the other metrics and the heartbeat when a heartbeat is due.
+    fn publish_state(&mut self, now: Millis) {
         self.metrics.gossip.update(self.node.gossip_frames(), self.node.gossip_stats());
+
+        // Collecting the other figures costs more than a whole turn, so that waits until a heartbeat is due. Only a
+        // change in the state of a drain is published at once, because the shutdown waits for it.
+        let is_drained = self.node.is_draining() && self.node.is_drained();
+        let is_empty = self.node.is_draining() && !self.node.has_sessions();
         let last = self.last_heartbeat;
-        let empty = self.node.is_draining() && !self.node.has_sessions();
-        // The rest costs more than a turn.
-        if now < self.next_heartbeat() && (drained, empty) == (last.is_drained, last.is_empty) {
+        let has_drain_changed = is_drained != last.is_drained || is_empty != last.is_empty;
+        if now < self.next_heartbeat() && !has_drain_changed {
             return;
         }
+
+        self.export_stats(now);
+        self.log_lasting_outages(now);
+        self.has_activity = false;
+        self.last_heartbeat = Heartbeat {
+            at: now,
+            queue_utilization: self.node.queue_utilization(),
+            memory_utilization: self.node.memory_utilization(),
+            ready_peers: self.node.ready_peers(),
+            has_configured_peers: self.node.has_configured_peers(),
+            is_starting: self.node.is_starting(now),
+            lacks_session: self.node.lacks_session(),
+            is_drained,
+            is_empty,
+        };
+        self.heartbeat.send_replace(self.last_heartbeat);
+    }
+
+    /// Copies the node's statistics into the metrics, and passes its count of value losses to the log of outages.
+    fn export_stats(&mut self, now: Millis) {
         for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
             gauge.set(i64::from(value));
         }
-        if !self.node.application_stats().eq(&self.application_stats) {
+        if !self.node.application_stats().eq(&self.exported_application_stats) {
             let stats: Vec<_> = self.node.application_stats().cloned().collect();
-            self.metrics.applications.update(&self.application_stats, &stats);
-            self.application_stats = stats;
+            self.metrics.applications.update(&self.exported_application_stats, &stats);
+            self.exported_application_stats = stats;
         }
         let values = self.node.value_stats();
         self.metrics.values.update(values);
@@ -288,28 +359,15 @@ impl HubState {
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
         self.metrics.gossip.set_doubt(self.node.doubt());
         self.metrics.gossip.set_peers(self.peers.table.iter().count(), self.node.ready_peers());
-        self.log_lasting_outages(now);
-        self.has_news = false;
-        self.last_heartbeat = Heartbeat {
-            at: now,
-            queue_utilization: self.node.queue_utilization(),
-            memory_utilization: self.node.memory_utilization(),
-            ready_peers: self.node.ready_peers(),
-            has_configured_peers: self.node.has_configured_peers(),
-            is_starting: self.node.is_starting(now),
-            lacks_session: self.node.lacks_session(),
-            is_drained: drained,
-            is_empty: empty,
-        };
-        self.heartbeat.send_replace(self.last_heartbeat);
     }
 }
 
-/// Frees memory of a table that is mostly empty. The new capacity is twice what is needed, so that this
-/// happens seldom.
+/// Frees the memory of a table that is mostly empty. The table keeps twice the needed capacity, so that it is seldom
+/// reallocated.
 fn shrink<K: Eq + Hash, V>(table: &mut HashMap<K, V, RandomState>) {
-    if table.capacity() > 4 * table.len().max(MIN_TABLE_CAPACITY) {
-        table.shrink_to(2 * table.len().max(MIN_TABLE_CAPACITY));
+    let needed = table.len().max(MIN_TABLE_CAPACITY);
+    if table.capacity() > 4 * needed {
+        table.shrink_to(2 * needed);
     }
 }
 

@@ -34,12 +34,6 @@ impl Chunks {
         self.complete.push(part);
     }
 
-    pub(super) fn extend(&mut self, parts: Vec<Bytes>) {
-        for part in parts {
-            self.push(part);
-        }
-    }
-
     /// Whether it is time to send them.
     pub(super) fn is_full(&self) -> bool {
         !self.complete.is_empty() || self.open.len() >= FULL_BYTES

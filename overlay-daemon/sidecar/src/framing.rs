@@ -41,7 +41,7 @@ enum Positions {
     Never,
 }
 
-/// The format of one response. Its methods return the bytes to send, in parts.
+/// The format of one response. Its methods append the bytes to send to [`Chunks`].
 #[derive(Debug)]
 pub(super) struct Framing {
     is_lines: bool,
@@ -67,29 +67,31 @@ impl Framing {
     }
 
     /// The beginning: with its position, a client that loses its connection before the first message misses none.
-    pub(super) fn start(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+    pub(super) fn start(&mut self, position: &Position, doubt: Option<Doubt>, chunks: &mut Chunks) {
         let is_silent = self.positions == Positions::Never && (self.is_lines || doubt.is_none());
-        if is_silent { Vec::new() } else { self.heartbeat(position, doubt) }
+        if !is_silent {
+            self.heartbeat(position, doubt, chunks);
+        }
     }
 
-    pub(super) fn heartbeat(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+    pub(super) fn heartbeat(&mut self, position: &Position, doubt: Option<Doubt>, chunks: &mut Chunks) {
         match (self.positions, doubt) {
-            (Positions::Ids, None) => vec![format!("id: {position}\n\n").into()],
-            (Positions::Never, None) if !self.is_lines => vec![":\n".into()],
-            _ => self.state(position, doubt),
+            (Positions::Ids, None) => chunks.push(format!("id: {position}\n\n").into()),
+            (Positions::Never, None) if !self.is_lines => chunks.push(":\n".into()),
+            _ => self.state(position, doubt, chunks),
         }
     }
 
     /// Says whether the subscription is current, as far as the format can.
-    pub(super) fn state(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+    pub(super) fn state(&mut self, position: &Position, doubt: Option<Doubt>, chunks: &mut Chunks) {
         let state = State::from(doubt);
         match self.positions {
-            Positions::Events => self.notice(Notice::Position, json!({ "data": state }), position),
-            Positions::Ids => vec![format!("id: {position}\n: {}\n\n", json_line::to_string(&state)).into()],
+            Positions::Events => self.notice(Notice::Position, json!({ "data": state }), position, chunks),
+            Positions::Ids => chunks.push(format!("id: {position}\n: {}\n\n", json_line::to_string(&state)).into()),
             // JSON may begin with spaces, but an empty line is no JSON.
-            Positions::Never if self.is_lines => vec![" ".into()],
+            Positions::Never if self.is_lines => chunks.push(" ".into()),
             // With an empty line after the comment, some libraries would report an event.
-            Positions::Never => vec![format!(": {}\n", json_line::to_string(&state)).into()],
+            Positions::Never => chunks.push(format!(": {}\n", json_line::to_string(&state)).into()),
         }
     }
 
@@ -102,35 +104,35 @@ impl Framing {
                 if let Some(topic) = topic {
                     members["subject"] = topic.as_str().into();
                 }
-                chunks.extend(self.notice(Notice::Gap, members, position));
+                self.notice(Notice::Gap, members, position, chunks);
             }
         }
     }
 
     /// The problem is the data. Its members are attributes too, so that the event can be read as a problem.
-    pub(super) fn error(&mut self, problem: &Problem, position: &Position) -> Vec<Bytes> {
+    pub(super) fn error(&mut self, problem: &Problem, position: &Position, chunks: &mut Chunks) {
         let mut members = json!(problem);
         members["data"] = json!(problem);
-        self.notice(Notice::Error, members, position)
+        self.notice(Notice::Error, members, position, chunks);
     }
 
     /// The last event before the sidecar stops.
-    pub(super) fn stop(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+    pub(super) fn stop(&mut self, position: &Position, doubt: Option<Doubt>, chunks: &mut Chunks) {
         match self.positions {
-            Positions::Never => self.error(&Problem::unavailable("the sidecar is stopping: subscribe again"), position),
-            Positions::Events | Positions::Ids => self.heartbeat(position, doubt),
+            Positions::Never => {
+                self.error(&Problem::unavailable("the sidecar is stopping: subscribe again"), position, chunks)
+            }
+            Positions::Events | Positions::Ids => self.heartbeat(position, doubt, chunks),
         }
     }
 
-    fn notice(&mut self, notice: Notice, members: Value, position: &Position) -> Vec<Bytes> {
+    fn notice(&mut self, notice: Notice, members: Value, position: &Position, chunks: &mut Chunks) {
         self.notices += 1;
         let json = event::notice(notice, &format!("{position}.{}", self.notices), &members);
         // The space is optional. Programs that look for "data: " and know no position events, such as copies of the
         // released examples, see only an id without it.
         let space = if matches!(notice, Notice::Position) { "" } else { " " };
-        let mut chunks = Chunks::default();
-        self.frame(&format!("event: {}\ndata:{space}", notice.name()), json.into(), position, &mut chunks);
-        chunks.finish()
+        self.frame(&format!("event: {}\ndata:{space}", notice.name()), json.into(), position, chunks);
     }
 
     /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
@@ -156,6 +158,12 @@ mod tests {
         String::from_utf8(parts.concat()).unwrap()
     }
 
+    fn written(write: impl FnOnce(&mut Chunks)) -> String {
+        let mut chunks = Chunks::default();
+        write(&mut chunks);
+        text(&chunks.finish())
+    }
+
     #[test]
     fn every_format_has_a_sign_of_life() {
         let event = r#"{"specversion":"1.0","id":"5.1","source":"/positions","type":"io.rustyonions.overlay.position","data":{"current":true}"#;
@@ -167,7 +175,8 @@ mod tests {
             ("Application/JSON; q=0.9, */*", None, " "),
             ("application/x-ndjson", Some(true), &format!("{event},\"overlayposition\":\"5\"}}\n")),
         ] {
-            assert_eq!(text(&Framing::new(accept, positions).heartbeat(&Position::uncounted(5, None), None)), want);
+            let mut framing = Framing::new(accept, positions);
+            assert_eq!(written(|chunks| framing.heartbeat(&Position::uncounted(5, None), None, chunks)), want);
         }
     }
 
@@ -177,7 +186,7 @@ mod tests {
         let state =
             r#"{"current":false,"detail":"no daemon answers","reason":"disconnected","since":"1970-01-01T00:00:00Z"}"#;
         let told = |accept, positions, doubt| {
-            text(&Framing::new(accept, positions).state(&Position::uncounted(5, None), doubt))
+            written(|chunks| Framing::new(accept, positions).state(&Position::uncounted(5, None), doubt, chunks))
         };
         let event = told(EVENT_STREAM, None, Some(doubt));
         let event: Value = event.strip_prefix("id: 5\nevent: position\ndata:").unwrap().parse().unwrap();
@@ -215,7 +224,7 @@ mod tests {
         let gap = text(&chunks.finish());
         let gap: Value = gap.strip_prefix("id: 5\nevent: gap\ndata: ").unwrap().parse().unwrap();
         assert!(gap["source"] == "/gaps" && gap["subject"] == "news" && gap["data"]["missed"] == 12, "{gap}");
-        let error = text(&framing.error(&Problem::unavailable("why"), position));
+        let error = written(|chunks| framing.error(&Problem::unavailable("why"), position, chunks));
         let error: Value = error.strip_prefix("id: 5\nevent: error\ndata: ").unwrap().parse().unwrap();
         assert!(error["specversion"] == "1.0" && error["detail"] == "why" && error["status"] == 503, "{error}");
     }

@@ -56,7 +56,9 @@ pub(super) async fn subscribe(
         ("overlay-position", &position.to_string()),
         ("overlay-current", if doubt.is_none() { "true" } else { "false" }),
     ];
-    let first = stream::iter([Ok(framing.start(&position, doubt))]);
+    let mut first = Chunks::default();
+    framing.start(&position, doubt, &mut first);
+    let first = stream::iter([Ok(first.finish())]);
     let heartbeat = Heartbeat::new(sidecar.subscriptions.stopping.clone());
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
@@ -116,20 +118,20 @@ impl Events {
         match next {
             Waited::Ready(Ok(Next::Doubt)) => {
                 self.readiness.set(doubt, self.reader.is_replaying());
-                chunks.extend(self.framing.state(position, doubt));
+                self.framing.state(position, doubt, chunks);
             }
             Waited::Ready(Ok(Next::Item(item))) => {
                 self.metrics.count(&item);
                 self.framing.item(item, position, chunks);
             }
             Waited::Ready(Err(problem)) => {
-                chunks.extend(self.framing.error(&problem, position));
+                self.framing.error(&problem, position, chunks);
                 self.stage = Stage::Failed;
             }
             // With the position in its heartbeat, the client doesn't ask for old messages when it comes back.
-            Waited::Quiet => chunks.extend(self.framing.heartbeat(position, doubt)),
+            Waited::Quiet => self.framing.heartbeat(position, doubt, chunks),
             Waited::Stopping => {
-                chunks.extend(self.framing.stop(position, doubt));
+                self.framing.stop(position, doubt, chunks);
                 self.stage = Stage::Stopped;
             }
         }

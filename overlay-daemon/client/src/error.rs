@@ -141,6 +141,14 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }
 
+/// Fails if `frame` is a rejection.
+pub(crate) fn check_status(frame: &Frame) -> Result<(), SessionError> {
+    if frame.code >= 400 {
+        return Err(SessionError::Rejected(Rejection::from_frame(frame)));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

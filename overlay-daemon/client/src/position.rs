@@ -56,7 +56,8 @@ impl Position {
     /// The text is no position of version 1 or 2.
     pub fn parse(text: &str) -> Result<Self, PositionError> {
         let Checkpoint(position) = text.parse()?;
-        Ok(Self::new(position.unix_ms, position.last.filter(|_| position.counts.is_none())))
+        let last = if position.counts.is_none() { position.last } else { None };
+        Ok(Self::new(position.unix_ms, last))
     }
 
     /// The position before the messages that are published from `unix_ms` on, or right after `last` at its daemon.

@@ -391,12 +391,12 @@ impl Publisher {
 
     fn poll_timeout(&self, now: Instant) -> Instant {
         let queues = self.active.iter().filter_map(|key| self.topics.peek(key)?.poll_timeout());
-        let retry = self.retry.as_ref().filter(|_| matches!(self.connection, Connection::Closed)).map(|(at, _)| *at);
+        let needs_session = matches!(self.connection, Connection::Closed) && !self.active.is_empty();
+        let retry = if needs_session { self.retry.as_ref().map(|(at, _)| *at) } else { None };
         let unused = match self.connection {
             Connection::Open(_) if self.active.is_empty() => self.last_used + timeouts::UNUSED,
             _ => now + timeouts::UNUSED,
         };
-        let retry = retry.filter(|_| !self.active.is_empty());
         queues.chain(retry).chain(self.silence_deadline()).fold(unused, Instant::min)
     }
 

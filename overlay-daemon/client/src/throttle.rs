@@ -23,15 +23,16 @@ const CAUTION: f64 = 1.05;
 pub(super) struct Turn {
     /// How many messages the daemon has accepted by then, this one included.
     number: u64,
-    /// The progress when it began to wait.
-    began: Progress,
+    /// The counts when the message began to wait.
+    counts_at_start: EventCounts,
     /// A little before its deadline: a message that is in flight at its deadline gets no certain answer.
     pub(super) due: Instant,
 }
 
-/// What has happened so far. Counts tell overload from an outage even if this process gets too little CPU time.
+/// Totals of answers and disconnects. Unlike times, they tell overload from an outage even if this process gets too
+/// little CPU time.
 #[derive(Clone, Copy, Debug, Default)]
-struct Progress {
+struct EventCounts {
     accepted: u64,
     disconnects: u64,
     /// Answers that asked for a pause, but were no 429.
@@ -56,25 +57,25 @@ struct Episode {
 /// What the answers of the daemon say about its quota.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    progress: Progress,
+    counts: EventCounts,
     episode: Option<Episode>,
-    /// The text of the last answer that [`Progress::pauses`] counts.
+    /// The text of the last answer that [`EventCounts::pauses`] counts.
     pause_reason: String,
 }
 
 impl Throttle {
     pub(super) fn handle_accepted(&mut self) {
-        self.progress.accepted += 1;
+        self.counts.accepted += 1;
     }
 
     pub(super) fn handle_disconnect(&mut self) {
-        self.progress.disconnects += 1;
+        self.counts.disconnects += 1;
     }
 
     /// Handles an answer that asks for a pause. Returns whether there is a new estimate of the rate.
     pub(super) fn handle_throttled(&mut self, rejection: Rejection, now: Instant) -> bool {
         if rejection.code != Status::QuotaExhausted.code() {
-            self.progress.pauses += 1;
+            self.counts.pauses += 1;
             self.pause_reason = rejection.message;
             return false;
         }
@@ -82,7 +83,7 @@ impl Throttle {
         let ends_at = now + rejection.retry_after.unwrap_or_default() + QUIET;
         let Some(episode) = self.episode.as_mut().filter(|episode| now < episode.ends_at) else {
             let window_start = now;
-            let accepted_before_window = self.progress.accepted;
+            let accepted_before_window = self.counts.accepted;
             self.episode = Some(Episode {
                 reason,
                 ends_at,
@@ -99,24 +100,28 @@ impl Throttle {
         if elapsed < WINDOW {
             return false;
         }
-        let interval = elapsed / count(self.progress.accepted - episode.accepted_before_window);
+        let interval = elapsed / count(self.counts.accepted - episode.accepted_before_window);
         // The mean of the rates, not of the intervals: one stall then at most halves the estimate.
         let mean = |last: Duration| last.mul_f64(2.0 * interval.div_duration_f64(last + interval));
         episode.interval = Some(episode.interval.map_or(interval, mean).max(Duration::from_nanos(1)));
         episode.window_start = now;
-        episode.accepted_before_window = self.progress.accepted;
+        episode.accepted_before_window = self.counts.accepted;
         true
     }
 
     /// The turn of a message that is the last of `queued`, and may wait for `timeout`.
     pub(super) fn turn(&self, queued: usize, timeout: Duration, now: Instant) -> Turn {
-        Turn { number: self.progress.accepted + queued as u64, began: self.progress, due: now + timeout - timeout / 10 }
+        Turn {
+            number: self.counts.accepted + queued as u64,
+            counts_at_start: self.counts,
+            due: now + timeout - timeout / 10,
+        }
     }
 
     /// Refuses a message if the quota won't admit it in time.
     pub(super) fn refuse_early(&mut self, turn: Turn, now: Instant) -> Option<Rejection> {
         let episode = self.episode.as_mut().filter(|episode| now < episode.ends_at)?;
-        let wait = episode.interval?.saturating_mul(count(turn.number.saturating_sub(self.progress.accepted)));
+        let wait = episode.interval?.saturating_mul(count(turn.number.saturating_sub(self.counts.accepted)));
         let left = turn.due.saturating_duration_since(now);
         (wait > left.div_f64(CAUTION)).then(|| episode.refuse(left, now))
     }
@@ -129,11 +134,12 @@ impl Throttle {
         if let Some(episode) = self.episode.as_mut().filter(|episode| now < episode.ends_at + RECENT) {
             return Some(episode.refuse(QUIET, now));
         }
-        let Progress { accepted, disconnects, pauses } = self.progress;
+        let EventCounts { accepted, disconnects, pauses } = self.counts;
         let limit = "a session has only overlay.per_peer_inflight (spec.limits.perPeerInflight) of them in flight";
-        let cause = if pauses > turn.began.pauses { &self.pause_reason } else { limit };
+        let cause = if pauses > turn.counts_at_start.pauses { &self.pause_reason } else { limit };
         let reason = last.map_or(cause, |rejection| &rejection.message);
-        (accepted > turn.began.accepted && disconnects == turn.began.disconnects).then(|| too_fast(reason, QUIET))
+        (accepted > turn.counts_at_start.accepted && disconnects == turn.counts_at_start.disconnects)
+            .then(|| too_fast(reason, QUIET))
     }
 
     /// The text of the last 429, while the daemon throttles.

@@ -311,7 +311,8 @@ impl TopicQueue {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let waiting = self.inflight.iter().chain(&self.retries).chain(&self.queued);
         let deadlines = waiting.filter(|message| message.answer.is_some()).map(|message| message.deadline);
-        deadlines.chain(self.resume_at.filter(|_| !self.queued.is_empty())).min()
+        let resume_at = if self.queued.is_empty() { None } else { self.resume_at };
+        deadlines.chain(resume_at).min()
     }
 
     /// Answers the callers whose time is over. `reason` says why there is no session.

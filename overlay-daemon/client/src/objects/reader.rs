@@ -57,7 +57,7 @@ impl ObjectReader {
     /// Reads only these offsets, as far as the object has them.
     #[must_use]
     pub fn with_range(self, range: Range<u64>) -> Self {
-        let request = self.request.filter(|_| self.asked == 0);
+        let request = if self.asked == 0 { self.request } else { None };
         Self { rest: range.start..range.end.min(self.info.size), request, asked: 0, ..self }
     }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::handle::Objects;
 use super::types::ObjectError;
 use crate::endpoint::AnySession;
-use crate::error::{Rejection, SessionError};
+use crate::error::{Rejection, SessionError, check_status};
 use crate::retry::{Backoff, Retryable, retry};
 use crate::session::StreamId;
 
@@ -54,9 +54,7 @@ impl Request {
     pub(super) async fn next(&mut self) -> Result<ObjectRecord, SessionError> {
         let frame = self.session.next().await?;
         self.stream.check(&frame)?;
-        if frame.code >= 400 {
-            return Err(SessionError::Rejected(Rejection::from_frame(&frame)));
-        }
+        check_status(&frame)?;
         ObjectRecord::decode(frame.payload)
             .ok_or(SessionError::Protocol("the daemon sent a record that cannot be read"))
     }

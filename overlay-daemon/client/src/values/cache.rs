@@ -116,12 +116,12 @@ impl State {
     /// Finds the copy of an earlier token that `token` replaces. If there are several, the token that expires last
     /// wins.
     fn predecessor(&self, tenant: TenantId, token: &AcceptedToken) -> Option<MirrorId> {
-        let candidates = self.feeds.iter().filter_map(|(id, registration)| {
+        let renewable = self.feeds.iter().filter_map(|(id, registration)| {
             let earlier_token = registration.accepted_token.as_ref()?;
-            let is_candidate = id.tenant == tenant && token.renews(earlier_token);
-            is_candidate.then_some((earlier_token.claims.exp, id.mirror))
+            let is_renewable = id.tenant == tenant && token.renews(earlier_token);
+            is_renewable.then_some((earlier_token.claims.exp, id.mirror))
         });
-        let (_, mirror) = candidates.max()?;
+        let (_, mirror) = renewable.max()?;
         Some(mirror)
     }
 

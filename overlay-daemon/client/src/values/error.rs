@@ -30,7 +30,7 @@ pub enum ValueError {
     #[error("the write may or may not take effect: {0}")]
     Unconfirmed(String),
     /// The mesh may have lost a write since the version for a replace was taken. Take a new version, and read the
-    /// original again.
+    /// source data again.
     #[error("{0}")]
     Outdated(String),
     /// The request is not valid, or its content or token cannot be read.

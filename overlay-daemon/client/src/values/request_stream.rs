@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::shared_session::BorrowedSession;
 use crate::endpoint::AnySession;
-use crate::error::{Rejection, SessionError};
+use crate::error::{SessionError, check_status};
 use crate::session::StreamId;
 use crate::timeouts;
 
@@ -111,12 +111,4 @@ impl RequestStream<'_> {
 
 async fn within_silence<T>(sending: impl Future<Output = Result<T, SessionError>>) -> Result<T, SessionError> {
     timeout(timeouts::SILENCE, sending).await.unwrap_or(Err(SessionError::Timeout("a write", timeouts::SILENCE)))
-}
-
-/// Fails if `frame` is a rejection.
-pub(super) fn check_status(frame: &Frame) -> Result<(), SessionError> {
-    if frame.code >= 400 {
-        return Err(SessionError::Rejected(Rejection::from_frame(frame)));
-    }
-    Ok(())
 }

@@ -154,7 +154,7 @@ impl Values {
         Ok(())
     }
 
-    /// Takes the version for [`Self::replace`]. Call it *before* you read the original, so that whatever others write while
+    /// Takes the version for [`Self::replace`]. Call it *before* you read your data, so that whatever others write while
     /// you read wins over your list.
     ///
     /// ```no_run
@@ -186,7 +186,7 @@ impl Values {
     ///
     /// # Errors
     /// [`ValueError::Outdated`] if the mesh may have lost a write since the version was taken. Take a new one then, and
-    /// read the original again. Otherwise as [`Self::set`]. Unless the error is [`ValueError::Unconfirmed`], nothing has
+    /// read your data again. Otherwise as [`Self::set`]. Unless the error is [`ValueError::Unconfirmed`], nothing has
     /// changed.
     pub async fn replace(
         &self,

@@ -122,7 +122,15 @@ mod tests {
     #[test]
     fn m1_one_log_statement_cannot_flood_the_log() {
         let mut rates = Rates::default();
-        let mut admitted = |statement, second| (0..100).filter(|_| rates.admit(statement, second)).count();
+        let mut admitted = |statement, second| {
+            let mut count = 0;
+            for _ in 0..100 {
+                if rates.admit(statement, second) {
+                    count += 1;
+                }
+            }
+            count
+        };
         assert_eq!([admitted('a', 5), admitted('b', 5), admitted('a', 5), admitted('a', 6)], [10, 10, 0, 10]);
     }
 }

@@ -139,7 +139,7 @@ impl Call {
         }
 
         let fills_cache = !is_watch && !path.contains("/namespaces/") && query.contains("limit=");
-        let view = self.state.borrow().view.filter(|_| fills_cache);
+        let view = if fills_cache { self.state.borrow().view } else { None };
         self.state.send_modify(|state| state.old_lists += usize::from(view.is_some()));
         let view = view.map(|at| format!("&resourceVersion={at}&resourceVersionMatch=Exact")).unwrap_or_default();
         let mut server = BufReader::new(TcpStream::connect(upstream).await?);

@@ -35,7 +35,11 @@ pub(crate) fn leaked_keys_are_useless_at_once(world: &World) -> Result<()> {
         files.iter().try_for_each(|file| {
             let content = STANDARD.decode(secret["data"][file].as_str().context("no such file")?)?;
             // Who has the old credentials trusts every CA.
-            let kept = std::fs::read(folder.path().join(file)).ok().filter(|_| *file == "ca.crt").unwrap_or_default();
+            let kept = if *file == "ca.crt" {
+                std::fs::read(folder.path().join(file)).unwrap_or_default()
+            } else {
+                Vec::new()
+            };
             Ok(std::fs::write(folder.path().join(file), [kept, content].concat())?)
         })
     };

@@ -57,7 +57,9 @@ impl Container {
     pub(crate) fn files(&self, version: u32) -> Files {
         let fill = |(name, content): &(&str, &str)| (self.fill(name, version), self.fill(content, version));
         let mut files: Files = self.program.files.iter().map(fill).collect();
-        if let Some((_, content)) = files.last_mut().filter(|_| version == BROKEN_VERSION) {
+        if version == BROKEN_VERSION
+            && let Some((_, content)) = files.last_mut()
+        {
             content.push_str("broken [\n");
         }
         files

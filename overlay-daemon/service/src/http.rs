@@ -213,8 +213,10 @@ async fn answer_requests(stream: &mut TcpStream, routes: Routes, limits: Limits,
     let tunnel = Tunnel::default();
     let service = service_fn(|request: Request<Incoming>| {
         let (head, body) = request.into_parts();
-        let shortcut = routes.shortcut.as_ref().filter(|_| body.is_end_stream());
-        if let Some(response) = shortcut.and_then(|shortcut| shortcut.answer(&head)) {
+        if body.is_end_stream()
+            && let Some(shortcut) = &routes.shortcut
+            && let Some(response) = shortcut.answer(&head)
+        {
             return Either::Left(ready(Ok::<_, Infallible>(response)));
         }
         let (request, reading) = unread_body::watch(Request::from_parts(head, body));

@@ -67,7 +67,7 @@ impl Conditions {
 
     /// The `Range` that applies.
     pub(super) fn range<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        text(headers, header::RANGE).filter(|_| self.allows_range)
+        if self.allows_range { text(headers, header::RANGE) } else { None }
     }
 
     /// Refuses a change that its conditions forbid.

@@ -118,6 +118,6 @@ async fn send(
             keyed.event_id()
         }
     };
-    let own_id = own_id.filter(|_| sidecar.octet_stream == OctetStream::Base64);
-    Ok(Accepted { id: own_id.unwrap_or(id), warnings })
+    let id = if sidecar.octet_stream == OctetStream::Base64 { own_id.unwrap_or(id) } else { id };
+    Ok(Accepted { id, warnings })
 }

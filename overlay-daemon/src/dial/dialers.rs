@@ -66,13 +66,16 @@ impl Dialers {
             let old = old_table.get(index);
             let new = self.table.get(index).cloned();
             let is_same_peer = old.map(|peer| &peer.name) == new.as_ref().map(|peer| &peer.name);
-            if let Some(removed) = old.filter(|_| !is_same_peer) {
+            if !is_same_peer && let Some(removed) = old {
                 self.context.sessions.metrics.remove_peer(&removed.name);
             }
             if let Some(peer) = new {
                 // A peer whose address changed keeps its session.
-                let connected = old_handle.filter(|_| is_same_peer).map(|handle| handle.connected);
-                self.spawn(index, &peer, connected.unwrap_or_else(|| watch::channel(false).0));
+                let connected = match old_handle {
+                    Some(handle) if is_same_peer => handle.connected,
+                    _ => watch::channel(false).0,
+                };
+                self.spawn(index, &peer, connected);
             }
         }
     }

@@ -201,7 +201,9 @@ impl ConfigReloader {
         let mut problems = Vec::new();
         let mut applied = self.config.with_live_settings(new);
         let policy = applied.tls.key_exchange;
-        if let Some(peer) = quic_peer(peers).filter(|_| policy != KeyExchange::RequireHybrid) {
+        if policy != KeyExchange::RequireHybrid
+            && let Some(peer) = quic_peer(peers)
+        {
             applied.tls.key_exchange = self.config.tls.key_exchange;
             problems.push(format!("tls.key_exchange: must be RequireHybrid while {peer} is dialed over QUIC"));
         }

@@ -122,7 +122,15 @@ mod tests {
         symlink("1", path("..data")).unwrap();
         symlink("..data/key", path("key")).unwrap();
         let mut files = Files::new(vec![path("key"), path("optional")]);
-        let mut reports = || (0..10).filter(|_| files.may_have_changed()).count();
+        let mut reports = || {
+            let mut count = 0;
+            for _ in 0..10 {
+                if files.may_have_changed() {
+                    count += 1;
+                }
+            }
+            count
+        };
         assert_eq!(reports(), 4, "they may have changed since the daemon read them");
         assert_eq!(reports(), 0);
         symlink("2", path("..new")).unwrap();

@@ -133,7 +133,9 @@ impl Renderer {
         event.text("specversion", text_or(attributes, "specversion", "1.0"));
         event.text("id", text_or(attributes, "id", id));
         event.members(members);
-        if let Some(time) = self.time.as_ref().filter(|_| !attributes.contains_key("time")) {
+        if let Some(time) = &self.time
+            && !attributes.contains_key("time")
+        {
             event.text("time", time);
         }
         if let Some(data) = data {

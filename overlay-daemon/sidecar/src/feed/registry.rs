@@ -167,8 +167,11 @@ impl Feeds {
     /// The open feeds that a reader may join.
     fn shared(&self, interest: &Interest) -> Vec<Arc<Feed>> {
         let by_token = self.by_token.lock().unwrap_or_else(PoisonError::into_inner);
-        let feeds = by_token.get(&interest.token.hash()).filter(|_| self.may_share(interest));
-        feeds.into_iter().flatten().filter_map(Weak::upgrade).filter(|feed| !feed.buffer().is_closed()).collect()
+        let Some(feeds) = by_token.get(&interest.token.hash()) else { return Vec::new() };
+        if !self.may_share(interest) {
+            return Vec::new();
+        }
+        feeds.iter().filter_map(Weak::upgrade).filter(|feed| !feed.buffer().is_closed()).collect()
     }
 
     fn open(

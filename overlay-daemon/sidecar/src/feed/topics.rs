@@ -48,7 +48,7 @@ impl Topics {
 
     /// The topic, if there is only one.
     pub(super) fn only(&self) -> Option<Topic> {
-        self.exact.first().filter(|_| self.len() == 1)?.topic()
+        if self.len() == 1 { self.exact.first()?.topic() } else { None }
     }
 
     pub(super) fn contains(&self, topic: &Topic) -> bool {
@@ -75,8 +75,11 @@ impl Topics {
         let widen = |limit: &TopicFilter| {
             let within: Vec<&TopicFilter> = self.iter().filter(|filter| limit.covers(filter)).collect();
             let common = within.iter().map(|filter| stem(filter)).reduce(common_prefix)?;
+            if common.len() >= SHORT_BYTES {
+                return Some(limit.clone());
+            }
             let filter = if let [only] = within[..] { Some(only.clone()) } else { format!("{common}*").parse().ok() };
-            Some(filter.filter(|_| common.len() < SHORT_BYTES).unwrap_or_else(|| limit.clone()))
+            Some(filter.unwrap_or_else(|| limit.clone()))
         };
         allowed.iter().filter_map(widen).collect()
     }

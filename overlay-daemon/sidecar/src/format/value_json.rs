@@ -75,7 +75,8 @@ impl Encoder {
         let at_ms = entry.stamp().at_ms;
         let content_type = entry.content_type();
         if self.expires.0 != at_ms {
-            self.expires = (at_ms, rfc3339(at_ms).filter(|_| at_ms != NEVER));
+            let text = if at_ms == NEVER { None } else { rfc3339(at_ms) };
+            self.expires = (at_ms, text);
         }
         for (name, text) in
             [(r#","expires":"#, self.expires.1.as_deref().unwrap_or("")), (r#","content_type":"#, content_type)]

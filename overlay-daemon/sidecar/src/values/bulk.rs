@@ -95,7 +95,7 @@ pub(crate) async fn fill(
     Ok(Json(written))
 }
 
-/// `POST /versions` begins a replace. The source reads its original after this.
+/// `POST /versions` begins a replace. The source reads its data after this.
 pub(crate) async fn begin_replace(
     State(sidecar): State<Arc<Sidecar>>,
     token: BearerToken,

@@ -42,7 +42,9 @@ pub(crate) async fn get(
     let values = values(&sidecar, &token).with_timeout(READ_TIMEOUT);
     let mut lookup = values.get(&key).await;
     let wait = long_poll::wait(&headers);
-    if let Some(wait) = wait.filter(|_| long_poll::is_worth_waiting(&lookup, &headers)) {
+    if let Some(wait) = wait
+        && long_poll::is_worth_waiting(&lookup, &headers)
+    {
         lookup = Box::pin(long_poll::await_news(&sidecar, &values, &key, &lookup, wait)).await?;
     }
     let (value, state) = lookup?;
@@ -99,7 +101,10 @@ async fn download(
 ) -> Result<Response, Problem> {
     let etag = etag(value.entry());
     let conditions = Conditions::of(request, &etag)?;
-    let Some(name) = value.object().filter(|_| !conditions.is_known) else { return present(value, state, request) };
+    if conditions.is_known {
+        return present(value, state, request);
+    }
+    let Some(name) = value.object() else { return present(value, state, request) };
     let download = objects::download(sidecar, token, name, conditions.range(request));
     let is_away = state.state().doubt.is_some_and(|doubt| doubt.cause == Cause::Disconnected);
     let downloaded = if is_away {

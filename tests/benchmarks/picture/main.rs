@@ -12,14 +12,9 @@ use overlay_tests::programs::repository;
 use crate::svg::Panel;
 
 const RESULTS: &str = "tests/RESULTS.md";
-const SERVER_RESULTS: &str = "tests/RESULTS-SERVER.md";
 const PICTURE: &str = "tests/results.svg";
-const MESHES: [&str; 3] = ["overlay-daemon", "iroh-gossip", "gossipsub"];
-const BROKERS: [&str; 3] = ["overlay-daemon", "JetStream", "NATS core"];
-const STORES: [&str; 3] = ["overlay-daemon", "NATS KV", "etcd"];
-const SERVERS: [&str; 3] = ["overlay-daemon", "zenoh", "nats-server"];
 
-/// Draws tests/results.svg from the tables of `values`, `applications`, `gossip` and `fanout` in tests/RESULTS.md and RESULTS-SERVER.md.
+/// Draws tests/results.svg from the tables of `files --cluster`, `values` and `gossip` in tests/RESULTS.md.
 #[derive(Parser)]
 #[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
 struct Arguments {}
@@ -32,72 +27,66 @@ fn main() -> Result<()> {
 }
 
 fn picture() -> Result<String> {
-    let read = |page| fs::read_to_string(repository().join(page)).context(page);
-    let text = read(RESULTS)? + "\n" + &read(SERVER_RESULTS)?;
-    let bars = |names: [&'static str; 3], row, column| {
-        let bar = |name| Ok((name, results::figure(&text, [name, row], column).context(RESULTS)?));
-        names.into_iter().map(bar).collect::<Result<Vec<_>>>()
-    };
-    let of_applications = |column| {
-        let bar = |name| Ok((name, results::figure(&text, [name, name], column).context(RESULTS)?));
-        BROKERS.into_iter().map(bar).collect::<Result<Vec<_>>>()
-    };
-    Ok(svg::draw(&[
-        Panel {
-            title: "Time to read a value",
-            note: "100 bytes, median · less is better",
-            unit: " ms",
-            bars: bars(STORES, "one value", "100 a second: ms, p50")?,
-        },
-        Panel {
-            title: "Reads a second",
-            note: "16 at once · more is better",
-            unit: "",
-            bars: bars(STORES, "one value", "16 at once: reads/s")?,
-        },
-        Panel {
-            title: "Lookups of absent keys a second",
-            note: "16 at once · more is better",
-            unit: "",
-            bars: bars(STORES, "absent keys", "16 at once: reads/s")?,
-        },
-        Panel {
-            title: "From a POST to 8 subscribers",
-            note: "256 bytes, median · less is better",
-            unit: " ms",
-            bars: of_applications("100 a second: ms to the last, p50")?,
-        },
-        Panel {
-            title: "POSTs a second",
-            note: "32 publishers · more is better",
-            unit: "",
-            bars: of_applications("32 publishers: messages/s")?,
-        },
-        Panel {
-            title: "CPU time for a POST",
-            note: "all servers and sidecars · less is better",
-            unit: " µs",
-            bars: of_applications("32 publishers: CPU µs for each message")?,
-        },
-        Panel {
-            title: "Time to the last of 32 nodes",
-            note: "1 KiB, median · less is better",
-            unit: " ms",
-            bars: bars(MESHES, "a start", "p50, p99 ms")?,
-        },
-        Panel {
-            title: "Messages a second",
-            note: "1 KiB, to all 32 nodes · more is better",
-            unit: "",
-            bars: bars(MESHES, "a start", "messages/s at full speed")?,
-        },
-        Panel {
-            title: "CPU time for a delivery",
-            note: "1 KiB, 8 subscribers · less is better",
-            unit: " ns",
-            bars: bars(SERVERS, "1 KiB", "CPU ns for each delivery")?,
-        },
-    ])?)
+    let page = fs::read_to_string(repository().join(RESULTS)).context(RESULTS)?;
+    let panels = [time_to_every_pod(&page)?, ready_pods(&page)?, reads(&page)?, gossip_cpu_time(&page)?];
+    Ok(svg::draw(&panels)?)
+}
+
+fn time_to_every_pod(page: &str) -> Result<Panel<'_>> {
+    let column = "ms from kubectl apply until the last of 10 pods has it";
+    let figure = |method| results::figure(page, &[method], column).context(RESULTS);
+    Ok(Panel {
+        title: "Time until a changed ConfigMap is in every pod",
+        note: "10 pods, from kubectl apply · less is better",
+        unit: " ms",
+        bars: vec![
+            ("overlay, without canaries", figure("overlay-operator")?),
+            ("ConfigMap volume, if you annotate the pods", figure("a ConfigMap volume, with pods that are annotated")?),
+            ("ConfigMap volume", figure("a ConfigMap volume")?),
+        ],
+    })
+}
+
+fn ready_pods(page: &str) -> Result<Panel<'_>> {
+    let figure = |method| results::figure(page, &["fails the probe", method], "fewest ready of 12").context(RESULTS);
+    Ok(Panel {
+        title: "Fewest ready pods after a bad change",
+        note: "the change fails the readiness probe · more is better",
+        unit: " of 12",
+        bars: vec![
+            ("overlay, with canaries", figure("`rollout: {}`")?),
+            ("rolling restart", figure("a rolling restart")?),
+        ],
+    })
+}
+
+fn reads(page: &str) -> Result<Panel<'_>> {
+    let figure = |system| results::figure(page, &[system, "one value"], "16 at once: reads/s").context(RESULTS);
+    Ok(Panel {
+        title: "Reads a second",
+        note: "one value of 100 bytes, 16 readers · more is better",
+        unit: "",
+        bars: vec![
+            ("overlay, from the sidecar's local copy", figure("overlay-daemon")?),
+            ("NATS KV, from its servers", figure("NATS KV")?),
+            ("etcd, from its servers", figure("etcd")?),
+        ],
+    })
+}
+
+fn gossip_cpu_time(page: &str) -> Result<Panel<'_>> {
+    let column = "CPU µs for each message and node";
+    let figure = |mesh| results::figure(page, &[mesh, "a start"], column).context(RESULTS);
+    Ok(Panel {
+        title: "CPU time for each gossiped message",
+        note: "1 KiB, at each of 32 nodes · less is better",
+        unit: " µs",
+        bars: vec![
+            ("overlay", figure("overlay-daemon")?),
+            ("iroh-gossip", figure("iroh-gossip")?),
+            ("gossipsub", figure("gossipsub")?),
+        ],
+    })
 }
 
 #[cfg(test)]

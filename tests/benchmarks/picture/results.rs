@@ -9,8 +9,8 @@ pub(crate) struct Figure<'a> {
     pub(crate) value: f64,
 }
 
-/// The figure in `column` of the one row that has both `keys` as cells.
-pub(crate) fn figure<'a>(text: &'a str, keys: [&str; 2], column: &str) -> Result<Figure<'a>> {
+/// The figure in `column` of the one row that has all `keys` as cells.
+pub(crate) fn figure<'a>(text: &'a str, keys: &[&str], column: &str) -> Result<Figure<'a>> {
     let mut index = None;
     let mut found = Vec::new();
     for line in text.lines() {
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn a_figure_is_the_first_number_of_its_cell() {
-        let read = |when, column| figure(TABLES, ["a", when], column).map(|it| (it.text, it.value)).unwrap();
+        let read = |when, column| figure(TABLES, &["a", when], column).map(|it| (it.text, it.value)).unwrap();
         assert_eq!(read("now", "ms"), ("4.5", 4.5));
         assert_eq!(read("now", "rate"), ("2,172", 2_172.0));
         assert_eq!(read("later", "rate"), ("135", 135.0));
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_missing_ambiguous_or_invalid_figure_is_an_error() {
         for (when, column) in [("never", "ms"), ("now", "s"), ("now", "bytes"), ("later", "ms")] {
-            assert!(figure(TABLES, ["a", when], column).is_err(), "{when}, {column}");
+            assert!(figure(TABLES, &["a", when], column).is_err(), "{when}, {column}");
         }
     }
 }

@@ -5,13 +5,13 @@ use std::fmt::{self, Write as _};
 use crate::results::Figure;
 
 // Lengths in pixels.
-const PANEL: usize = 272;
+const PANEL: usize = 414;
 const GAP: usize = 12;
 const PADDING: usize = 16;
 const HEAD: usize = 62;
 const ROW: usize = 38;
 
-const COLUMNS: usize = 3;
+const COLUMNS: usize = 2;
 
 /// Each panel has a background, so it is readable even if the page does not follow the reader's colour scheme.
 const STYLE: &str = "\

@@ -57,7 +57,7 @@ impl Canary {
         objects::output(Command::new("tar").arg("-xpf").arg(archive).current_dir(mesh.folder()))?;
         let socket = mesh.ready()?.swap_remove(0).socket;
         let canary = Self { mesh, socket, pod: read(&recording.join("pod.json"))? };
-        for key in [KEY, target_keys()?.candidate.as_str()] {
+        for key in [KEY, target_keys()?.new_version.as_str()] {
             canary.set(&recorded_value(&recording.join("observing"), key)?)?;
         }
         Ok(canary)
@@ -119,7 +119,7 @@ fn saved_states_give_the_same_targets() -> Result<()> {
             let state = State::decode(saved).map_err(|error| anyhow!(error))?.context("the state counts as damaged")?;
             let status = &read(&stage.join("overlaynode.json"))?["status"]["configMaps"][0]["rollout"];
             assert_eq!(json!(state.stable()), status["stable"]);
-            assert_eq!(json!(state.candidate()), status["candidate"]);
+            assert_eq!(json!(state.new_version()), status["candidate"]);
             assert_eq!(json!(state.step()), status["step"]);
 
             // The release's followers read today's targets, which may have more members.

@@ -97,16 +97,16 @@ pub(crate) struct Revision {
     pub(crate) version: Version,
     pub(crate) content: ObjectName,
     /// Whether a rollout is trying it. It may be harmful even if the program accepts it.
-    pub(crate) is_candidate: bool,
+    pub(crate) is_on_trial: bool,
 }
 
 impl Revision {
     pub(crate) fn new(version: Version, content: ObjectName) -> Self {
-        Self { version, content, is_candidate: false }
+        Self { version, content, is_on_trial: false }
     }
 
-    pub(crate) fn as_candidate(self) -> Self {
-        Self { is_candidate: true, ..self }
+    pub(crate) fn on_trial(self) -> Self {
+        Self { is_on_trial: true, ..self }
     }
 
     pub(crate) fn of(value: &Value) -> Self {

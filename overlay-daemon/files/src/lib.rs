@@ -2,7 +2,7 @@
 //!
 //! | Part | Does | Command |
 //! | --- | --- | --- |
-//! | [`source`] | makes a key or a prefix equal to an original | `value sync` |
+//! | [`source`] | makes a key or a prefix equal to an input | `value sync` |
 //! | [`follower`] | keeps a file or a folder equal to a key, and reports what it has applied | `value follow` |
 //! | [`status`] | reads these reports | `value status` |
 //!
@@ -47,7 +47,7 @@ mod tests {
         let log = Log::new(|_| ());
 
         let source = source::Source { values: client.values(), keys: (&key).into(), ttl: None, log: log.clone() };
-        assert_send(source.keep_synced(&mut source::PathOriginal::new("conf".into(), source::Empty::Refuse)));
+        assert_send(source.keep_synced(&mut source::PathInput::new("conf".into(), source::Empty::Refuse)));
         assert_send(status::Survey::new(client.values(), std::slice::from_ref(&key)).unwrap().changed());
 
         let token = overlay_client::Token::Fixed(overlay_client::FixedToken::default());

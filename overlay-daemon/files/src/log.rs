@@ -13,7 +13,7 @@ pub enum Notice {
     /// Why the mesh may lack what a source has written, or None if there is no reason to think so. A warning says it too.
     Doubt(Option<String>),
     /// An upload has advanced.
-    Progress {
+    Uploaded {
         /// The bytes that the mesh has.
         done: u64,
         /// The bytes of all large values.
@@ -43,8 +43,8 @@ impl Log {
         self.0(Notice::Doubt(reason));
     }
 
-    pub(crate) fn progress(&self, done: u64, total: u64) {
-        self.0(Notice::Progress { done, total });
+    pub(crate) fn uploaded(&self, done: u64, total: u64) {
+        self.0(Notice::Uploaded { done, total });
     }
 }
 

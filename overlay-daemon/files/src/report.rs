@@ -29,7 +29,7 @@ pub(crate) struct Report {
     /// The key that is followed.
     pub(crate) key: String,
     #[serde(flatten)]
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: ApplyOutcome,
     #[serde(flatten)]
     pub(crate) guidance: Guidance,
     /// How much its `applied` says about the program. Version 0.4 does not tell.
@@ -89,7 +89,7 @@ pub enum Answer {
 
 /// What a follower has achieved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outcome {
+pub(crate) struct ApplyOutcome {
     /// The last content that was in place, and that the program has accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) applied: Option<ObjectName>,
@@ -235,7 +235,7 @@ mod tests {
         let reason = shorten(&format!("first\n\x1b{}é last\n", "\"".repeat(5_000)));
         assert!(reason.starts_with("first \"") && reason.ends_with("é last"), "{reason}");
         let problem = Problem { version: "0".repeat(32), kind: ProblemKind::Refused, reason };
-        let outcome = Outcome {
+        let outcome = ApplyOutcome {
             applied: Some(ObjectName::of(b"")),
             applied_version: Some("0".repeat(32)),
             problem: Some(problem),
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_later_format_claims_no_content() {
         let later = format!(r#"{{"format": 2, "key": "conf", "applied": "{}"}}"#, ObjectName::of(b""));
-        assert_eq!(Report::decode(later.as_bytes()).unwrap().outcome, Outcome::default());
+        assert_eq!(Report::decode(later.as_bytes()).unwrap().outcome, ApplyOutcome::default());
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub const PREFIX: &str = ".overlay/targets/";
 /// The operator writes each target at least this often.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 /// A target is in force for this long. By then, the kubelet has caught up with it, since it syncs every 60 to 90 s.
-pub(crate) const LAPSE: Duration = Duration::from_secs(120);
+pub const LAPSE: Duration = Duration::from_secs(120);
 /// The version of [`Target`]. Members may be added without a new one.
 const FORMAT: u32 = 1;
 
@@ -24,7 +24,7 @@ pub struct TargetKeys {
     /// It has the [`Target`].
     pub target: Topic,
     /// With a rollout, it has the ConfigMap's content, while the key itself has the stable one.
-    pub candidate: Topic,
+    pub new_version: Topic,
     /// The prefix of both.
     pub both: TopicFilter,
 }
@@ -35,7 +35,7 @@ impl TargetKeys {
     pub fn of(key: &str) -> Option<Self> {
         let target = format!("{PREFIX}{:012x}", short_hash(key));
         Some(Self {
-            candidate: format!("{target}/candidate").parse().ok()?,
+            new_version: format!("{target}/candidate").parse().ok()?,
             both: format!("{target}*").parse().ok()?,
             target: target.parse().ok()?,
         })
@@ -101,10 +101,11 @@ pub struct Target {
     format: u32,
     pub(crate) content: ObjectName,
     /// The ConfigMap that has this content.
-    pub(crate) original: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) candidate: Option<Candidate>,
-    /// Whether `original` is immutable. The kubelet never updates such a volume, even if the ConfigMap is replaced.
+    #[serde(rename = "original")]
+    pub(crate) config_map: String,
+    #[serde(rename = "candidate", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) new_version: Option<NewVersion>,
+    /// Whether `config_map` is immutable. The kubelet never updates such a volume, even if the ConfigMap is replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) immutable: bool,
     /// The version that was rolled back, while the user's ConfigMap still has it.
@@ -126,20 +127,21 @@ pub(crate) struct NewTemplates {
 
 /// A content that only some followers should have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Candidate {
+pub(crate) struct NewVersion {
     pub(crate) content: ObjectName,
-    pub(crate) chosen: BTreeSet<FollowerId>,
+    #[serde(rename = "chosen")]
+    pub(crate) canaries: BTreeSet<FollowerId>,
 }
 
 impl Target {
-    /// All followers should have this content, which is that of the ConfigMap `original`.
+    /// All followers should have this content, which is that of the ConfigMap `config_map`.
     #[must_use]
-    pub fn new(content: ObjectName, original: &str) -> Self {
+    pub fn new(content: ObjectName, config_map: &str) -> Self {
         Self {
             format: FORMAT,
             content,
-            original: original.to_owned(),
-            candidate: None,
+            config_map: config_map.to_owned(),
+            new_version: None,
             immutable: false,
             failed: None,
             new_templates: None,
@@ -157,8 +159,8 @@ impl Target {
         serde_json::from_slice(content).ok().filter(|target: &Self| target.format == FORMAT)
     }
 
-    pub(crate) fn candidate_for(&self, follower: FollowerId) -> Option<ObjectName> {
-        let candidate = self.candidate.as_ref()?;
-        candidate.chosen.contains(&follower).then_some(candidate.content)
+    pub(crate) fn new_version_for(&self, follower: FollowerId) -> Option<ObjectName> {
+        let new_version = self.new_version.as_ref()?;
+        new_version.canaries.contains(&follower).then_some(new_version.content)
     }
 }

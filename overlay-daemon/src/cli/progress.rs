@@ -2,9 +2,9 @@
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-pub(super) struct Progress(MultiProgress);
+pub(super) struct ProgressBars(MultiProgress);
 
-impl Progress {
+impl ProgressBars {
     pub(super) fn new(is_quiet: bool) -> Self {
         let target = if is_quiet { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
         Self(MultiProgress::with_draw_target(target))

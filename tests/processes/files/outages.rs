@@ -6,7 +6,7 @@ use std::thread;
 
 use overlay_client::Client;
 use overlay_files::Log;
-use overlay_files::source::{Original, Snapshot, Source, SyncError};
+use overlay_files::source::{Input, Snapshot, Source, SyncError};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh;
 use rustix::process::{Signal, kill_process};
@@ -59,7 +59,7 @@ fn a_source_that_is_held_up_after_its_reading_loses_to_a_later_write() -> Result
 /// An original whose key somebody writes between its reading and its write, at the daemon of this socket.
 struct Overtaken<'a>(&'a Path);
 
-impl Original for Overtaken<'_> {
+impl Input for Overtaken<'_> {
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         let set = objects::command(self.0, &["value", "set", "edge/conf", "mended"]);
         set.and_then(|mut set| objects::output(&mut set)).map_err(|error| SyncError::Invalid(error.to_string()))?;

@@ -48,7 +48,7 @@ pub(crate) struct InPlace {
     /// Whether it is itself the version to go back to, since the program has accepted it before.
     pub(crate) is_fallback: bool,
     /// Whether a rollout has brought it, and has not made it stable.
-    pub(crate) is_candidate: bool,
+    pub(crate) is_on_trial: bool,
 }
 
 /// What a store has.

@@ -21,7 +21,7 @@ use super::action::{Action, DiskAction, InPlace, Stored};
 use super::failure::Failure;
 use super::freshness::{Currency, Known, Watched};
 use crate::content::Revision;
-use crate::report::{Outcome, Problem, ProblemKind, shorten};
+use crate::report::{ApplyOutcome, Problem, ProblemKind, shorten};
 use crate::retry::Retry;
 
 const LONGEST_FETCH_PAUSE: Duration = Duration::from_secs(15);
@@ -50,7 +50,7 @@ pub(crate) struct Setback {
 
 /// How far a follower has come. A run for one version ends by this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum Completion {
     Working,
     /// The path has the key's content. If the mesh can't tell what that is, it has the files of an earlier run.
     HasFiles,
@@ -98,7 +98,7 @@ pub(crate) struct Applier {
     next: Option<Action>,
     /// The program's refusal in this round. It is reported at the end, when the good version is in use again.
     refusal: Option<Setback>,
-    outcome: Outcome,
+    outcome: ApplyOutcome,
     /// The latest setback that the log has not got yet.
     warning: Option<Setback>,
     seed: u64,
@@ -124,7 +124,7 @@ impl Applier {
             files,
             next: None,
             refusal: None,
-            outcome: Outcome::default(),
+            outcome: ApplyOutcome::default(),
             warning: None,
             seed,
         };
@@ -194,7 +194,7 @@ impl Applier {
             }
             (Action::Fetch(revision) | Action::Disk(DiskAction::Install(revision)), Err(failure)) => {
                 self.handle_not_installed(revision, &failure, now);
-                if self.is_stuck_on_candidate(now) { Some(Action::Disk(DiskAction::RollBack)) } else { tidy }
+                if self.is_stuck_on_trial(now) { Some(Action::Disk(DiskAction::RollBack)) } else { tidy }
             }
             (Action::Tell(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
             (Action::Tell(content), Err(failure)) => Some(self.handle_not_accepted(content, &failure, now)),
@@ -251,7 +251,7 @@ impl Applier {
     }
 
     /// What the follower has to report.
-    pub(crate) fn outcome(&self) -> &Outcome {
+    pub(crate) fn outcome(&self) -> &ApplyOutcome {
         &self.outcome
     }
 
@@ -265,28 +265,28 @@ impl Applier {
         self.watched.value.is_some_and(|value| Some(value.version) < self.newest)
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn completion(&self) -> Completion {
         if self.next.is_some() {
-            return Progress::Working;
+            return Completion::Working;
         }
         let Some(Revision { version, content, .. }) = self.wanted_revision() else {
-            return self.progress_without_value();
+            return self.completion_without_value();
         };
         match &self.outcome.problem {
-            Some(problem) if problem.refuses(version) => Progress::Refused(content),
-            _ if self.applied_version() == Some(version) => Progress::HasFiles,
-            _ => Progress::Working,
+            Some(problem) if problem.refuses(version) => Completion::Refused(content),
+            _ if self.applied_version() == Some(version) => Completion::HasFiles,
+            _ => Completion::Working,
         }
     }
 
-    fn progress_without_value(&self) -> Progress {
+    fn completion_without_value(&self) -> Completion {
         let is_yet_to_be_told = self.tell_at() == Some(Duration::ZERO);
         match self.watched.currency {
-            Currency::Awaited => Progress::Working,
-            _ if self.believed_from().is_some() || is_yet_to_be_told => Progress::Working,
-            _ if self.files.in_place.is_some() || self.files.has_edited_file => Progress::HasFiles,
-            Currency::CurrentSince(_) => Progress::NoValue,
-            Currency::Doubtful => Progress::Working,
+            Currency::Awaited => Completion::Working,
+            _ if self.believed_from().is_some() || is_yet_to_be_told => Completion::Working,
+            _ if self.files.in_place.is_some() || self.files.has_edited_file => Completion::HasFiles,
+            Currency::CurrentSince(_) => Completion::NoValue,
+            Currency::Doubtful => Completion::Working,
         }
     }
 
@@ -342,9 +342,9 @@ impl Applier {
     }
 
     /// Whether a withdrawn candidate must make way for the fallback, because the stable content can't be fetched.
-    fn is_stuck_on_candidate(&self, now: Duration) -> bool {
-        let is_overdue = |wanted: &Wanted| !wanted.revision.is_candidate && now >= wanted.since + SPREADING_TIME;
-        self.files.in_place.is_some_and(|it| it.is_candidate && it.has_fallback)
+    fn is_stuck_on_trial(&self, now: Duration) -> bool {
+        let is_overdue = |wanted: &Wanted| !wanted.revision.is_on_trial && now >= wanted.since + SPREADING_TIME;
+        self.files.in_place.is_some_and(|it| it.is_on_trial && it.has_fallback)
             && self.wanted.as_ref().is_some_and(is_overdue)
     }
 

@@ -115,10 +115,10 @@ fn is_own(folder: &Path, owner: u32, user: u32) -> bool {
 
 /// Copies a file with its mode, and with its owner and group as far as this process may.
 pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let mut original = File::open(from)?;
-    let metadata = original.metadata()?;
+    let mut source = File::open(from)?;
+    let metadata = source.metadata()?;
     let mut copy = create_private_file(to)?;
-    io::copy(&mut original, &mut copy)?;
+    io::copy(&mut source, &mut copy)?;
     let _ = fchown(&copy, None, Some(metadata.gid()));
     copy.set_permissions(metadata.permissions())?;
     let _ = fchown(&copy, Some(metadata.uid()), None);

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::action::{Action, DiskAction};
-use super::applier::{Applier, Progress};
+use super::applier::{Applier, Completion};
 use super::failure::{Failure, FollowError};
 use super::group::{Group, Task};
 use super::journal::Journal;
@@ -21,7 +21,7 @@ use super::turns::Turns;
 use super::volume::Volume;
 use crate::content::short_name;
 use crate::log::Log;
-use crate::report::Outcome;
+use crate::report::ApplyOutcome;
 use crate::retry::wait_until;
 
 /// A program that takes longer than this to answer causes a report of its own.
@@ -39,7 +39,7 @@ pub(super) enum Until {
 /// How a member is connected to its tracker and its reporter.
 pub(super) struct Channels {
     pub(super) tracked: watch::Sender<Tracked>,
-    pub(super) outcomes: watch::Receiver<Outcome>,
+    pub(super) outcomes: watch::Receiver<ApplyOutcome>,
 }
 
 struct Member<'a> {
@@ -185,10 +185,10 @@ impl<'a> Driver<'a> {
     /// How a run for one version ends, once it does. Such a run has one member.
     fn end(&mut self) -> Option<Result<(), FollowError>> {
         let key = &self.members.first()?.options.key;
-        match (self.until, self.group.applier(0).progress()) {
-            (Until::Stopped, _) | (_, Progress::Working) | (Until::FirstVersion, Progress::NoValue) => None,
-            (_, Progress::HasFiles | Progress::NoValue) => Some(Ok(())),
-            (_, Progress::Refused(content)) => {
+        match (self.until, self.group.applier(0).completion()) {
+            (Until::Stopped, _) | (_, Completion::Working) | (Until::FirstVersion, Completion::NoValue) => None,
+            (_, Completion::HasFiles | Completion::NoValue) => Some(Ok(())),
+            (_, Completion::Refused(content)) => {
                 Some(Err(FollowError::Refused(format!("{} of {key} was not applied", short_name(content)))))
             }
         }

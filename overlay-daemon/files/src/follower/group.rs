@@ -14,7 +14,7 @@ use super::applier::Applier;
 use super::failure::Failure;
 use super::freshness::Watched;
 use super::late_inputs::{LateInputs, RetryPolicy};
-use crate::report::{Outcome, ProblemKind, shorten};
+use crate::report::{ApplyOutcome, ProblemKind, shorten};
 
 /// How long a change waits for those of the other members. The operator writes their targets one after the other.
 pub(crate) const GATHERING_TIME: Duration = Duration::from_secs(2);
@@ -165,7 +165,7 @@ impl Group {
     }
 
     /// What a member has to report.
-    pub(crate) fn outcome(&self, index: usize) -> Outcome {
+    pub(crate) fn outcome(&self, index: usize) -> ApplyOutcome {
         let member = &self.members[index];
         let mut outcome = member.applier.outcome().clone();
         if let Some(problem) = &mut outcome.problem

@@ -6,14 +6,14 @@ use super::applier::{Applier, Setback};
 use super::options::FollowOptions;
 use crate::content::short_name;
 use crate::log::{LastWarning, Log};
-use crate::report::{Outcome, ProblemKind};
+use crate::report::{ApplyOutcome, ProblemKind};
 
 pub(super) struct Journal<'a> {
     options: &'a FollowOptions,
     log: &'a Log,
     setback: LastWarning,
     old_value: LastWarning,
-    outcome: watch::Sender<Outcome>,
+    outcome: watch::Sender<ApplyOutcome>,
 }
 
 impl<'a> Journal<'a> {
@@ -22,7 +22,7 @@ impl<'a> Journal<'a> {
         Self { options, log, setback: LastWarning::default(), old_value: LastWarning::default(), outcome }
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Outcome> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<ApplyOutcome> {
         self.outcome.subscribe()
     }
 
@@ -40,7 +40,7 @@ impl<'a> Journal<'a> {
         }
     }
 
-    pub(super) fn publish(&mut self, outcome: &Outcome) {
+    pub(super) fn publish(&mut self, outcome: &ApplyOutcome) {
         if *self.outcome.borrow() == *outcome {
             return;
         }

@@ -11,7 +11,7 @@ use super::options::{FollowOptions, Reload, ReportOptions};
 use super::tracker::Tracked;
 use crate::changes::is_mistake;
 use crate::log::Log;
-use crate::report::{Answer, Author, FORMAT, Guidance, Outcome, Report, application_of, report_right};
+use crate::report::{Answer, Author, FORMAT, Guidance, ApplyOutcome, Report, application_of, report_right};
 use crate::retry::Backoff;
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ impl<'a> Reporter<'a> {
 
     pub(super) async fn run(
         &mut self,
-        mut outcomes: watch::Receiver<Outcome>,
+        mut outcomes: watch::Receiver<ApplyOutcome>,
         mut tracked: watch::Receiver<Tracked>,
     ) -> Infallible {
         let mut remembers_since = wait_for(&mut tracked, |tracked| tracked.remembers_since.is_some()).await;
@@ -80,7 +80,7 @@ impl<'a> Reporter<'a> {
         self.options.ttl.mul_f64(0.33 + 0.12 * fastrand::f64())
     }
 
-    async fn write(&mut self, outcome: Outcome, guidance: Guidance) -> Result<(), ValueError> {
+    async fn write(&mut self, outcome: ApplyOutcome, guidance: Guidance) -> Result<(), ValueError> {
         // The next token may have other rights.
         let token = self.options.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
         let author = Author { application: &application_of(&token), name: &self.options.name };

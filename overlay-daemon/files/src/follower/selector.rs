@@ -23,7 +23,7 @@ use crate::target::{FollowerId, LAPSE, RENEWAL_INTERVAL, Target, TemplateHash};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Order {
     stable: ObjectName,
-    candidate: Option<ObjectName>,
+    new_version: Option<ObjectName>,
     lapses_at: Duration,
 }
 
@@ -32,7 +32,7 @@ struct Order {
 pub(crate) struct VersionSelector {
     key: Watched,
     has_seen_key: bool,
-    candidate: Option<Revision>,
+    new_version: Option<Revision>,
     /// The ConfigMap of the volume with the stable version.
     config_map: Option<String>,
     /// None unless the pod mounts the latest version too.
@@ -73,10 +73,10 @@ impl VersionSelector {
         self.targets = self.targets.and(Some(Targets::Awaited));
     }
 
-    pub(crate) fn handle_values(&mut self, key: Option<Revision>, candidate: Option<Revision>) {
+    pub(crate) fn handle_values(&mut self, key: Option<Revision>, new_version: Option<Revision>) {
         self.key.value = key;
         self.has_seen_key |= key.is_some();
-        self.candidate = candidate;
+        self.new_version = new_version;
         if self.config_map.is_none() && self.inherited.is_none() && self.targets.is_some() {
             self.origin.first = self.origin.first.or(key.map(|key| key.content));
         }
@@ -98,9 +98,9 @@ impl VersionSelector {
         if !self.is_current() {
             return;
         }
-        let candidate = target.candidate_for(follower);
-        self.order = Some(Order { stable: target.content, candidate, lapses_at: now + LAPSE });
-        self.origin.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.original);
+        let new_version = target.new_version_for(follower);
+        self.order = Some(Order { stable: target.content, new_version, lapses_at: now + LAPSE });
+        self.origin.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.config_map);
         self.origin.is_frozen |= target.immutable && !self.origin.is_superseded;
         self.origin.pinned = self.pinned_after(target, follower);
         self.origin.stable = Some(target.content);
@@ -122,12 +122,12 @@ impl VersionSelector {
     /// The value that the follower should have. If it has none, the files stay as they are.
     pub(crate) fn choose(&self, now: Duration) -> Watched {
         let order = self.order.filter(|order| now < order.lapses_at);
-        if let Some(content) = order.and_then(|order| order.candidate) {
-            return self.vouch(self.candidate.filter(|candidate| candidate.content == content));
+        if let Some(content) = order.and_then(|order| order.new_version) {
+            return self.vouch(self.new_version.filter(|new_version| new_version.content == content));
         }
         if let Some(pinned) = self.origin.pinned {
             // If neither the mesh nor a volume has this version any more, the store's fallback has it.
-            let of_mesh = self.key.value.into_iter().chain(self.candidate).find(|value| value.content == pinned);
+            let of_mesh = self.key.value.into_iter().chain(self.new_version).find(|value| value.content == pinned);
             let version = of_mesh.map(|value| value.version).unwrap_or_default();
             return self.vouch(Some(Revision::new(version, pinned)));
         }
@@ -153,7 +153,7 @@ impl VersionSelector {
     /// apart, and must lapse at once, or a canary would have one new version without the other. So once the first target
     /// has lapsed, this time runs ahead far enough for the others.
     pub(crate) fn time_of_group<'a>(selectors: impl Iterator<Item = &'a Self>, now: Duration) -> Duration {
-        let of_canaries = selectors.filter_map(|selector| selector.order).filter(|order| order.candidate.is_some());
+        let of_canaries = selectors.filter_map(|selector| selector.order).filter(|order| order.new_version.is_some());
         match of_canaries.map(|order| order.lapses_at).min() {
             Some(first) if first <= now => now.max(first + 2 * RENEWAL_INTERVAL),
             _ => now,

@@ -26,7 +26,7 @@ const KUBELET_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Tracked {
     /// None while the key is absent or unknown.
     value: Option<Value>,
-    candidate: Option<Value>,
+    new_version: Option<Value>,
     pub(super) selector: VersionSelector,
     /// Since when the mesh has lost no write. None until a daemon has answered.
     pub(super) remembers_since: Option<SystemTime>,
@@ -39,7 +39,7 @@ impl Tracked {
 
     /// The value of the mesh with this revision.
     pub(super) fn value(&self, revision: Revision) -> Option<&Value> {
-        self.value.iter().chain(&self.candidate).find(|value| value.version() == revision.version)
+        self.value.iter().chain(&self.new_version).find(|value| value.version() == revision.version)
     }
 }
 
@@ -192,12 +192,12 @@ impl<'a> Tracker<'a> {
                 }
                 return;
             }
-            Some(Subscription { keys, .. }) if key == keys.candidate.as_str() => tracked.candidate = value.cloned(),
+            Some(Subscription { keys, .. }) if key == keys.new_version.as_str() => tracked.new_version = value.cloned(),
             _ if key == self.options.key.as_str() => tracked.value = value.cloned(),
             _ => return,
         }
-        let candidate = tracked.candidate.as_ref().map(|value| Revision::of(value).as_candidate());
-        tracked.selector.handle_values(tracked.value.as_ref().map(Revision::of), candidate);
+        let new_version = tracked.new_version.as_ref().map(|value| Revision::of(value).on_trial());
+        tracked.selector.handle_values(tracked.value.as_ref().map(Revision::of), new_version);
     }
 
     fn handle_state(&mut self, state: ValueState) {
@@ -216,7 +216,7 @@ impl<'a> Tracker<'a> {
     fn handle_end_of_watch(&mut self) {
         self.state = None;
         self.tracked.value = None;
-        self.tracked.candidate = None;
+        self.tracked.new_version = None;
         self.tracked.selector.handle_values(None, None);
         self.tracked.selector.handle_doubt();
     }

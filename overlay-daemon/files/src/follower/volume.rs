@@ -117,32 +117,32 @@ impl<'a> Volume<'a> {
         Ok(())
     }
 
-    /// Downloads a value as the candidate, and checks it.
+    /// Downloads a value as the staging, and checks it.
     pub(super) async fn fetch(&mut self, value: &Value) -> Result<(), Failure> {
         let form = Form::of(value).map_err(Failure::Refused)?;
         self.admit(value, form)?;
         self.open_store().await?;
-        let candidate = match self.stage(value, form).await {
+        let staging = match self.stage(value, form).await {
             Err(failure) if failure.is_lack_of_space() => {
                 self.lend_store(Store::drop_previous).await??;
                 self.stage(value, form).await?
             }
             staged => staged?,
         };
-        self.check(&candidate, content_name(value)).await
+        self.check(&staging, content_name(value)).await
     }
 
     /// Does the same with the kubelet's volume, which has this content.
     pub(super) async fn copy_from_kubelet(&mut self, content: ObjectName) -> Result<(), Failure> {
         let volume = self.options.own_volume.clone().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.open_store().await?;
-        let candidate = self.lend_store(|store| store.begin_candidate(0)).await??;
+        let staging = self.lend_store(|store| store.begin_staging(0)).await??;
         let limits = self.options.limits;
-        let folder = candidate.clone();
+        let folder = staging.clone();
         blocking(move || volume.copy(content, &folder, limits)).await?;
-        self.finish_candidate(&candidate).await?;
+        self.finish_staging(&staging).await?;
         self.log.info(format!("{} of {} comes from the kubelet's volume", short_name(content), self.options.key));
-        self.check(&candidate, content).await
+        self.check(&staging, content).await
     }
 
     fn is_file(&self) -> bool {
@@ -163,39 +163,39 @@ impl<'a> Volume<'a> {
         if value.size() > limits.bytes.saturating_add(overhead) { Err(too_large(limits)) } else { Ok(()) }
     }
 
-    /// Where a value that is one file goes in the candidate's folder.
-    fn file_path(&self, candidate: &Path) -> Result<PathBuf, Failure> {
+    /// Where a value that is one file goes in the staging's folder.
+    fn file_path(&self, staging: &Path) -> Result<PathBuf, Failure> {
         if self.is_file() {
-            return Ok(candidate.join(self.options.path.file_name().unwrap_or_default()));
+            return Ok(staging.join(self.options.path.file_name().unwrap_or_default()));
         }
         let name = self.options.key.as_str().rsplit('/').next().unwrap_or_default();
         if name.is_empty() || name == "." || name.starts_with("..") {
             return Err(Failure::Refused("it is a file, and the end of its key is no name: follow into a file".into()));
         }
-        Ok(candidate.join(name))
+        Ok(staging.join(name))
     }
 
-    /// Writes the candidate, and returns its folder.
+    /// Writes the staging, and returns its folder.
     async fn stage(&mut self, value: &Value, form: Form) -> Result<PathBuf, Failure> {
         let size = value.size();
-        let candidate = self.lend_store(move |store| store.begin_candidate(size)).await??;
+        let staging = self.lend_store(move |store| store.begin_staging(size)).await??;
         let limits = self.options.limits;
-        let path = if form == Form::Folder { candidate.clone() } else { self.file_path(&candidate)? };
+        let path = if form == Form::Folder { staging.clone() } else { self.file_path(&staging)? };
         let write = move |content| match form {
             Form::Folder => unpack(content, &path, limits),
             Form::File(mode) => write_file(content, &path, mode),
         };
         download(self.values, value, write).await?;
-        self.finish_candidate(&candidate).await?;
-        Ok(candidate)
+        self.finish_staging(&staging).await?;
+        Ok(staging)
     }
 
-    async fn finish_candidate(&mut self, candidate: &Path) -> Result<(), Failure> {
+    async fn finish_staging(&mut self, staging: &Path) -> Result<(), Failure> {
         if let Some(volume) = self.options.own_volume.clone() {
-            let folder = candidate.to_owned();
+            let folder = staging.to_owned();
             blocking(move || volume.project(&folder)).await?;
         }
-        Ok(self.lend_store(Store::finish_candidate).await??)
+        Ok(self.lend_store(Store::finish_staging).await??)
     }
 
     fn command<'b>(&self, label: &'static str, script: &'b str, content: ObjectName) -> ShellCommand<'b> {
@@ -207,17 +207,17 @@ impl<'a> Volume<'a> {
         ShellCommand { label, script, environment, limit: self.options.reload_timeout }
     }
 
-    async fn check(&self, candidate: &Path, content: ObjectName) -> Result<(), Failure> {
+    async fn check(&self, staging: &Path, content: ObjectName) -> Result<(), Failure> {
         let Some(script) = &self.options.check else { return Ok(()) };
-        let checked = if self.is_file() { self.file_path(candidate)? } else { candidate.to_owned() };
+        let checked = if self.is_file() { self.file_path(staging)? } else { staging.to_owned() };
         let mut command = self.command("the check", script, content);
         command.environment.push(("OVERLAY_CANDIDATE", checked.into()));
         match command.run().await {
-            // The user knows the files by their names in the original.
+            // The user knows the files by their names in the source_mode.
             Err(Failure::Refused(reason)) => {
                 let name = self.options.path.file_name().unwrap_or_default().to_string_lossy();
-                let reason = reason.replace(&format!("{}/", candidate.display()), "");
-                Err(Failure::Refused(reason.replace(&*candidate.to_string_lossy(), &name)))
+                let reason = reason.replace(&format!("{}/", staging.display()), "");
+                Err(Failure::Refused(reason.replace(&*staging.to_string_lossy(), &name)))
             }
             checked => checked,
         }

@@ -12,7 +12,7 @@ use super::cohort::Cohort;
 use super::facts::{Facts, Pod, Policy};
 use super::listing::Templates;
 use super::partners::Partners;
-use super::outcome::{Progress, obstacle};
+use super::outcome::{Outcome, obstacle};
 use super::template::Template;
 use super::timing::{DEADLINE, PROGRESS_DEADLINE, SAME_COMMIT};
 use super::trial::{Failure, Trial};
@@ -114,12 +114,12 @@ impl Failures {
     }
 
     /// Says whether a rollback is the last word. Pipelines must not fail on a release that is going well.
-    pub(super) fn progress(&self, trial: &Trial, reason: &str, cohorts: &[Cohort<'_>], facts: &Facts<'_>) -> Progress {
+    pub(super) fn outcome(&self, trial: &Trial, reason: &str, cohorts: &[Cohort<'_>], facts: &Facts<'_>) -> Outcome {
         if !facts.policy.starts_with_latest {
-            return Progress::RolledBack(reason.to_owned());
+            return Outcome::RolledBack(reason.to_owned());
         }
         let waiting = |outlook: &str| {
-            Progress::Waiting(format!(
+            Outcome::Waiting(format!(
                 "{reason}. The canaries get the previous version back, and the rollout {outlook}"
             ))
         };
@@ -135,12 +135,12 @@ impl Failures {
                 let detail = lagging.map(|cohort| format!(". So far, {}", obstacle(cohort))).unwrap_or_default();
                 waiting(&format!("goes on once new pods have replaced those that failed{detail}"))
             }
-            Some((_, failure)) if failure.is_at_start => Progress::RolledBack(failure.reason.clone()),
+            Some((_, failure)) if failure.is_at_start => Outcome::RolledBack(failure.reason.clone()),
             Some(_) if trial.retries_alone => waiting("is tried again without the change of the pod's other ConfigMap"),
             Some(_) if is_within(self.rolled_back_at, SAME_COMMIT, facts.now) => {
                 waiting("fails unless a new pod template follows")
             }
-            Some((_, failure)) => Progress::RolledBack(failure.reason.clone()),
+            Some((_, failure)) => Outcome::RolledBack(failure.reason.clone()),
         }
     }
 

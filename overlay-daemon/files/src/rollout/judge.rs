@@ -11,7 +11,7 @@ use super::facts::{Facts, Phase, Pod};
 use super::failures::{self, Failures};
 use super::listing::{self, Templates, follows_latest};
 use super::partners::{OtherRollout, Partners};
-use super::outcome::Progress;
+use super::outcome::Outcome;
 use super::state::State;
 use super::template::{MAX_TEMPLATES, Template};
 use super::timing::{DEADLINE, SAME_COMMIT};
@@ -24,7 +24,7 @@ pub struct Decision {
     /// The next state.
     pub state: State,
     /// What it means.
-    pub progress: Progress,
+    pub outcome: Outcome,
     /// Whether a step has passed. The caller should then make sure that its facts were not stale.
     pub has_passed: bool,
 }
@@ -61,16 +61,16 @@ impl Judge {
         }
         listing::update(&mut state, facts);
         let Some(trial) = &mut state.trial else {
-            return Decision { state, progress: Progress::Stable, has_passed: false };
+            return Decision { state, outcome: Outcome::Stable, has_passed: false };
         };
 
         let step_before = trial.step;
         let passed_before = trial.passed;
         // Version 0.5 has not saved which template failed, so nothing can end its rollback.
         let is_final = !facts.policy.starts_with_latest || trial.failures.is_empty();
-        let mut progress = match (&trial.rollback, facts.pods) {
-            (Some(reason), _) if is_final => Progress::RolledBack(reason.clone()),
-            (_, None) => Progress::Waiting("the pods are not listed yet".to_owned()),
+        let mut outcome = match (&trial.rollback, facts.pods) {
+            (Some(reason), _) if is_final => Outcome::RolledBack(reason.clone()),
+            (_, None) => Outcome::Waiting("the pods are not listed yet".to_owned()),
             (_, Some(pods)) => {
                 let partners = Partners { own: facts.policy, others };
                 let pods = &partners.discount_stuck(trial, pods);
@@ -79,17 +79,17 @@ impl Judge {
         };
         let pods = facts.pods.unwrap_or_default();
         if !facts.policy.starts_with_latest {
-            progress.mention_release(trial, pods);
+            outcome.mention_release(trial, pods);
         }
-        let has_passed = trial.step > step_before || trial.passed > passed_before || progress == Progress::Stable;
-        if progress == Progress::Stable {
+        let has_passed = trial.step > step_before || trial.passed > passed_before || outcome == Outcome::Stable;
+        if outcome == Outcome::Stable {
             promote(&mut state, pods);
             *self = Self::default();
         }
-        Decision { state, progress, has_passed }
+        Decision { state, outcome, has_passed }
     }
 
-    fn run(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Progress {
+    fn run(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Outcome {
         let Inputs { facts, partners, .. } = inputs;
         // No canary is chosen while the reports are in doubt, so this is the state of the pods before the change.
         if trial.down.is_none() && facts.doubt.is_none() {
@@ -112,13 +112,13 @@ impl Judge {
             self.restart_observation();
         }
         if let Some(doubt) = facts.doubt {
-            return Progress::Waiting(doubt.to_owned());
+            return Outcome::Waiting(doubt.to_owned());
         }
         self.take_step(trial, inputs)
     }
 
     /// Returns where the rollout stands if the version is taken from the canaries.
-    fn review_failures(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Option<Progress> {
+    fn review_failures(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Option<Outcome> {
         let Inputs { facts, partners, .. } = inputs;
         let cohorts = self.cohorts(trial, inputs);
         let time = observation_time(&cohorts, partners);
@@ -139,10 +139,10 @@ impl Judge {
             self.failures.rolled_back_at = Some(facts.now);
         }
         trial.rollback = Some(reason.clone());
-        Some(self.failures.progress(trial, &reason, &cohorts, facts))
+        Some(self.failures.outcome(trial, &reason, &cohorts, facts))
     }
 
-    fn take_step(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Progress {
+    fn take_step(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Outcome {
         let partners = inputs.partners;
         // The user may have removed steps meanwhile.
         trial.step = trial.step.min(partners.steps().saturating_sub(1));
@@ -150,12 +150,12 @@ impl Judge {
         if let Some(next) = next_step(trial.step, &cohorts, partners) {
             trial.passed = next;
             if let Some(partner) = partners.behind(next).map(short_name) {
-                return Progress::Waiting(format!(
+                return Outcome::Waiting(format!(
                     "it goes on together with {partner} of another ConfigMap, which has yet to pass"
                 ));
             }
             if next == ALL_STEPS {
-                return Progress::Stable;
+                return Outcome::Stable;
             }
             trial.begin_step(next);
             self.restart_observation();
@@ -169,7 +169,7 @@ impl Judge {
             return rolled_back;
         }
         let cohorts = self.cohorts(trial, inputs);
-        Progress::of_step(trial, &cohorts, observation_time(&cohorts, partners))
+        Outcome::of_step(trial, &cohorts, observation_time(&cohorts, partners))
     }
 
     fn restart_observation(&mut self) {

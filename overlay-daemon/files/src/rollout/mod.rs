@@ -15,7 +15,7 @@
 //! | `canary_health`, `cohort` | judge one pod, and the pods of one workload or template |
 //! | `downtime` | ignores workloads that were down before the change |
 //! | `canaries` | chooses and replaces canaries |
-//! | `progress`, `failures` | say where a rollout stands, and when a failure begins and ends |
+//! | `outcome`, `failures` | say where a rollout stands, and when a failure begins and ends |
 //! | `judge` | takes these steps in order |
 
 mod timing;
@@ -36,6 +36,7 @@ mod judge;
 pub use facts::{Facts, Phase, Pod, PodReport, Policy, Request, Step};
 pub use judge::{Decision, Judge};
 pub use partners::OtherRollout;
-pub use outcome::Progress;
+pub use outcome::Outcome;
 pub use state::State;
 pub use template::Template;
+pub use timing::{MIN_OBSERVATION, PROGRESS_DEADLINE};

@@ -10,7 +10,7 @@ use crate::content::short_name;
 
 /// Where a rollout stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum Outcome {
     /// The ConfigMap has the stable version.
     Stable,
     /// The step's time is not running, for this reason.
@@ -26,7 +26,7 @@ pub enum Progress {
     RolledBack(String),
 }
 
-impl Progress {
+impl Outcome {
     /// Describes a step that is under way, and takes this time.
     pub(super) fn of_step(trial: &Trial, cohorts: &[Cohort<'_>], time: Duration) -> Self {
         let (ignored, deciding): (Vec<_>, Vec<_>) = cohorts.iter().partition(|cohort| cohort.is_ignored);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::facts::Request;
 use super::template::Template;
 use super::trial::Trial;
-use crate::target::{Candidate, NewTemplates, Target, TemplateList};
+use crate::target::{NewVersion, NewTemplates, Target, TemplateList};
 
 /// The version of [`State`]. Members may be added without a new one.
 const FORMAT: u32 = 1;
@@ -74,7 +74,7 @@ impl State {
 
     /// The content that is being tried, or has failed.
     #[must_use]
-    pub fn candidate(&self) -> Option<ObjectName> {
+    pub fn new_version(&self) -> Option<ObjectName> {
         self.trial.as_ref().map(|trial| trial.content)
     }
 
@@ -103,15 +103,15 @@ impl State {
         self.trial.as_ref().is_some_and(|trial| trial.canaries.contains_key(uid))
     }
 
-    /// What the followers are told, if the ConfigMap `original` has the stable content.
+    /// What the followers are told, if the ConfigMap `config_map` has the stable content.
     #[must_use]
-    pub fn target(&self, original: &str) -> Target {
-        let candidate = self.trial.as_ref().filter(|trial| trial.rollback.is_none()).map(|trial| Candidate {
+    pub fn target(&self, config_map: &str) -> Target {
+        let new_version = self.trial.as_ref().filter(|trial| trial.rollback.is_none()).map(|trial| NewVersion {
             content: trial.content,
-            chosen: trial.canaries.values().map(|baseline| baseline.follower).collect(),
+            canaries: trial.canaries.values().map(|baseline| baseline.follower).collect(),
         });
-        let mut target = Target::new(self.stable, original);
-        target.candidate = candidate;
+        let mut target = Target::new(self.stable, config_map);
+        target.new_version = new_version;
         target.failed = self.failed();
         if let (Some(trial), Some(list)) = (&self.trial, self.template_list()) {
             let starting = trial.starting.clone();
@@ -142,7 +142,7 @@ impl State {
         }
         if request.content == self.stable {
             self.trial = None;
-        } else if self.candidate() != Some(request.content) {
+        } else if self.new_version() != Some(request.content) {
             self.trial = Some(Trial::new(request.content));
             return true;
         }

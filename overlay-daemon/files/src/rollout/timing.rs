@@ -6,7 +6,7 @@ use crate::follower::group::GATHERING_TIME;
 use crate::target::LAPSE;
 
 /// The least time of a step, unless the user has chosen one.
-pub(super) const MIN_OBSERVATION: Duration = Duration::from_secs(30);
+pub const MIN_OBSERVATION: Duration = Duration::from_secs(30);
 /// A pod has this long to report, and to become ready with the new version. Messages call it "six minutes".
 pub(super) const DEADLINE: Duration = Duration::from_secs(360);
 /// The kubelet's longest pause before it restarts a container.
@@ -14,7 +14,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 /// Objects that change within this time are taken to belong to one commit. helm and kubectl apply them one after the other.
 pub(super) const SAME_COMMIT: Duration = Duration::from_secs(10);
 /// A rolling update that has created no pod for this long is stuck. It is the default of `progressDeadlineSeconds`.
-pub(super) const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
+pub const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 
 // A canary in a crash loop starts at least once with the new version.
 const _: () = assert!(LONGEST_BACKOFF.as_secs() < DEADLINE.as_secs());

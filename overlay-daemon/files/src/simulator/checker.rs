@@ -87,7 +87,7 @@ impl Checker {
     }
 
     pub(super) fn handle_edit(&mut self, content: Content) {
-        self.trace(format!("the original becomes {}", content.text()));
+        self.trace(format!("the input becomes {}", content.text()));
         self.edits.push(content);
     }
 

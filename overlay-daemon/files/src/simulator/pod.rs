@@ -16,12 +16,12 @@ use crate::Log;
 use crate::content::{Mode, Revision};
 use crate::follower::FollowOptions;
 use crate::follower::action::{Action, DiskAction};
-use crate::follower::applier::{Applier, Progress};
+use crate::follower::applier::{Applier, Completion};
 use crate::follower::disk::{self, faults::DiskFaults};
 use crate::follower::failure::Failure;
 use crate::follower::freshness::{Currency, Watched};
 use crate::follower::store::{Listener, PathKind, Store};
-use crate::report::{FORMAT, Outcome, Report};
+use crate::report::{FORMAT, ApplyOutcome, Report};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(25);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,7 +59,7 @@ struct Process {
     applier: Applier,
     watched: Watched,
     pending: Option<Pending>,
-    reported: Option<Outcome>,
+    reported: Option<ApplyOutcome>,
     renews_at: Duration,
 }
 
@@ -168,7 +168,7 @@ impl Pod {
             }
             let Some(action) = process.applier.poll_action(time) else {
                 assert!(process.applier.poll_timeout() > time, "the driver would spin");
-                let has_result = matches!(process.applier.progress(), Progress::HasFiles | Progress::Refused(_));
+                let has_result = matches!(process.applier.completion(), Completion::HasFiles | Completion::Refused(_));
                 return (process.listener.answers() || !has_result).then_some(process);
             };
             if matches!(action, Action::Fetch(_)) && !process.store.is_attached() {
@@ -247,11 +247,11 @@ impl Pod {
         let content = *cx.edits.iter().find(|content| content.name() == revision.content).unwrap();
         let count = if self.program.kind == PathKind::File { 1 } else { 2 };
         self.faults.during(|| {
-            let candidate = store.begin_candidate(0)?;
+            let staging = store.begin_staging(0)?;
             for name in &content.file_names()[..count] {
-                disk::create_file(&candidate.join(name), Mode::Plain)?.write_all(content.text().as_bytes())?;
+                disk::create_file(&staging.join(name), Mode::Plain)?.write_all(content.text().as_bytes())?;
             }
-            store.finish_candidate()
+            store.finish_staging()
         })?;
         if content.effect == Effect::FailsCheck { Err(Failure::Refused("the check failed".to_owned())) } else { Ok(()) }
     }

@@ -13,13 +13,13 @@ use super::content::Content;
 use super::mesh::Mesh;
 use crate::content::Revision;
 use crate::source::attempts::{self, Destination};
-use crate::source::{Original, Snapshot, SyncError};
+use crate::source::{Input, Snapshot, SyncError};
 
 /// What a source can reach.
 #[derive(Clone, Default)]
 pub(super) struct Surroundings {
     pub(super) mesh: Arc<Mutex<Mesh>>,
-    /// All contents that the original has had, in order.
+    /// All contents that the input has had, in order.
     pub(super) edits: Arc<Mutex<Vec<Content>>>,
 }
 
@@ -45,7 +45,7 @@ async fn next_tick() {
     poll_fn(|_| if std::mem::replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
-impl Original for Surroundings {
+impl Input for Surroundings {
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         Ok(snapshot(*self.edits.lock().unwrap().last().unwrap()))
     }

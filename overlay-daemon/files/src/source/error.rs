@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_client::ValueError;
 
-/// Why keys were not made equal to their original.
+/// Why keys were not made equal to their input.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncError {
     /// A file or folder cannot be read.
@@ -16,16 +16,16 @@ pub enum SyncError {
         /// The cause.
         source: io::Error,
     },
-    /// The original does not exist.
+    /// The input does not exist.
     #[error("{} does not exist. If it stands for a folder without files, add --allow-empty", .0.display())]
     Missing(PathBuf),
-    /// The original has no files.
+    /// The input has no files.
     #[error("{} has no files, or all are excluded. If you mean to remove all files from the mesh too, add --allow-empty", .0.display())]
     Empty(PathBuf),
-    /// The original has changed while it was read.
+    /// The input has changed while it was read.
     #[error("{} has changed while it was read. Try again when it is complete, or use a copy", .0.display())]
     Changed(PathBuf),
-    /// The original can't be had, or can't be expressed as these keys.
+    /// The input can't be had, or can't be expressed as these keys.
     #[error("{0}")]
     Invalid(String),
     /// The mesh has not accepted the values.

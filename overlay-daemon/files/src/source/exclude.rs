@@ -1,4 +1,4 @@
-//! Which names of a folder are no part of an original.
+//! Which names of a folder are no part of an input.
 
 use std::path::Path;
 use std::str::FromStr;

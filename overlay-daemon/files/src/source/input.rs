@@ -5,8 +5,8 @@ use overlay_client::ObjectName;
 use super::error::SyncError;
 use super::snapshot::Snapshot;
 
-/// The original of some keys.
-pub trait Original: Send {
+/// The input of some keys.
+pub trait Input: Send {
     /// Whether a source of one key writes it again when it has other content. Two such sources would fight.
     const OWNS_ITS_KEY: bool = false;
 

@@ -1,12 +1,12 @@
-//! Makes a key or a prefix equal to an original: a path, or files in memory.
+//! Makes a key or a prefix equal to an input: a path, or files in memory.
 //!
 //! ```no_run
 //! use overlay_files::Log;
-//! use overlay_files::source::{Empty, PathOriginal, Source};
+//! use overlay_files::source::{Empty, PathInput, Source};
 //!
 //! # async fn example(values: overlay_client::Values) -> Result<(), Box<dyn std::error::Error>> {
 //! let source = Source { values, keys: "edge/conf".parse()?, ttl: None, log: Log::new(|_| ()) };
-//! source.sync(&mut PathOriginal::new("conf".into(), Empty::Refuse)).await?;
+//! source.sync(&mut PathInput::new("conf".into(), Empty::Refuse)).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -25,7 +25,7 @@ mod schedule;
 
 pub use error::SyncError;
 pub use exclude::Exclude;
-pub use input::Original;
-pub use path_input::{DEFAULT_WRITER_TIMEOUT, Empty, PathOptions, PathOriginal};
+pub use input::Input;
+pub use path_input::{DEFAULT_WRITER_TIMEOUT, Empty, PathOptions, PathInput};
 pub use publish::{Source, Synced};
 pub use snapshot::Snapshot;

@@ -1,4 +1,4 @@
-//! A file or a folder on a disk as an original. It is read when nobody is writing it.
+//! A file or a folder on a disk as an input. It is read when nobody is writing it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::error::SyncError;
 use super::exclude::{Exclude, Excludes};
 use super::exposure::Exposure;
-use super::input::Original;
+use super::input::Input;
 use super::snapshot::Snapshot;
 use super::writers::Writers;
 use crate::blocking::blocking;
@@ -54,7 +54,7 @@ pub struct PathOptions {
 /// It finds changes by comparing metadata. Unlike inotify, that sees a switched link anywhere in the path, and works on any
 /// file system.
 #[derive(Debug)]
-pub struct PathOriginal {
+pub struct PathInput {
     /// Only threads that may block lock it.
     scanner: Arc<Mutex<Scanner>>,
     writer_timeout: Duration,
@@ -64,7 +64,7 @@ pub struct PathOriginal {
     last_read: Option<Snapshot>,
 }
 
-/// The part of a [`PathOriginal`] that blocks.
+/// The part of a [`PathInput`] that blocks.
 #[derive(Debug)]
 struct Scanner {
     path: PathBuf,
@@ -102,8 +102,8 @@ impl Scanner {
     }
 }
 
-impl PathOriginal {
-    /// The original at `path`, which need not exist yet, with the default options and without a log.
+impl PathInput {
+    /// The input at `path`, which need not exist yet, with the default options and without a log.
     #[must_use]
     pub fn new(path: PathBuf, empty: Empty) -> Self {
         let log = Log::new(|_| ());
@@ -202,7 +202,7 @@ fn pause_after(scan_began: Instant) -> Duration {
     SCAN_INTERVAL.max(scan_began.elapsed() * PAUSE_PER_SCAN)
 }
 
-impl Original for PathOriginal {
+impl Input for PathInput {
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         let scanned = self.scan_when_complete().await;
         self.has_read = true;

@@ -1,4 +1,4 @@
-//! One sync: read the original, upload what the mesh lacks, and write the keys in one request.
+//! One sync: read the input, upload what the mesh lacks, and write the keys in one request.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use tokio_util::io::StreamReader;
 use super::attempts::{self, Destination};
 use super::body::{Body, Digest};
 use super::error::SyncError;
-use super::input::Original;
+use super::input::Input;
 use super::snapshot::{Item, Shape, Snapshot};
 use crate::blocking::blocking;
 use crate::content::short_name;
@@ -27,7 +27,7 @@ const PARALLEL_UPLOADS: usize = 8;
 /// Pieces that wait between the thread that reads files and their upload.
 const QUEUED_PIECES: usize = 4;
 
-/// Writes an original to a key, or to the keys of a prefix.
+/// Writes an input to a key, or to the keys of a prefix.
 #[derive(Clone, Debug)]
 pub struct Source {
     /// The mesh.
@@ -83,18 +83,18 @@ struct Meter {
 
 impl Meter {
     fn advance(&self, bytes: u64, log: &Log) {
-        log.progress(self.done.fetch_add(bytes, Ordering::Relaxed) + bytes, self.total);
+        log.uploaded(self.done.fetch_add(bytes, Ordering::Relaxed) + bytes, self.total);
     }
 }
 
 impl Source {
-    /// Makes the keys equal to the original, once.
+    /// Makes the keys equal to the input, once.
     ///
     /// # Errors
-    /// The original cannot be read, or the mesh does not accept it. Unless the error is [`ValueError::Unconfirmed`], no key has
+    /// The input cannot be read, or the mesh does not accept it. Unless the error is [`ValueError::Unconfirmed`], no key has
     /// changed.
-    pub async fn sync(&self, original: &mut impl Original) -> Result<Synced, SyncError> {
-        attempts::sync(self, original).await
+    pub async fn sync(&self, input: &mut impl Input) -> Result<Synced, SyncError> {
+        attempts::sync(self, input).await
     }
 
     /// Returns the values, and the number of bytes that were uploaded for them.

@@ -1,4 +1,4 @@
-//! A source that keeps running. It syncs when the original changes, after a data loss, and before its values expire.
+//! A source that keeps running. It syncs when the input changes, after a data loss, and before its values expire.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -8,7 +8,7 @@ use overlay_client::{Change, ObjectName, REPORT_PREFIX, TopicFilter, Unknown, Va
 use tokio::time::Instant;
 
 use super::error::SyncError;
-use super::input::Original;
+use super::input::Input;
 use super::publish::Source;
 use crate::changes::{Changes, Event, is_mistake};
 use crate::content::content_name;
@@ -23,7 +23,7 @@ const RESTORE_DELAY: Duration = Duration::from_secs(5);
 /// Values with a tiny lifetime are not renewed more often than this.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(250);
 
-/// When the next sync is due, if the original stays as it is.
+/// When the next sync is due, if the input stays as it is.
 #[derive(Debug, Default)]
 struct Schedule {
     due: Option<Instant>,
@@ -97,24 +97,24 @@ impl Schedule {
 }
 
 impl Source {
-    /// Keeps the keys equal to the original until the future is dropped. The token must also allow reading them.
+    /// Keeps the keys equal to the input until the future is dropped. The token must also allow reading them.
     ///
     /// What somebody else writes or deletes stays until the next sync, so that two sources never fight. But see
-    /// [`Original::OWNS_ITS_KEY`].
+    /// [`Input::OWNS_ITS_KEY`].
     ///
     /// # Errors
     /// The mesh refuses the token or the request before any sync has worked. Every other failure is logged and retried.
-    pub async fn keep_synced<O: Original>(&self, original: &mut O) -> Result<Infallible, SyncError> {
+    pub async fn keep_synced<O: Input>(&self, input: &mut O) -> Result<Infallible, SyncError> {
         let mut changes = Changes::new(self.values.clone(), vec![self.keys.clone()]);
         let mut schedule = Schedule { ttl: self.ttl, ..Schedule::default() };
         let mut backoff = Backoff::up_to(LONGEST_PAUSE);
         let mut warning = LastWarning::default();
         let mut has_synced = false;
         loop {
-            self.wait_until_due(original, &mut changes, &mut schedule).await?;
-            let synced = self.sync(original).await;
+            self.wait_until_due(input, &mut changes, &mut schedule).await?;
+            let synced = self.sync(input).await;
             let content = synced.as_ref().map(|synced| synced.content);
-            original.handle_result(content);
+            input.handle_result(content);
             schedule.drift.handle_written(content.ok().flatten().filter(|_| O::OWNS_ITS_KEY), Instant::now());
             schedule.handle_attempt(Instant::now());
             match synced {
@@ -135,13 +135,13 @@ impl Source {
 
     async fn wait_until_due(
         &self,
-        original: &mut impl Original,
+        input: &mut impl Input,
         changes: &mut Changes,
         schedule: &mut Schedule,
     ) -> Result<(), SyncError> {
         // The first sync comes after the first state. So the mesh can't lose it unnoticed.
         let may_sync = schedule.remembers_since.is_some();
-        let mut changed = pin!(original.changed());
+        let mut changed = pin!(input.changed());
         let mut warning = LastWarning::default();
         loop {
             let event = tokio::select! {

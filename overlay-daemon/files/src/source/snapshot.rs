@@ -1,4 +1,4 @@
-//! The files of an original at one time. Their contents stay on the disk.
+//! The files of an input at one time. Their contents stay on the disk.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
@@ -12,10 +12,10 @@ use super::error::SyncError;
 use super::exclude::Excludes;
 use crate::content::Mode;
 
-/// The most files and folders of an original.
+/// The most files and folders of an input.
 const MAX_ITEMS: usize = 1_000_000;
 
-/// The files of an original. Two snapshots of a path are equal if nothing has changed between them.
+/// The files of an input. Two snapshots of a path are equal if nothing has changed between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     /// The path that was scanned, if the files are on a disk.
@@ -39,7 +39,7 @@ pub(super) enum Item {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SourceFile {
-    /// Its path within the original.
+    /// Its path within the input.
     pub(super) name: PathBuf,
     pub(super) mode: Mode,
     data: Data,
@@ -116,7 +116,7 @@ impl Snapshot {
         Ok(Self { root: Some(root.to_owned()), excludes: excludes.clone(), shape })
     }
 
-    /// Fails if the original has changed since the scan. Whatever was read between the two is of one version, even if a link
+    /// Fails if the input has changed since the scan. Whatever was read between the two is of one version, even if a link
     /// such as `..data` was switched. It blocks.
     pub(super) fn verify(&self) -> Result<(), SyncError> {
         match &self.root {

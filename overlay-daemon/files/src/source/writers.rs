@@ -1,4 +1,4 @@
-//! Finds the files of an original that a program has not finished writing.
+//! Finds the files of an input that a program has not finished writing.
 //!
 //! Linux tells that in two ways, and each sees writers that the other misses. `/proc` lists open files, but only those of the
 //! same user in the same container. inotify reports every writer on this machine, but only from the time of the watch on.

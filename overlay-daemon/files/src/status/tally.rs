@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::key_status::{FollowerState, FollowerStatus, KeyStatus, Totals};
 use crate::content::Revision;
-use crate::report::{Author, FORMAT, Outcome, Report, is_superseded, shorten};
+use crate::report::{Author, FORMAT, ApplyOutcome, Report, is_superseded, shorten};
 
 /// So many silent followers are kept. Further ones are dropped, since one is enough to hold up a wait.
 const MAX_SILENT: usize = 10_000;
@@ -120,7 +120,7 @@ impl Tally {
 
 /// A report counts only for the version that it names. After the contents A, B and A, an old report of A may be the last
 /// word of a follower that B has killed.
-fn state(outcome: &Outcome, value: Revision) -> FollowerState {
+fn state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
     let is_of_version = outcome.applied_version.as_ref().is_none_or(|version| *version == value.version.to_string());
     match &outcome.problem {
         Some(problem) if problem.refuses(value.version) => FollowerState::Refused,
@@ -168,7 +168,7 @@ mod tests {
         let version = revision(random).version.to_string();
         let problem = random.bool().then(|| Problem { version, kind: ProblemKind::Refused, reason: String::new() });
         let applied_version = Some(applied.version.to_string());
-        let outcome = Outcome { applied: Some(applied.content), applied_version, problem };
+        let outcome = ApplyOutcome { applied: Some(applied.content), applied_version, problem };
         let key = KEYS[usize::from(random.u8(..8) == 0)].to_owned();
         Report { format: FORMAT, key, outcome, guidance: Guidance::default(), answer: None, since_ms: None }
     }

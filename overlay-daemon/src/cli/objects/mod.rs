@@ -15,7 +15,7 @@ use overlay_service::stdout::write_text;
 use super::args::StatusFormat;
 use super::connect::connect;
 use super::error::CliError;
-use super::progress::Progress;
+use super::progress::ProgressBars;
 use crate::stderr;
 use overlay_sidecar::format::object_json::ObjectJson;
 
@@ -32,7 +32,7 @@ const AT_ONCE: usize = 4;
 struct Target {
     objects: Objects,
     token_file: TokenFile,
-    progress: Progress,
+    progress: ProgressBars,
 }
 
 impl Target {
@@ -40,7 +40,7 @@ impl Target {
         let (client, token_file) = connect(&args.target).await?;
         let objects = client.with_tenant(args.tenant).objects().with_timeout(args.timeout);
         client.close().await;
-        Ok(Self { objects, token_file, progress: Progress::new(is_quiet) })
+        Ok(Self { objects, token_file, progress: ProgressBars::new(is_quiet) })
     }
 
     /// Deals with every item, also if some fail, and prints what that returns in their order.

@@ -15,7 +15,7 @@ use super::note_folder;
 use crate::cli::args::StatusFormat;
 use crate::cli::destination::{Destination, output_path};
 use crate::cli::error::CliError;
-use crate::cli::progress::Progress;
+use crate::cli::progress::ProgressBars;
 use crate::cli::stdout;
 use crate::stderr;
 
@@ -36,7 +36,7 @@ pub(super) async fn get(values: &Values, args: GetArgs) -> Result<(), CliError> 
         return Err(CliError::Absent(format!("{key} has no value. The mesh remembers what was set since {since}")));
     };
     let fills_terminal = output.is_none() && io::stdout().is_terminal();
-    let progress = Progress::new(args.quiet || fills_terminal || value.object().is_none());
+    let progress = ProgressBars::new(args.quiet || fills_terminal || value.object().is_none());
     let bar = progress.bar(key.to_string(), Some(value.size()));
     let mut content = values.content(&value).await?;
     let mut destination = Destination::open(output)?;

@@ -11,7 +11,7 @@ use tokio_util::io::InspectReader;
 use super::args::{DeleteArgs, SetArgs};
 use super::{cannot_read, confirm_all, note_folder};
 use crate::cli::error::CliError;
-use crate::cli::progress::Progress;
+use crate::cli::progress::ProgressBars;
 use crate::cli::stable_file::StableFile;
 use crate::cli::stdout;
 
@@ -47,7 +47,7 @@ async fn set_from_file(values: &Values, args: &SetArgs, options: SetOptions) -> 
         return Err(cannot_read(path)(io::Error::new(io::ErrorKind::UnexpectedEof, advice)));
     }
     let is_large = size.is_some_and(|size| size > MAX_CONTENT_BYTES as u64);
-    let bar = Progress::new(args.quiet || !is_large).bar(args.key.to_string(), size);
+    let bar = ProgressBars::new(args.quiet || !is_large).bar(args.key.to_string(), size);
     let content = InspectReader::new(content, |read| bar.inc(read.len() as u64));
     Ok(values.set_from(&args.key, content, options.with_size(size)).await?)
 }

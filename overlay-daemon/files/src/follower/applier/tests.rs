@@ -11,7 +11,7 @@ fn revision(number: u64, content: ObjectName) -> Revision {
 }
 
 fn accepted(content: ObjectName) -> Option<InPlace> {
-    Some(InPlace { content, is_accepted: true, has_fallback: false, is_fallback: true, is_candidate: false })
+    Some(InPlace { content, is_accepted: true, has_fallback: false, is_fallback: true, is_on_trial: false })
 }
 
 /// Only A is ever the version to go back to.
@@ -21,7 +21,7 @@ fn unanswered(content: ObjectName) -> Option<InPlace> {
         is_accepted: false,
         has_fallback: content != A,
         is_fallback: content == A,
-        is_candidate: false,
+        is_on_trial: false,
     })
 }
 
@@ -95,7 +95,7 @@ fn a_refusal_is_reported_after_the_way_back_and_lasts_until_the_key_is_set_again
     assert_eq!(script.applier.outcome().problem, None);
     script.accept(A);
     assert_eq!(script.next(), None);
-    assert_eq!(script.applier.progress(), Progress::Refused(B));
+    assert_eq!(script.applier.completion(), Completion::Refused(B));
     script.watch(revision(7, B));
     script.install(revision(7, B));
 }
@@ -142,7 +142,7 @@ fn a_change_that_is_taken_back_during_its_download_is_not_installed() {
     script.expect(Action::Fetch(revision(6, B)), Ok(()), accepted(A));
     script.watch(revision(7, A));
     assert_eq!(script.next(), None);
-    assert_eq!(script.applier.progress(), Progress::HasFiles);
+    assert_eq!(script.applier.completion(), Completion::HasFiles);
 }
 
 #[test]
@@ -195,12 +195,12 @@ fn files_that_keep_changing_are_given_up_and_those_that_rarely_do_are_not() {
 
 #[test]
 fn a_withdrawn_candidate_goes_even_if_the_stable_content_cannot_be_fetched() {
-    let candidate = unanswered(B).map(|in_place| InPlace { is_accepted: true, is_candidate: true, ..in_place });
-    let mut script = Script::new(candidate);
+    let on_trial = unanswered(B).map(|in_place| InPlace { is_accepted: true, is_on_trial: true, ..in_place });
+    let mut script = Script::new(on_trial);
     let fetch = Action::Fetch(revision(6, A));
     script.watch(revision(6, A));
     while script.now < SPREADING_TIME {
-        script.expect(fetch, Err(Failure::NotReady("the mesh is away".to_owned())), candidate);
+        script.expect(fetch, Err(Failure::NotReady("the mesh is away".to_owned())), on_trial);
     }
     script.expect(Action::Disk(DiskAction::RollBack), Ok(()), unanswered(A));
     script.accept(A);

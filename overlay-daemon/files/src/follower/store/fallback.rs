@@ -24,7 +24,7 @@ impl Listener {
 /// What the program has said to a version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Standing {
+pub(super) enum Acceptance {
     /// Nobody has told it, as after `--once`. It has probably started with this version.
     Unasked,
     /// It was told, and has not accepted the version. That may be what has killed it.
@@ -37,27 +37,28 @@ pub(super) enum Standing {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Fallback {
     pub(super) content: ObjectName,
-    pub(super) standing: Standing,
+    #[serde(rename = "standing")]
+    pub(super) acceptance: Acceptance,
     /// The name under which the layout retains it. Without one, it is an archive.
     pub(super) retained: Option<String>,
 }
 
 /// Whether the version that is about to be replaced becomes the fallback.
-pub(super) fn becomes_fallback(replaced: Standing, fallback: Option<Standing>, listener: Listener) -> bool {
+pub(super) fn becomes_fallback(replaced: Acceptance, fallback: Option<Acceptance>, listener: Listener) -> bool {
     match (replaced, listener) {
         (_, Listener::Nobody) => false,
-        (Standing::Accepted, _) => true,
+        (Acceptance::Accepted, _) => true,
         // A path whose program is never asked needs none. Otherwise it must not grow old through many runs of `--once`.
-        (Standing::Unasked, Listener::NextFollower) => fallback.is_some(),
-        (Standing::Unasked, _) => fallback != Some(Standing::Accepted),
+        (Acceptance::Unasked, Listener::NextFollower) => fallback.is_some(),
+        (Acceptance::Unasked, _) => fallback != Some(Acceptance::Accepted),
         // If it has killed the program, a command fails on the correction too, and would so undo it.
-        (Standing::Asked, _) => listener == Listener::Endpoint && fallback.is_none(),
+        (Acceptance::Asked, _) => listener == Listener::Endpoint && fallback.is_none(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Accepted, Asked, Unasked};
+    use super::Acceptance::{Accepted, Asked, Unasked};
     use super::*;
 
     #[test]

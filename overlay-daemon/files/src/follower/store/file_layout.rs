@@ -62,16 +62,16 @@ impl Layout for FileLayout {
         false
     }
 
-    fn scan(&self, candidate: &Path) -> io::Result<Inventory> {
-        Ok(Inventory::of_file(self.name(), &fs::metadata(candidate.join(self.name()))?))
+    fn scan(&self, staging: &Path) -> io::Result<Inventory> {
+        Ok(Inventory::of_file(self.name(), &fs::metadata(staging.join(self.name()))?))
     }
 
     fn is_attached(&self) -> bool {
         self.path.parent().is_some_and(Path::is_dir)
     }
 
-    fn switch(&self, candidate: &Path, _: &FileSet, _: Previous) -> io::Result<()> {
-        self.replace_with(&candidate.join(self.name()))
+    fn switch(&self, staging: &Path, _: &FileSet, _: Previous) -> io::Result<()> {
+        self.replace_with(&staging.join(self.name()))
     }
 
     fn retain(&self) -> io::Result<String> {

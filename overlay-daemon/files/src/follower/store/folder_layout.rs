@@ -148,22 +148,22 @@ impl Layout for FolderLayout {
         entry_names(&self.path.join(DATA)).and_then(|names| self.link_entries(&names)).is_ok()
     }
 
-    fn scan(&self, candidate: &Path) -> io::Result<Inventory> {
-        Ok(Inventory::scan(candidate))
+    fn scan(&self, staging: &Path) -> io::Result<Inventory> {
+        Ok(Inventory::scan(staging))
     }
 
     fn is_attached(&self) -> bool {
         disk::is_at(self.lock.file(), &self.path)
     }
 
-    fn switch(&self, candidate: &Path, files: &FileSet, previous: Previous) -> io::Result<()> {
-        let names = entry_names(candidate)?;
+    fn switch(&self, staging: &Path, files: &FileSet, previous: Previous) -> io::Result<()> {
+        let names = entry_names(staging)?;
         self.require_free(&names)?;
         let version = version_folder::new_name(files);
         let folder = self.path.join(&version);
         disk::create_folders(&folder)?;
         for name in &names {
-            disk::move_tree(&candidate.join(name), &folder.join(name))?;
+            disk::move_tree(&staging.join(name), &folder.join(name))?;
         }
         self.switch_to(&version, &names, previous)
     }

@@ -40,14 +40,14 @@ pub(super) trait Layout: Send + Sync {
     /// Completes a switch that a crash has interrupted. Returns whether `find` is worth another try.
     fn mend(&self) -> bool;
 
-    /// The files that a switch takes from the folder `candidate`.
-    fn scan(&self, candidate: &Path) -> io::Result<Inventory>;
+    /// The files that a switch takes from the folder `staging`.
+    fn scan(&self, staging: &Path) -> io::Result<Inventory>;
 
     /// Whether the folder that it has opened is still at its path.
     fn is_attached(&self) -> bool;
 
-    /// Puts the files of the folder `candidate` in place with one rename.
-    fn switch(&self, candidate: &Path, files: &FileSet, previous: Previous) -> io::Result<()>;
+    /// Puts the files of the folder `staging` in place with one rename.
+    fn switch(&self, staging: &Path, files: &FileSet, previous: Previous) -> io::Result<()>;
 
     /// Keeps the present version without a copy, and returns a name for it.
     fn retain(&self) -> io::Result<String>;

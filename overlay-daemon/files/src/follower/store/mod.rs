@@ -28,8 +28,8 @@ use super::disk;
 use super::options::FollowOptions;
 use crate::content::{Mode, Revision};
 use crate::log::{LastWarning, Log};
-use staging::Candidate;
-use fallback::{Fallback, Standing, becomes_fallback};
+use staging::StagingFolder;
+use fallback::{Fallback, Acceptance, becomes_fallback};
 use file_layout::FileLayout;
 use folder_layout::FolderLayout;
 use inventory::Inventory;
@@ -59,7 +59,7 @@ impl From<FileSet> for Present {
 
 /// A path that this follower has locked. Every method blocks.
 ///
-/// For a new version, call `begin_candidate`, write the files, call `finish_candidate`, and carry out the applier's actions.
+/// For a new version, call `begin_staging`, write the files, call `finish_staging`, and carry out the applier's actions.
 pub(crate) struct Store {
     options: FollowOptions,
     kind: PathKind,
@@ -69,7 +69,7 @@ pub(crate) struct Store {
     state: StateFolder,
     record: Record,
     present: Present,
-    candidate: Option<Candidate>,
+    staging: Option<StagingFolder>,
     log: Log,
     has_mentioned_previous: bool,
     leftovers: LastWarning,
@@ -100,7 +100,7 @@ impl Store {
             state,
             record: Record::default(),
             present: Present::default(),
-            candidate: None,
+            staging: None,
             log,
             has_mentioned_previous: false,
             leftovers: LastWarning::default(),
@@ -118,10 +118,10 @@ impl Store {
         let fallback = self.record.fallback.as_ref();
         let in_place = |content| InPlace {
             content,
-            is_accepted: !self.listener.answers() || self.record.standing == Standing::Accepted,
+            is_accepted: !self.listener.answers() || self.record.acceptance == Acceptance::Accepted,
             has_fallback: fallback.is_some_and(|fallback| fallback.content != content),
             is_fallback: fallback.is_some_and(|fallback| fallback.content == content),
-            is_candidate: self.record.is_candidate,
+            is_on_trial: self.record.is_on_trial,
         };
         let newest = self.record.newest.as_ref().and_then(|version| version.parse().ok());
         Stored {
@@ -137,27 +137,27 @@ impl Store {
     }
 
     /// Returns an empty folder for the files of a value of this size.
-    pub(crate) fn begin_candidate(&mut self, size: u64) -> io::Result<PathBuf> {
+    pub(crate) fn begin_staging(&mut self, size: u64) -> io::Result<PathBuf> {
         self.tidy();
-        // A check takes time and may refuse, so its candidate leaves the view even if the state can't.
+        // A check takes time and may refuse, so its staging leaves the view even if the state can't.
         let would_be_seen = self.options.check.is_some() && self.state.path().starts_with(&self.view);
-        let candidate = match would_be_seen.then(|| Candidate::create_temporary(&self.options.path, size)) {
+        let staging = match would_be_seen.then(|| StagingFolder::create_temporary(&self.options.path, size)) {
             Some(Ok(temporary)) => temporary,
-            _ => Candidate::create(&self.state, size)?,
+            _ => StagingFolder::create(&self.state, size)?,
         };
-        Ok(self.candidate.insert(candidate).folder())
+        Ok(self.staging.insert(staging).folder())
     }
 
-    /// Makes the candidate look as it will in place.
-    pub(crate) fn finish_candidate(&mut self) -> io::Result<()> {
-        let candidate = self.candidate.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        candidate.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
+    /// Makes the staging look as it will in place.
+    pub(crate) fn finish_staging(&mut self) -> io::Result<()> {
+        let staging = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
         if self.kind == PathKind::File && self.options.check.is_some() {
-            candidate.link_neighbours(&self.view)?;
+            staging.link_neighbours(&self.view)?;
         }
         // The folders above protect it as they do the view. A temporary one has none of them, and stays private.
-        if candidate.root.starts_with(self.state.path()) {
-            disk::set_mode(&candidate.root, Mode::Executable.bits())?;
+        if staging.root.starts_with(self.state.path()) {
+            disk::set_mode(&staging.root, Mode::Executable.bits())?;
         }
         Ok(())
     }
@@ -169,10 +169,10 @@ impl Store {
                 let mut record = self.record.clone();
                 record.newest = wanted.map(|wanted| wanted.version.to_string()).or(record.newest);
                 if let Some(wanted) = wanted.filter(|wanted| self.present.content == Some(wanted.content)) {
-                    record.is_candidate = wanted.is_candidate;
+                    record.is_on_trial = wanted.is_on_trial;
                 }
-                if record.standing == Standing::Unasked {
-                    record.standing = self.standing_of_news();
+                if record.acceptance == Acceptance::Unasked {
+                    record.acceptance = self.initial_acceptance();
                 }
                 self.save(record)
             }
@@ -202,15 +202,15 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the files in place the chosen mode, and the executable bit of their `original` if that is known.
-    pub(crate) fn update_modes(&mut self, original: Option<Mode>) {
+    /// Gives the files in place the chosen mode, and the executable bit of their `source_mode` if that is known.
+    pub(crate) fn update_modes(&mut self, source_mode: Option<Mode>) {
         let group = inherited_group(&self.view);
         for name in self.present.inventory.names() {
             let path = self.view.join(name);
             let Ok(file) = fs::metadata(&path) else { continue };
             let present = Permissions::of(&file);
             let chosen = chosen_mode(&self.options, name, group);
-            let wanted = present.for_file(original.unwrap_or(Mode::of_bits(present.mode)), chosen);
+            let wanted = present.for_file(source_mode.unwrap_or(Mode::of_bits(present.mode)), chosen);
             if let Err(error) = wanted.give_to(&path) {
                 self.log.warn(format!("{} cannot get the mode {:o}: {error}", path.display(), wanted.mode));
                 break;
@@ -236,9 +236,9 @@ impl Store {
         Previous::decide(self.options.keep_previous, bytes)
     }
 
-    /// The standing of files that the program does not know. If this follower tells it, that comes next.
-    fn standing_of_news(&self) -> Standing {
-        if self.listener.answers() { Standing::Asked } else { Standing::Unasked }
+    /// The acceptance of files that the program does not know. If this follower tells it, that comes next.
+    fn initial_acceptance(&self) -> Acceptance {
+        if self.listener.answers() { Acceptance::Asked } else { Acceptance::Unasked }
     }
 
     /// If this fails, a restart examines the files itself.
@@ -249,20 +249,20 @@ impl Store {
     }
 
     fn install(&mut self, revision: Revision) -> io::Result<()> {
-        let folder = self.candidate.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
+        let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
         let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
         let previous = self.previous(files.inventory.bytes().max(self.present.inventory.bytes()));
         self.inspect();
-        let fallback = self.record.fallback.as_ref().map(|fallback| fallback.standing);
+        let fallback = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
         // Nobody else keeps the version of a pinned pod, so a canary saves it even if its program can't refuse.
-        let is_pinned_canary = revision.is_candidate && self.record.origin.pinned.is_some();
+        let is_pinned_canary = revision.is_on_trial && self.record.origin.pinned.is_some();
         let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
         // A fallback that is in place is saved again, since a rollback uses a retained file up.
         let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
-        if let Some(standing) = fallback.filter(|_| is_fallback) {
-            self.save_fallback(standing)?;
-        } else if !self.record.is_candidate && becomes_fallback(self.record.standing, fallback, listener) {
-            self.save_fallback(self.record.standing)?;
+        if let Some(acceptance) = fallback.filter(|_| is_fallback) {
+            self.save_fallback(acceptance)?;
+        } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback, listener) {
+            self.save_fallback(self.record.acceptance)?;
         }
 
         // The record comes first, so that the program is told even if this process ends during the switch.
@@ -271,8 +271,8 @@ impl Store {
             key: before.key.clone(),
             newest: Some(revision.version.to_string()),
             content: Some(files.content),
-            standing: self.standing_of_news(),
-            is_candidate: revision.is_candidate,
+            acceptance: self.initial_acceptance(),
+            is_on_trial: revision.is_on_trial,
             origin: before.origin,
             fallback: if listener == Listener::Nobody { None } else { before.fallback.clone() },
         })?;
@@ -288,9 +288,9 @@ impl Store {
     }
 
     /// Makes the present version the one to go back to, unless it is damaged.
-    fn save_fallback(&mut self, standing: Standing) -> io::Result<()> {
+    fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
         let Some(content) = self.present.content.filter(|_| self.options.path.exists()) else { return Ok(()) };
-        let archived = Fallback { content, standing, retained: None };
+        let archived = Fallback { content, acceptance, retained: None };
         let has_new_permissions = self.present.inventory.refresh_permissions(&self.view);
         if self.record.fallback.as_ref() == Some(&archived) && !has_new_permissions {
             return Ok(());
@@ -308,16 +308,16 @@ impl Store {
 
     fn roll_back(&mut self) -> io::Result<()> {
         let fallback = self.record.fallback.clone().filter(|_| self.is_attached());
-        let Fallback { content, standing, retained } = fallback.ok_or(io::ErrorKind::NotFound)?;
-        self.save(Record { standing: Standing::Asked, ..self.record.clone() })?;
+        let Fallback { content, acceptance, retained } = fallback.ok_or(io::ErrorKind::NotFound)?;
+        self.save(Record { acceptance: Acceptance::Asked, ..self.record.clone() })?;
         let restored = match &retained {
             Some(name) => self.layout.restore(name),
             None => self.restore_archive(content),
         };
         let inventory = restored.inspect_err(|_| self.inspect())?;
-        self.record.is_candidate = false;
+        self.record.is_on_trial = false;
         // A fallback that the program has never accepted gets this one chance.
-        if standing != Standing::Accepted {
+        if acceptance != Acceptance::Accepted {
             self.record.fallback = None;
             let _ = self.state.write(&self.record);
         }
@@ -327,10 +327,10 @@ impl Store {
     }
 
     fn restore_archive(&mut self, content: ObjectName) -> io::Result<Inventory> {
-        let candidate = Candidate::create(&self.state, 0)?;
-        let folder = candidate.folder();
+        let staging = StagingFolder::create(&self.state, 0)?;
+        let folder = staging.folder();
         inventory::unpack(&self.state.fallback(), &folder)?;
-        candidate.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
+        staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
         let files = FileSet { content, inventory: self.layout.scan(&folder)? };
         self.layout.switch(&folder, &files, Previous::Delete)?;
         Ok(files.inventory)
@@ -361,8 +361,8 @@ impl Store {
         self.inspect();
         let Some(content) = self.present.content else { return Ok(()) };
         self.record.content = Some(content);
-        self.record.standing = Standing::Accepted;
-        if self.record.is_candidate {
+        self.record.acceptance = Acceptance::Accepted;
+        if self.record.is_on_trial {
             return self.state.write(&self.record);
         }
         self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
@@ -370,7 +370,7 @@ impl Store {
         // A small version is saved at once, so that no damage can take the way back.
         let bytes = self.present.inventory.bytes();
         if bytes <= MAX_CONFIG_MAP_BYTES && self.previous(bytes) == Previous::Delete {
-            self.save_fallback(Standing::Accepted)?;
+            self.save_fallback(Acceptance::Accepted)?;
         }
         Ok(())
     }
@@ -381,8 +381,8 @@ impl Store {
 
     /// Removes what nobody needs any more. What has to stay holds up no version.
     fn tidy(&mut self) {
-        let candidate = self.candidate.take().map_or(self.state.candidate(), |candidate| candidate.root);
-        let mut result = disk::remove_or_move(&candidate, &self.state.trash());
+        let staging = self.staging.take().map_or(self.state.staging(), |staging| staging.root);
+        let mut result = disk::remove_or_move(&staging, &self.state.trash());
         result = result.and(self.layout.tidy(self.retained()));
         if self.record.fallback.is_none() {
             result = result.and(disk::remove(&self.state.fallback()));

@@ -24,11 +24,11 @@ impl Permissions {
         Self { mode: file.mode() & 0o777, user: file.uid(), group: file.gid() }
     }
 
-    /// These permissions for a file whose original has the mode `original`, if the user has asked for the mode `chosen`.
+    /// These permissions for a file whose source_mode has the mode `source_mode`, if the user has asked for the mode `chosen`.
     /// Whoever may read an executable may run it.
-    pub(super) fn for_file(self, original: Mode, chosen: Option<u32>) -> Self {
+    pub(super) fn for_file(self, source_mode: Mode, chosen: Option<u32>) -> Self {
         let mode = chosen.unwrap_or(self.mode);
-        let mode = match (original, Mode::of_bits(mode)) {
+        let mode = match (source_mode, Mode::of_bits(mode)) {
             (Mode::Executable, Mode::Plain) => mode | (mode & 0o444) >> 2,
             (Mode::Plain, Mode::Executable) if chosen.is_none() => mode & !0o111,
             _ => mode,
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_original_decides_only_whether_a_file_is_executable() {
-        for (present, original, chosen, expected) in [
+        for (present, source_mode, chosen, expected) in [
             (0o600, Mode::Plain, None, 0o600),
             (0o640, Mode::Executable, None, 0o750),
             (0o744, Mode::Executable, None, 0o744),
@@ -80,7 +80,7 @@ mod tests {
             (0o600, Mode::Plain, Some(0o755), 0o755),
         ] {
             let permissions = Permissions { mode: present, user: 1, group: 2 };
-            assert_eq!(permissions.for_file(original, chosen), Permissions { mode: expected, ..permissions });
+            assert_eq!(permissions.for_file(source_mode, chosen), Permissions { mode: expected, ..permissions });
         }
     }
 }

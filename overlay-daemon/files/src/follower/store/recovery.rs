@@ -4,7 +4,7 @@ use std::io;
 
 use overlay_client::ObjectName;
 
-use super::fallback::Standing;
+use super::fallback::Acceptance;
 use super::folder_layout::{DATA, linked_version};
 use super::layout::FileSet;
 use super::state_folder::Record;
@@ -24,7 +24,7 @@ impl Store {
             record.fallback = old.save_fallback(&self.state, self.options.keep_previous)?;
         }
         if old.is_unconfirmed() || record.content != self.present.content {
-            record.standing = Standing::Asked;
+            record.acceptance = Acceptance::Asked;
         }
         self.record = record;
         // On a full volume, the follower starts all the same, and the next version says what is wrong.
@@ -78,7 +78,7 @@ impl Store {
     /// Files from before the first record count as accepted. A version whose record is lost does not.
     fn first_record(&self) -> Record {
         let had_record = linked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
-        let standing = if self.listener.answers() && !had_record { Standing::Accepted } else { Standing::Unasked };
-        Record { content: self.present.content, standing, ..Record::default() }
+        let acceptance = if self.listener.answers() && !had_record { Acceptance::Accepted } else { Acceptance::Unasked };
+        Record { content: self.present.content, acceptance, ..Record::default() }
     }
 }

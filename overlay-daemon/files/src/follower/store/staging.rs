@@ -18,17 +18,17 @@ const MAX_TEMPORARY_BYTES: u64 = 16 << 20;
 const MAX_NEIGHBOURS: usize = 10_000;
 
 #[derive(Debug)]
-pub(super) struct Candidate {
+pub(super) struct StagingFolder {
     /// The files are in a folder below it.
     pub(super) root: PathBuf,
 }
 
-impl Candidate {
+impl StagingFolder {
     /// Creates an empty folder for a value of this size. It is private until the files have their permissions.
     pub(super) fn create(state: &StateFolder, size: u64) -> io::Result<Self> {
         disk::require_space(state.path(), size)?;
-        disk::remove_or_move(&state.candidate(), &state.trash())?;
-        Self::create_at(&state.candidate())
+        disk::remove_or_move(&state.staging(), &state.trash())?;
+        Self::create_at(&state.staging())
     }
 
     /// Does the same in the folder for temporary files. A follower of the same path reuses what a killed one has left.
@@ -44,9 +44,9 @@ impl Candidate {
     }
 
     fn create_at(root: &Path) -> io::Result<Self> {
-        let candidate = Self { root: disk::own_folder(root, 0o700)? };
-        disk::create_folders(&candidate.folder())?;
-        Ok(candidate)
+        let staging = Self { root: disk::own_folder(root, 0o700)? };
+        disk::create_folders(&staging.folder())?;
+        Ok(staging)
     }
 
     pub(super) fn folder(&self) -> PathBuf {
@@ -85,8 +85,8 @@ impl Candidate {
 
     /// Links to the entries of `view` and of the folder above, so that a check can resolve a single file's relative paths.
     pub(super) fn link_neighbours(&self, view: &Path) -> io::Result<()> {
-        for (original, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
-            for entry in fs::read_dir(original).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {
+        for (real_folder, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
+            for entry in fs::read_dir(real_folder).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {
                 let link = mirror.join(entry.file_name());
                 if !link.exists() && !self.root.starts_with(entry.path()) {
                     disk::symlink(&entry.path(), &link)?;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use overlay_client::ObjectName;
 use serde::{Deserialize, Serialize};
 
-use super::fallback::{Fallback, Standing};
+use super::fallback::{Fallback, Acceptance};
 use super::inventory::Inventory;
 use super::layout::FileSet;
 use crate::content::short_name;
@@ -43,9 +43,11 @@ pub(super) struct Record {
     pub(super) newest: Option<String>,
     /// The content that was last installed or accepted, and what the program has said to it.
     pub(super) content: Option<ObjectName>,
-    pub(super) standing: Standing,
-    /// Whether that content is the candidate of a rollout. It is none to go back to, or it could outlast its own failure.
-    pub(super) is_candidate: bool,
+    #[serde(rename = "standing")]
+    pub(super) acceptance: Acceptance,
+    /// Whether that content is the staging of a rollout. It is none to go back to, or it could outlast its own failure.
+    #[serde(rename = "is_candidate")]
+    pub(super) is_on_trial: bool,
     pub(super) fallback: Option<Fallback>,
     pub(super) origin: Origin,
 }
@@ -117,7 +119,7 @@ impl StateFolder {
         &self.path
     }
 
-    pub(super) fn candidate(&self) -> PathBuf {
+    pub(super) fn staging(&self) -> PathBuf {
         self.path.join("candidate")
     }
 

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::fallback::{Fallback, Standing};
+use super::fallback::{Fallback, Acceptance};
 use super::file_layout::{RETAINED_FILE, hash};
 use super::inventory::Inventory;
 use super::layout::Previous;
@@ -62,7 +62,7 @@ impl<'a> OldState<'a> {
             let Ok(file) = File::open(&good) else { return Ok(None) };
             fs::hard_link(&good, state.fallback()).or_else(|_| disk::copy_file(&good, &state.fallback()))?;
             return Ok(Some(Fallback {
-                standing: Standing::Accepted,
+                acceptance: Acceptance::Accepted,
                 content: hash(&file)?,
                 retained: Some(RETAINED_FILE.to_owned()),
             }));
@@ -74,7 +74,7 @@ impl<'a> OldState<'a> {
         let is_packed = Previous::decide(keep_previous, version.bytes) == Previous::Delete
             && disk::create_private_file(&state.fallback()).and_then(pack).is_ok();
         Ok(Some(Fallback {
-            standing: Standing::Accepted,
+            acceptance: Acceptance::Accepted,
             content: version.content,
             retained: (!is_packed).then_some(name),
         }))

@@ -17,8 +17,8 @@ fn open(options: &FollowOptions, kind: PathKind) -> io::Result<Store> {
 
 fn install(store: &mut Store, name: &str, text: &str) -> io::Result<ObjectName> {
     let content = ObjectName::of(text.as_bytes());
-    fs::write(store.begin_candidate(0)?.join(name), text)?;
-    store.finish_candidate()?;
+    fs::write(store.begin_staging(0)?.join(name), text)?;
+    store.finish_staging()?;
     store.carry_out(DiskAction::Install(Revision::new(Version::default(), content))).map(|()| content)
 }
 
@@ -66,7 +66,7 @@ fn the_last_good_version_outlasts_unanswered_ones_and_a_restart_with_its_mode() 
                 is_accepted: false,
                 has_fallback: true,
                 is_fallback: false,
-                is_candidate: false,
+                is_on_trial: false,
             };
             assert_eq!(store.stored().in_place, Some(unanswered));
             store.carry_out(DiskAction::RollBack).unwrap();
@@ -109,11 +109,11 @@ fn the_programs_own_cache_holds_up_no_version_that_has_one_too() {
     install(&mut store, "a.py", "first").unwrap();
     fs::create_dir(live.join("__pycache__")).unwrap();
 
-    let candidate = store.begin_candidate(0).unwrap();
-    fs::create_dir(candidate.join("__pycache__")).unwrap();
-    fs::write(candidate.join("__pycache__/a.pyc"), "compiled").unwrap();
-    fs::write(candidate.join("a.py"), "second").unwrap();
-    store.finish_candidate().unwrap();
+    let staging = store.begin_staging(0).unwrap();
+    fs::create_dir(staging.join("__pycache__")).unwrap();
+    fs::write(staging.join("__pycache__/a.pyc"), "compiled").unwrap();
+    fs::write(staging.join("a.py"), "second").unwrap();
+    store.finish_staging().unwrap();
     let second = ObjectName::of(b"second");
     store.carry_out(DiskAction::Install(Revision::new(Version::default(), second))).unwrap();
     store.carry_out(DiskAction::Inspect(None)).unwrap();
@@ -149,12 +149,12 @@ fn a_candidate_for_a_check_leaves_the_view_and_stays_private() {
     fs::create_dir(root.path().join("..overlay")).unwrap();
     let options = FollowOptions { check: Some("true".to_owned()), ..options(root.path()) };
     let mut store = open(&options, PathKind::Folder).unwrap();
-    let candidate = store.begin_candidate(0).unwrap();
-    store.finish_candidate().unwrap();
-    assert!(!candidate.starts_with(root.path()));
-    assert_eq!(fs::metadata(candidate.join("..")).unwrap().mode() & 0o777, 0o700);
+    let staging = store.begin_staging(0).unwrap();
+    store.finish_staging().unwrap();
+    assert!(!staging.starts_with(root.path()));
+    assert_eq!(fs::metadata(staging.join("..")).unwrap().mode() & 0o777, 0o700);
     store.carry_out(DiskAction::Tidy).unwrap();
-    assert!(!candidate.exists());
+    assert!(!staging.exists());
 }
 
 #[test]
@@ -174,12 +174,12 @@ fn an_accepted_candidate_is_none_to_go_back_to_until_it_is_stable() {
         let revision = |text: &str| Revision::new(Version::default(), ObjectName::of(text.as_bytes()));
         let switch_to = |revision: Revision| {
             let mut store = open(&options, PathKind::Folder).unwrap();
-            fs::write(store.begin_candidate(0).unwrap().join("file"), revision.content.0).unwrap();
+            fs::write(store.begin_staging(0).unwrap().join("file"), revision.content.0).unwrap();
             store.carry_out(DiskAction::Install(revision)).unwrap();
             store
         };
         switch_to(revision("stable")).carry_out(DiskAction::Confirm).unwrap();
-        let mut store = switch_to(revision("tried").as_candidate());
+        let mut store = switch_to(revision("tried").on_trial());
         store.carry_out(DiskAction::Confirm).unwrap();
         store.carry_out(DiskAction::Inspect(is_promoted.then(|| revision("tried")))).unwrap();
         drop(store);

@@ -58,7 +58,7 @@ impl Scene {
         }
     }
 
-    fn tick(&mut self) -> Progress {
+    fn tick(&mut self) -> Outcome {
         self.now += Duration::from_secs(1);
         let pods = Some(&self.pods[..]);
         let facts = Facts { policy: &self.policy, request: &self.request, pods, doubt: self.doubt, now: self.now };
@@ -67,13 +67,13 @@ impl Scene {
         self.state = decision.state;
         let target = self.state.target("copy");
         for pod in self.pods.iter_mut().filter(|pod| pod.report.obeys_targets()) {
-            pod.applied = target.candidate_for(pod.follower).or(pod.pinned).or(Some(OLD));
+            pod.applied = target.new_version_for(pod.follower).or(pod.pinned).or(Some(OLD));
             pod.report = if pod.applied == Some(NEW) { PodReport::Applied } else { PodReport::Pending(None) };
         }
-        decision.progress
+        decision.outcome
     }
 
-    fn run(&mut self, seconds: usize) -> Progress {
+    fn run(&mut self, seconds: usize) -> Outcome {
         for _ in 1..seconds {
             self.tick();
         }
@@ -88,10 +88,10 @@ impl Scene {
         self.pods.iter_mut().find(|pod| pod.report == PodReport::Applied).unwrap()
     }
 
-    /// How many pods have had the candidate in each step.
+    /// How many pods have had the new version in each step.
     fn steps(&mut self) -> Vec<usize> {
         let mut sizes = Vec::new();
-        while self.tick() != Progress::Stable {
+        while self.tick() != Outcome::Stable {
             assert!(self.now.as_secs() < 1_000, "{:?}", self.tick());
             sizes.push(self.exposed());
         }
@@ -101,8 +101,8 @@ impl Scene {
 }
 
 #[track_caller]
-fn assert_rolled_back(progress: Progress, reason: &str) {
-    assert!(matches!(&progress, Progress::RolledBack(said) if said.contains(reason)), "{progress:?}");
+fn assert_rolled_back(outcome: Outcome, reason: &str) {
+    assert!(matches!(&outcome, Outcome::RolledBack(said) if said.contains(reason)), "{outcome:?}");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn nothing_passes_without_evidence() {
         let mut scene = Scene::new(1);
         scene.run(10);
         obstacle(&mut scene);
-        assert!(matches!(scene.run(1_000), Progress::Waiting(_)));
+        assert!(matches!(scene.run(1_000), Outcome::Waiting(_)));
     }
 }
 
@@ -206,11 +206,11 @@ fn a_workload_keeps_its_say_while_its_only_pod_is_replaced() {
     let mut scene = Scene::new(2);
     let unready = Pod { ready_since: None, ..pod("single", 0) };
     scene.pods.push(Pod { phase: Phase::Lost, age: DEADLINE, ..unready.clone() });
-    assert!(matches!(scene.run(100), Progress::Waiting(_)));
+    assert!(matches!(scene.run(100), Outcome::Waiting(_)));
     scene.pods.pop();
-    assert_ne!(scene.run(20), Progress::Stable);
+    assert_ne!(scene.run(20), Outcome::Stable);
     scene.pods.push(Pod { phase: Phase::Pending, ..unready });
-    assert!(matches!(scene.run(100), Progress::Waiting(_)));
+    assert!(matches!(scene.run(100), Outcome::Waiting(_)));
 }
 
 #[test]
@@ -232,15 +232,15 @@ fn a_failure_is_not_the_last_word_while_its_template_is_being_replaced() {
     scene.policy.starts_with_latest = true;
     scene.tick();
     scene.canary().report = PodReport::Refused("too new".to_owned());
-    assert!(matches!(scene.run(3), Progress::Waiting(_)));
+    assert!(matches!(scene.run(3), Outcome::Waiting(_)));
     assert_eq!(scene.exposed(), 0);
     scene.pods.clear();
-    assert!(matches!(scene.run(60), Progress::Waiting(_)));
+    assert!(matches!(scene.run(60), Outcome::Waiting(_)));
     scene.pods.push(Pod { ready_since: None, was_ready: false, ..released_pod(1) });
-    assert!(matches!(scene.run(300), Progress::Waiting(_)));
+    assert!(matches!(scene.run(300), Outcome::Waiting(_)));
     assert_rolled_back(scene.run(100), "web-1 is not ready after six minutes");
     scene.pods[0] = released_pod(1);
-    assert_eq!(scene.run(40), Progress::Stable);
+    assert_eq!(scene.run(40), Outcome::Stable);
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn with_stable_a_release_gets_a_status_that_names_the_field() {
     let mut scene = Scene::new(1);
     scene.tick();
     scene.canary().report = PodReport::Refused("too new".to_owned());
-    assert_eq!(scene.tick(), Progress::RolledBack("web-0 refused it: too new".to_owned()));
+    assert_eq!(scene.tick(), Outcome::RolledBack("web-0 refused it: too new".to_owned()));
     scene.pods[0] = Pod { pinned: None, ..released_pod(1) };
     assert_rolled_back(scene.tick(), "set rollout.newTemplates to Latest");
 }
@@ -264,14 +264,14 @@ fn each_value_of_an_annotation_counts_once() {
     }
     scene.doubt = Some("the mesh is away");
     scene.request.skip = Some(OLD);
-    assert_eq!((scene.tick(), scene.state.stable), (Progress::Stable, NEW));
+    assert_eq!((scene.tick(), scene.state.stable), (Outcome::Stable, NEW));
 
     scene.request.skip = Some(NEW);
     scene.tick();
     scene.request.content = OLD;
     for skip in [Some(NEW), None, Some(OLD)] {
         scene.request.skip = skip;
-        assert_ne!(scene.tick(), Progress::Stable);
+        assert_ne!(scene.tick(), Outcome::Stable);
     }
 }
 
@@ -279,18 +279,18 @@ fn each_value_of_an_annotation_counts_once() {
 fn five_thousand_pods_pass_with_few_writes_although_some_restart_or_go() {
     let mut scene = Scene::new(5_000);
     scene.policy.steps = vec![Step::Percent(2), Step::Percent(50)];
-    let mut chosen_restarts = 0;
-    while scene.tick() != Progress::Stable {
+    let mut canary_restarts = 0;
+    while scene.tick() != Outcome::Stable {
         assert!(scene.now.as_secs() < 100, "{:?}", scene.tick());
         let second = scene.now.as_secs() as usize;
         scene.pods[second].restarts += 1;
-        chosen_restarts += usize::from(scene.pods[second].report == PodReport::Applied);
+        canary_restarts += usize::from(scene.pods[second].report == PodReport::Applied);
         scene.pods[1_000 + second] = pod("web", 5_000 + second);
         // These are the limits of annotations, and of a value that is no object.
         assert!(serde_json::to_vec(&scene.state).unwrap().len() < 256 << 10);
         assert!(serde_json::to_vec(&scene.state.target("copy")).unwrap().len() < 64 << 10);
     }
-    assert!(chosen_restarts > 0);
+    assert!(canary_restarts > 0);
     assert_eq!(scene.saves, 3);
 }
 

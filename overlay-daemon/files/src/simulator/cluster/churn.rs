@@ -135,7 +135,7 @@ impl Churn {
         self.world.stop_operator(until);
     }
 
-    /// Half of the faults of pods hit one that has the ConfigMap's content, as a chosen one does.
+    /// Half of the faults of pods hit one that has the ConfigMap's content, as a canary does.
     fn disturb(&mut self) {
         let latest = self.world.pods.iter().position(|pod| pod.program.loaded == [self.world.cx.checker.last_edit().1]);
         let any = self.world.cx.random.usize(..self.world.pods.len());

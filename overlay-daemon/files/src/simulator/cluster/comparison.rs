@@ -7,7 +7,7 @@
 
 use super::checker::{Checker, Limit, Situation};
 use super::platform::Mode;
-use super::release::{Outcome, Release};
+use super::release::{ApplyOutcome, Release};
 use super::story::Story;
 
 /// The limits after which the manual promises that a retry helps.
@@ -47,7 +47,7 @@ pub(super) fn compare(story: &Story, mode: Mode) -> Checker {
     checker
 }
 
-fn has_arrived(outcomes: &[Outcome]) -> bool {
+fn has_arrived(outcomes: &[ApplyOutcome]) -> bool {
     outcomes.iter().all(|outcome| outcome.has_arrived)
 }
 

@@ -33,7 +33,7 @@ pub(super) struct Member {
     last_action: Option<DiskAction>,
     /// A watch keeps the values that the mesh has lost.
     key: Option<Revision>,
-    candidate: Option<Revision>,
+    new_version: Option<Revision>,
     target: Option<Version>,
     reported: Option<Report>,
     renews_at: u64,
@@ -55,7 +55,7 @@ impl Member {
             store,
             last_action: None,
             key: None,
-            candidate: None,
+            new_version: None,
             target: None,
             reported: None,
             renews_at: 0,
@@ -69,7 +69,7 @@ impl Member {
     }
 
     fn fetch(&mut self, name: ObjectName, is_connected: bool, program: &Program, cx: &Context) -> Result<(), Failure> {
-        let is_in_mesh = is_connected && self.key.iter().chain(&self.candidate).any(|value| value.content == name);
+        let is_in_mesh = is_connected && self.key.iter().chain(&self.new_version).any(|value| value.content == name);
         if !is_in_mesh && !self.selector.is_mounted(name) {
             return Err(Failure::NotReady("the mesh is away".to_owned()));
         }
@@ -77,8 +77,8 @@ impl Member {
         if program.lacks_item_in(content) {
             return Err(Failure::Refused("an item is missing".to_owned()));
         }
-        fs::write(self.store.begin_candidate(0)?.join(FILE), content.number.to_string())?;
-        Ok(self.store.finish_candidate()?)
+        fs::write(self.store.begin_staging(0)?.join(FILE), content.number.to_string())?;
+        Ok(self.store.finish_staging()?)
     }
 }
 
@@ -115,8 +115,8 @@ impl Follower {
             let values = &cx.mesh.values[member.config_map];
             if gets_values {
                 member.key = values.key.or(member.key);
-                member.candidate = values.candidate.or(member.candidate);
-                member.selector.handle_values(member.key, member.candidate);
+                member.new_version = values.new_version.or(member.new_version);
+                member.selector.handle_values(member.key, member.new_version);
             }
             if let Some((version, target)) = &values.target
                 && member.selector.guidance().targets.is_some()

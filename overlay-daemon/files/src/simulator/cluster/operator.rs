@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::platform::{CANDIDATE_KEYS, CONFIG_MAP, KEYS, STABLE_COPY};
+use super::platform::{NEW_VERSION_KEYS, CONFIG_MAP, KEYS, STABLE_COPY};
 use super::pod::{Kind, Node, Pod};
 use super::program::Context;
 use crate::rollout::{self, Facts, Judge, OtherRollout, Phase, PodReport, Policy, Request, State};
@@ -40,7 +40,7 @@ struct Director {
     judge: Judge,
     /// What the key and the key of the new version were last written from.
     key_stamp: String,
-    candidate_request: Option<Request>,
+    new_version_request: Option<Request>,
     renews_at: u64,
     greeted: BTreeSet<String>,
 }
@@ -50,7 +50,7 @@ impl Director {
         let index = self.index;
         let config_map = &mut cx.api.config_maps[index];
         config_map.list = config_map.copy.as_ref().and_then(State::template_list);
-        let reports = cx.mesh.survey.status_against(KEYS[index], CANDIDATE_KEYS[index]).followers;
+        let reports = cx.mesh.survey.status_against(KEYS[index], NEW_VERSION_KEYS[index]).followers;
         if let Some(state) = self.decide(policy, pods, &reports, cx) {
             cx.api.config_maps[index].copy = State::decode(&serde_json::to_string(&state).unwrap()).unwrap();
             return true;
@@ -61,30 +61,30 @@ impl Director {
         let config_map = &cx.api.config_maps[index];
         let stamp = config_map.copy.as_ref().map_or_else(|| config_map.request.content.to_string(), State::stamp);
         if cx.mesh.values[index].key.is_none() || self.key_stamp != stamp {
-            cx.mesh.values[index].key = Some(cx.mesh.write(KEYS[index], config_map.read(config_map.original())));
+            cx.mesh.values[index].key = Some(cx.mesh.write(KEYS[index], config_map.read(config_map.mounted_name())));
             self.key_stamp = stamp;
             return true;
         }
-        if config_map.copy.is_some() && !self.has_written_candidate(cx) {
-            let written = cx.mesh.write(CANDIDATE_KEYS[index], config_map.request.content);
-            cx.mesh.values[index].candidate = Some(written.as_candidate());
-            self.candidate_request = Some(config_map.request.clone());
+        if config_map.copy.is_some() && !self.has_written_new_version(cx) {
+            let written = cx.mesh.write(NEW_VERSION_KEYS[index], config_map.request.content);
+            cx.mesh.values[index].new_version = Some(written.on_trial());
+            self.new_version_request = Some(config_map.request.clone());
             return true;
         }
         self.write_target(reports, cx);
         false
     }
 
-    fn has_written_candidate(&self, cx: &Context) -> bool {
+    fn has_written_new_version(&self, cx: &Context) -> bool {
         let request = &cx.api.config_maps[self.index].request;
-        cx.mesh.values[self.index].candidate.is_some() && self.candidate_request.as_ref() == Some(request)
+        cx.mesh.values[self.index].new_version.is_some() && self.new_version_request.as_ref() == Some(request)
     }
 
     /// Returns the state if it is another.
     fn decide(&mut self, policy: &Policy, pods: &[Pod], reports: &[FollowerStatus], cx: &mut Context) -> Option<State> {
         let config_map = &cx.api.config_maps[self.index];
         let saved = config_map.copy.as_ref()?;
-        let doubt = (cx.now < cx.mesh.away_until || !self.has_written_candidate(cx)).then_some("no reports");
+        let doubt = (cx.now < cx.mesh.away_until || !self.has_written_new_version(cx)).then_some("no reports");
         let own = pods.iter().filter(|pod| pod.spec.kind != Kind::Job && pod.spec.config_maps.contains(&self.index));
         let own: Vec<_> = own.map(|pod| facts(pod, pods, reports, cx)).collect();
         let shares_pods = pods.iter().any(|pod| pod.spec.config_maps.len() > 1);
@@ -103,7 +103,7 @@ impl Director {
             "{} is saved in step {:?}: {:?}",
             KEYS[self.index],
             decision.state.step(),
-            decision.progress
+            decision.outcome
         ));
         Some(decision.state)
     }

@@ -13,7 +13,7 @@ use crate::target::{Target, TemplateList};
 pub(super) const APPLICATION: &str = "app";
 /// The keys of the two ConfigMaps.
 pub(super) const KEYS: [&str; 2] = ["conf", "shared"];
-pub(super) const CANDIDATE_KEYS: [&str; 2] = ["conf/candidate", "shared/candidate"];
+pub(super) const NEW_VERSION_KEYS: [&str; 2] = ["conf/candidate", "shared/candidate"];
 pub(super) const CONFIG_MAP: &str = "settings";
 pub(super) const STABLE_COPY: &str = "copy";
 
@@ -97,7 +97,7 @@ pub(super) struct ConfigMap {
 
 impl ConfigMap {
     /// The ConfigMap that admission gives to new pods.
-    pub(super) fn original(&self) -> &'static str {
+    pub(super) fn mounted_name(&self) -> &'static str {
         if self.copy.is_some() { STABLE_COPY } else { CONFIG_MAP }
     }
 
@@ -131,7 +131,7 @@ impl ApiServer {
 #[derive(Default)]
 pub(super) struct Values {
     pub(super) key: Option<Revision>,
-    pub(super) candidate: Option<Revision>,
+    pub(super) new_version: Option<Revision>,
     pub(super) target: Option<(Version, Target)>,
 }
 

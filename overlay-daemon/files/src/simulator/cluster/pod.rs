@@ -87,7 +87,7 @@ pub(super) struct Pod {
     pub(super) followers: Vec<Follower>,
     pub(super) cut_until: u64,
     /// The ConfigMap that admission has given to the follower. None if the pod has no volume of its own.
-    original: Option<&'static str>,
+    mounted_name: Option<&'static str>,
     volumes: Vec<KubeletVolumes>,
     syncs_at: u64,
 }
@@ -109,7 +109,7 @@ impl Pod {
             program: Program::new(reader, spec.image, spec.behaviour, mounts, cx.now + cx.random.u64(1..8)),
             followers: Vec::new(),
             cut_until: cx.now + cx.random.u64(..4),
-            original: matches!(spec.kind, Kind::OwnVolume | Kind::Job).then(|| cx.api.config_maps[0].original()),
+            mounted_name: matches!(spec.kind, Kind::OwnVolume | Kind::Job).then(|| cx.api.config_maps[0].mounted_name()),
             volumes: Vec::new(),
             syncs_at: cx.now + cx.random.u64(1..90),
             spec,
@@ -119,7 +119,7 @@ impl Pod {
     }
 
     pub(super) fn mounts_latest(&self, cx: &Context) -> bool {
-        cx.mode == Mode::Latest && self.original == Some(STABLE_COPY)
+        cx.mode == Mode::Latest && self.mounted_name == Some(STABLE_COPY)
     }
 
     pub(super) fn tick(&mut self, cx: &mut Context) {
@@ -138,21 +138,21 @@ impl Pod {
 
     fn sync_volumes(&mut self, cx: &Context) {
         self.program.has_new_secret = cx.api.has_new_secret;
-        let Some(original) = self.original else { return };
+        let Some(mounted_name) = self.mounted_name else { return };
         self.volumes.clear();
         for (index, &number) in self.spec.config_maps.iter().enumerate() {
             let config_map = &cx.api.config_maps[number];
             let latest = cx.api.latest(number);
             let mounted = |content| Mounted { content, may_be_missing: false };
             if self.mounts_latest(cx) {
-                let copy = mounted(config_map.read(original));
+                let copy = mounted(config_map.read(mounted_name));
                 self.volumes.push(KubeletVolumes::WithLatest {
                     copy,
                     latest: mounted(latest.name()),
                     list: config_map.list.clone(),
                 });
             } else if cx.mode != Mode::Plain {
-                self.volumes.push(KubeletVolumes::Single(config_map.read(original)));
+                self.volumes.push(KubeletVolumes::Single(config_map.read(mounted_name)));
             } else if !self.program.lacks_item_in(latest) {
                 self.program.mounts[index] = Mount::Kubelet(Some(latest));
             }
@@ -197,7 +197,7 @@ impl Pod {
         let mut members = Vec::new();
         for (mount, &config_map) in self.program.mounts.iter().zip(&self.spec.config_maps) {
             let Mount::Follower(folder) = mount else { continue };
-            let mut member = Member::open(config_map, folder, listener, self.original, template);
+            let mut member = Member::open(config_map, folder, listener, self.mounted_name, template);
             if self.spec.kind != Kind::Old {
                 member.selector.expect_targets();
             }
@@ -218,7 +218,7 @@ impl Pod {
 
     /// For a pod with its own volume, these hold whatever the mesh and the operator do.
     pub(super) fn check_independence(&self, cx: &mut Context) {
-        let (Some(follower), Some(_)) = (self.followers.first(), self.original) else { return };
+        let (Some(follower), Some(_)) = (self.followers.first(), self.mounted_name) else { return };
         if cx.now == self.created + START_SECONDS && self.program.status.phase == Phase::Pending {
             cx.checker.fail(format!("{} has not started", self.name));
         }

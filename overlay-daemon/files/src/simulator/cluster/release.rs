@@ -20,7 +20,7 @@ const LONGEST_SECONDS: u64 = 6_000;
 
 /// How one workload stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct ApplyOutcome {
     /// How many pods are ready, and will stay so.
     pub(super) healthy: usize,
     /// Whether all its replicas are healthy with the latest template and ConfigMaps, or none ever can be.
@@ -81,11 +81,11 @@ impl Release {
         }
     }
 
-    pub(super) fn outcomes(&self) -> Vec<Outcome> {
+    pub(super) fn outcomes(&self) -> Vec<ApplyOutcome> {
         self.workloads.iter().map(|workload| self.outcome(workload)).collect()
     }
 
-    fn outcome(&self, workload: &Workload) -> Outcome {
+    fn outcome(&self, workload: &Workload) -> ApplyOutcome {
         let mut healthy = 0;
         let mut current = 0;
         for (_, pod) in
@@ -94,7 +94,7 @@ impl Release {
             healthy += 1;
             current += usize::from(pod.spec.is_same_template(&workload.template) && self.has_latest(pod));
         }
-        Outcome {
+        ApplyOutcome {
             healthy: workload.replicas.min(healthy),
             has_arrived: is_hopeless(workload) || current >= workload.replicas,
         }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::args::MeshArgs;
 use crate::cli::connect::{connect, locate, locate_sidecar};
 use crate::cli::error::CliError;
-use crate::cli::progress::Progress;
+use crate::cli::progress::ProgressBars;
 use crate::stderr;
 
 /// Where there is no terminal, an upload prints a line this often.
@@ -63,16 +63,16 @@ pub(super) fn log(is_quiet: bool) -> Log {
     let upload = Mutex::new(None);
     Log::new(move |notice| {
         let mut upload = upload.lock().unwrap_or_else(PoisonError::into_inner);
-        if !matches!(notice, Notice::Progress { done, total } if done < total) {
+        if !matches!(notice, Notice::Uploaded { done, total } if done < total) {
             *upload = None;
         }
         match notice {
             Notice::Warning(text) => stderr::print_line(format_args!("warning: {text}")),
             Notice::Info(text) if !is_quiet => stderr::print_line(text),
-            Notice::Progress { done, total } if !is_quiet && done < total => {
+            Notice::Uploaded { done, total } if !is_quiet && done < total => {
                 upload.get_or_insert_with(Upload::new).show(done, total);
             }
-            Notice::Info(_) | Notice::Doubt(_) | Notice::Progress { .. } => {}
+            Notice::Info(_) | Notice::Doubt(_) | Notice::Uploaded { .. } => {}
         }
     })
 }
@@ -86,7 +86,7 @@ enum Upload {
 impl Upload {
     fn new() -> Self {
         if io::stderr().is_terminal() {
-            Self::Bar(Progress::new(false).bar("uploading".to_owned(), Some(0)))
+            Self::Bar(ProgressBars::new(false).bar("uploading".to_owned(), Some(0)))
         } else {
             Self::Lines { last: Instant::now() }
         }

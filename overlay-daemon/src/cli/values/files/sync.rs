@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use overlay_client::{TokenFile, Values};
-use overlay_files::source::{DEFAULT_WRITER_TIMEOUT, Empty, PathOptions, PathOriginal, Source, SyncError};
+use overlay_files::source::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOptions, Source, SyncError};
 
 use super::args::SyncArgs;
 use super::context::{catch_termination, log, note_path_as_key};
@@ -42,14 +42,17 @@ fn note_expanded_prefix(args: &SyncArgs) {
 fn check_excludes(args: &SyncArgs) -> Result<(), CliError> {
     let inner = args.path.join(args.path.strip_prefix("/").unwrap_or(&args.path));
     let mistaken = args.exclude.iter().find_map(|exclude| exclude.without_root(&args.path));
-    let Some(rest) = mistaken.filter(|_| !inner.exists()) else { return Ok(()) };
+    let Some(rest) = mistaken else { return Ok(()) };
+    if inner.exists() {
+        return Ok(());
+    }
     let folder = args.path.display();
     Err(CliError::Usage(format!("--exclude takes a path within {folder}: write '/{}'", rest.display())))
 }
 
 async fn once(args: &SyncArgs) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect().await?;
-    let synced = source(args, values).sync(&mut original(args)).await.map_err(|error| explain(error, &token_file))?;
+    let synced = source(args, values).sync(&mut input(args)).await.map_err(|error| explain(error, &token_file))?;
     if !args.quiet {
         stderr::print_line(&synced);
     }
@@ -58,7 +61,7 @@ async fn once(args: &SyncArgs) -> Result<(), CliError> {
 
 async fn watch(args: &SyncArgs) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect_or_warn().await?;
-    let Err(error) = source(args, values).keep_synced(&mut original(args)).await;
+    let Err(error) = source(args, values).keep_synced(&mut input(args)).await;
     Err(explain(error, &token_file))
 }
 
@@ -66,7 +69,7 @@ fn source(args: &SyncArgs, values: Values) -> Source {
     Source { values: values.with_timeout(args.timeout), keys: args.keys.clone(), ttl: args.ttl, log: log(args.quiet) }
 }
 
-fn original(args: &SyncArgs) -> PathOriginal {
+fn input(args: &SyncArgs) -> PathInput {
     // A renewal waits for writers too, and the values must not expire meanwhile.
     let default_timeout = args.ttl.map_or(DEFAULT_WRITER_TIMEOUT, |ttl| DEFAULT_WRITER_TIMEOUT.min(ttl / 4));
     let options = PathOptions {
@@ -75,7 +78,7 @@ fn original(args: &SyncArgs) -> PathOriginal {
         writer_timeout: args.writer_timeout.unwrap_or(default_timeout),
         log: log(args.quiet),
     };
-    PathOriginal::with_options(args.path.clone(), options)
+    PathInput::with_options(args.path.clone(), options)
 }
 
 fn explain(error: SyncError, token_file: &TokenFile) -> CliError {

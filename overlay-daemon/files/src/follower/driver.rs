@@ -18,7 +18,7 @@ use super::selector::VersionSelector;
 use super::store::Listener;
 use super::tracker::Tracked;
 use super::turns::Turns;
-use super::volume::Volume;
+use super::executor::Volume;
 use crate::content::short_name;
 use crate::log::Log;
 use crate::report::ApplyOutcome;

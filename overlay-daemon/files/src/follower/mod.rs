@@ -34,7 +34,7 @@ mod unpack;
 mod download;
 mod command;
 mod turns;
-mod volume;
+mod executor;
 mod journal;
 mod driver;
 mod reporter;

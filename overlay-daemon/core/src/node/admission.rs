@@ -1,4 +1,10 @@
-//! Whether a session, request or stream may start. Cheap limits are checked first, then the memory budget.
+//! Admission: whether a session, request or stream may start.
+//!
+//! An overloaded daemon must stay within its memory budget, and should go on serving readers and peers. So writes fail
+//! first (I-6). For example, with `shed_at_percent` at 80, new writes are *shed* (rejected) once 80% of the working
+//! memory is used. Uploads of objects continue up to 90%, and new sessions and streams are admitted up to 100%.
+//!
+//! For a request, the quotas are checked first, and then the memory. `request_kind` has the rules for each kind.
 
 use super::context::Context;
 use super::events::{Arrival, NewSession, SessionId};
@@ -14,7 +20,7 @@ use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
 use crate::transport::Transport;
 
-/// Sessions that are kept open at once only until their rejection is sent. Further ones are closed
+/// The maximum number of sessions that are kept open only to send their rejection. Further rejected sessions are closed
 /// without an answer.
 pub(super) const MAX_REJECTED_SESSIONS: usize = 256;
 
@@ -49,27 +55,28 @@ const UNREAD_ANSWERS: Rejection = Rejection::retry_after(
     500,
 );
 
-/// Admits a session. If there is no capacity, closes an idle client to make some.
+/// Admits a session. If the daemon is full, evicts the oldest idle client that frees enough memory.
 ///
 /// # Errors
-/// The answer to its HELLO.
+/// The rejection with which to answer the session's HELLO.
 pub(super) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> Result<(), Rejection> {
     let rejection = match check_session(cx, new) {
         Ok(()) => return Ok(()),
         Err(rejection) => rejection,
     };
-    let needed = match &rejection {
-        _ if rejection == TOO_MANY_SESSIONS => 0,
-        _ if rejection == OUT_OF_MEMORY => SESSION_BYTES + new.transport_bytes(),
-        _ => return Err(rejection),
-    };
-    // HELLO takes no token: without this, anyone with a certificate could hold every session.
-    let mut idle = cx.sessions.idle_clients(cx.config.overlay.handshake_timeout_ms, now);
-    let Some(oldest) = idle.find(|(_, _, memory)| *memory >= needed).map(|(id, ..)| id) else {
+    let bytes_to_free = if rejection == TOO_MANY_SESSIONS {
+        0
+    } else if rejection == OUT_OF_MEMORY {
+        SESSION_BYTES + new.transport_bytes()
+    } else {
         return Err(rejection);
     };
-    drop(idle);
-    cx.sessions.close(oldest, Some(Reason::Quota));
+
+    // HELLO needs no token. Without eviction, anyone with a certificate could occupy every session.
+    let min_age_ms = cx.config.overlay.handshake_timeout_ms;
+    let evicted = cx.sessions.idle_clients(min_age_ms, now).find(|client| client.memory_bytes >= bytes_to_free);
+    let Some(evicted) = evicted else { return Err(rejection) };
+    cx.sessions.close(evicted.id, Some(Reason::Quota));
     Ok(())
 }
 
@@ -80,7 +87,7 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     if !accepts(cx, &new.principal) {
         return Err(UNKNOWN_CLIENT);
     }
-    // Configured peers are few, and clients must not keep them out.
+    // Peers are exempt from the limits, so that clients can't lock them out. There are only a few peers.
     let is_peer = match &new.principal {
         _ if new.dialed_peer.is_some() => true,
         Principal::Certificate(identity) => cx.expects_peer(identity),
@@ -92,6 +99,8 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     if !cx.sessions.has_memory_for(SESSION_BYTES + new.transport_bytes(), 100) {
         return Err(OUT_OF_MEMORY);
     }
+
+    // A session is reserved for each peer that has not connected yet.
     let max = cx.config.overlay.max_sessions as usize;
     if cx.sessions.admitted() + cx.missing_peers().len() < max { Ok(()) } else { Err(TOO_MANY_SESSIONS) }
 }
@@ -103,35 +112,40 @@ fn accepts(cx: &Context, principal: &Principal) -> bool {
     }
 }
 
-/// Closes the sessions of clients that the configuration no longer lists. Nothing more is sent to them: when
-/// they connect again, they get the reason.
+/// Closes the sessions of clients that the configuration no longer lists. Such a client learns the reason only when it
+/// reconnects.
 pub(super) fn close_removed_clients(cx: &mut Context) {
     let removed = cx.sessions.iter().filter(|(id, state)| {
         !accepts(cx, &state.principal) && state.rejection.is_none() && !cx.sessions.is_closing(*id)
     });
     let removed: Vec<SessionId> = removed.map(|(id, _)| id).collect();
-    removed.into_iter().for_each(|id| cx.sessions.close(id, Some(Reason::Auth)));
+    for id in removed {
+        cx.sessions.close(id, Some(Reason::Auth));
+    }
 }
 
-/// Closes idle QUIC clients, the oldest first, while memory is so short that writes are shed
-/// (I-6). Each takes so much memory that clients without a token could stop the daemon.
+/// Evicts idle QUIC clients, oldest first, until memory is below the shed threshold (I-6).
+///
+/// A QUIC session takes so much memory that clients without a token could otherwise block all writes.
 pub(super) fn close_idle_under_pressure(cx: &mut Context, now: Millis) {
     let percent = cx.config.readiness.shed_at_percent;
     if cx.sessions.memory_utilization() < percent {
         return;
     }
-    let enough = cx.sessions.memory_limit() / 100 * u64::from(percent);
+    let shed_threshold = cx.sessions.memory_limit() / 100 * u64::from(percent);
     let mut used = cx.sessions.memory_used().saturating_sub(cx.sessions.closing_memory());
     let idle = cx.sessions.idle_clients(cx.config.overlay.handshake_timeout_ms, now);
     let mut closing = Vec::new();
-    for (id, _, memory) in idle.filter(|(_, state, _)| state.transport == Some(Transport::Quic)) {
-        if used < enough {
+    for client in idle.filter(|client| client.transport == Some(Transport::Quic)) {
+        if used < shed_threshold {
             break;
         }
-        used = used.saturating_sub(memory);
-        closing.push(id);
+        used = used.saturating_sub(client.memory_bytes);
+        closing.push(client.id);
     }
-    closing.into_iter().for_each(|id| cx.sessions.close(id, Some(Reason::Quota)));
+    for id in closing {
+        cx.sessions.close(id, Some(Reason::Quota));
+    }
 }
 
 /// Begins a request with a payload of `bytes`, if the rules of its kind admit it (I-6, I-9).
@@ -164,10 +178,11 @@ fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64,
     check_pressure(cx, rules.access, bytes)
 }
 
-/// Admits a batch of a write of values. `kind` is what a request with only this batch would be.
+/// Admits one batch of entries in a write of values. `kind` classifies this batch alone.
 ///
-/// The first batch completes the start of the request, and so does a batch to which stricter rules apply than to the
-/// earlier ones. Any other batch only needs memory, since a write does not announce its size.
+/// The START of a write names no keys, so admission is completed at the first batch. It is repeated if a later batch
+/// has stricter rules, for example if values follow deletions. Every other batch is only checked for memory, because a
+/// write does not announce its size.
 pub(super) fn admit_batch(
     cx: &mut Context,
     id: SessionId,
@@ -187,25 +202,27 @@ pub(super) fn admit_batch(
         return check_memory(cx, rules.access, bytes);
     }
     cx.sessions.set_pending_kind(id, corr_id, kind);
+
+    // A write that was exempt so far has no slot yet among the requests in flight.
     if kind_so_far.rules().in_flight == InFlight::Exempt {
         cx.sessions.check_slot(id, rules.in_flight)?;
     }
     check_pressure(cx, rules.access, bytes)
 }
 
-/// Admits a piece of an upload. An upload goes on while new writes are shed, but leaves half of the memory above that
-/// threshold to readers and peers.
+/// Admits a piece of an object's upload. A running upload continues while new writes are shed, but leaves half of the
+/// memory above the shed threshold to readers and peers.
 pub(super) fn admit_piece(cx: &Context, bytes: u64) -> Result<(), Rejection> {
     let percent = cx.config.readiness.shed_at_percent.midpoint(100);
     if cx.sessions.has_memory_for(bytes, percent) { Ok(()) } else { Err(SHORT_OF_MEMORY) }
 }
 
-/// Writes are the first to fail under pressure (I-6).
+/// Checks a request against the drain, the memory budget and load shedding.
 fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejection> {
     if cx.is_draining && access != Access::Control {
         return Err(STOPPING);
     }
-    // Much memory can be used up between two updates of readiness.
+    // `cx.shedding` changes only when readiness is updated, and memory can fill up between two updates.
     check_memory(cx, access, bytes)?;
     match (access, cx.shedding) {
         (Access::Write | Access::LightWrite, Shedding::ForLoad) => Err(SHEDDING),
@@ -232,7 +249,7 @@ pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection>
     if is_behind && is_memory_short { Err(UNREAD_ANSWERS) } else { Ok(()) }
 }
 
-/// Admits a stream if there is memory for it. Hundreds of streams take more than their session.
+/// Admits a stream if there is memory for it. Hundreds of streams take more memory than their session does.
 pub(super) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<StreamKind, Rejection> {
     if cx.sessions.has_memory_for(kind.memory(), 100) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
 }

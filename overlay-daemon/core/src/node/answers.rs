@@ -1,4 +1,7 @@
-//! Answers publishers, in the order of their messages.
+//! Sends the answers to published messages.
+//!
+//! A client matches answers to messages by their order. So if message 1 still waits for a peer's confirmation, the
+//! rejection of message 2 waits too. The stream's `Publisher` keeps the queue, and this module sends from its front.
 
 use bytes::Bytes;
 
@@ -8,8 +11,9 @@ use super::session_state::StreamKind;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::status::{Reason, Rejection};
 
-/// Answers the messages of a client of version 1 that no peer has confirmed yet: before a stream gets another
-/// number, such a client expects the answers to all complete messages.
+/// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the records.
+///
+/// Such a client expects the answers to all complete messages before a renewal gives the stream a new `corr_id`.
 pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
     if cx.sessions.get(id).is_none_or(|state| state.version1().is_none()) {
         return;
@@ -22,12 +26,10 @@ pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
     }
 }
 
-/// Sends the answers of a publisher that wait for no earlier one.
+/// Sends a publish stream's answers, up to the first message that is still unconfirmed.
 pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
-    let Some(tenant) = cx.sessions.get(id).and_then(|state| state.protocol.stream(corr_id)).map(|s| s.tenant) else {
-        return;
-    };
-    let request = Frame::new(Flags::REQ, AppProto::PUBSUB, tenant, corr_id, Bytes::new());
+    let Some(stream) = cx.sessions.stream(id, corr_id) else { return };
+    let request = Frame::new(Flags::REQ, AppProto::PUBSUB, stream.tenant, corr_id, Bytes::new());
     while let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id)
         && let Some(answer) = publisher.poll_answer()
     {
@@ -41,12 +43,13 @@ pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
     }
 }
 
-/// Rejects a message of a publish stream, after the answers to earlier ones.
+/// Rejects a message, after the answers to earlier messages. Closes the session if too many answers are queued.
 pub(super) fn reject_message(cx: &mut Context, id: SessionId, corr_id: u64, rejection: Rejection) {
-    if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id)
-        && !publisher.handle_rejected(rejection)
-    {
-        cx.sessions.close(id, Some(Reason::Overflow));
+    if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
+        publisher.handle_rejected(rejection);
+        if publisher.has_too_many_answers() {
+            cx.sessions.close(id, Some(Reason::Overflow));
+        }
     }
     send_answers(cx, id, corr_id);
 }

@@ -1,4 +1,6 @@
-//! What every part of the node works with: the configuration, the sessions, and the engines of gossip and values.
+//! The state that all parts of the node share: the configuration, the sessions, and the gossip and value engines.
+//!
+//! The parts take it as the parameter `cx`, so that each can borrow it alongside its own state.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +9,11 @@ use super::session_state::{SessionKind, SessionState, StreamKind};
 use super::sessions::SessionTable;
 use crate::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use crate::control::DaemonHello;
-use crate::gossip::Engine;
+use crate::gossip;
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId, TenantId};
 use crate::readiness::Shedding;
 use crate::record::LEASES_SINCE;
-use crate::session::Stream;
 use crate::time::Millis;
 use crate::transfer::Purpose;
 use crate::values;
@@ -23,11 +24,12 @@ pub(super) struct Context {
     /// The configured peers.
     pub(super) peers: PeerTable,
     pub(super) identity: SpiffeId,
-    /// What this daemon says about itself.
+    /// How this daemon introduces itself in HELLO.
     pub(super) hello: DaemonHello,
     pub(super) sessions: SessionTable,
-    pub(super) engine: Engine,
+    pub(super) gossip: gossip::Engine,
     pub(super) values: values::Engine,
+    /// Whether writes are rejected because of overload, and why.
     pub(super) shedding: Shedding,
     pub(super) is_draining: bool,
 }
@@ -36,15 +38,17 @@ impl Context {
     pub(super) fn new(
         config: DaemonConfig,
         peers: &PeersConfig,
-        (identity, incarnation): (SpiffeId, Incarnation),
+        identity: SpiffeId,
+        incarnation: Incarnation,
         now: Millis,
     ) -> Self {
         let name = peers.name.as_str().into();
-        let names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
-        let mut engine = Engine::new(incarnation, name, config.gossip.clone(), &config.overlay.tenants, names, now);
-        engine.handle_newcomers(&peers.newcomers, now);
+        let peer_names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
+        let mut gossip =
+            gossip::Engine::new(incarnation, name, config.gossip.clone(), &config.overlay.tenants, peer_names, now);
+        gossip.handle_newcomers(&peers.newcomers, now);
         Self {
-            engine,
+            gossip,
             values: values::Engine::new(incarnation, config.value_limits(), &config.overlay.tenants),
             peers: PeerTable::new(&peers.peers),
             identity,
@@ -56,7 +60,7 @@ impl Context {
         }
     }
 
-    /// The configured peer at the other end of a session, also before HELLO.
+    /// The configured peer at the other end of a session. Before HELLO, this is the peer that was dialed.
     pub(super) fn peer_of(&self, id: SessionId) -> Option<PeerIndex> {
         let state = self.sessions.get(id)?;
         state.peer().map_or(state.dialed, |peer| peer.index)
@@ -64,10 +68,12 @@ impl Context {
 
     /// Whether a session has a gossip stream in each direction, of the same tenant.
     pub(super) fn is_exchanging(&self, id: SessionId, state: &SessionState) -> bool {
-        let Some(peer) = state.peer().filter(|_| !self.sessions.is_closing(id)) else { return false };
-        let mut streams = state.protocol.streams();
-        streams
-            .any(|(_, stream)| matches!(stream.kind, StreamKind::GossipIn) && peer.streams.contains_key(&stream.tenant))
+        let Some(peer) = state.peer() else { return false };
+        if self.sessions.is_closing(id) {
+            return false;
+        }
+        let mut inbound = state.protocol.streams().filter(|(_, stream)| matches!(stream.kind, StreamKind::GossipIn));
+        inbound.any(|(_, stream)| peer.streams.contains_key(&stream.tenant))
     }
 
     /// Whether messages can be exchanged with a configured peer.
@@ -84,19 +90,20 @@ impl Context {
         missing
     }
 
-    /// Whether a configured peer has this identity and may connect once more. Each may have two
-    /// sessions besides that for transfers, since it dials again before the old one is closed.
+    /// Whether a configured peer has this identity and may open another session.
+    ///
+    /// Each peer may have two sessions besides its transfer session, because it may redial before its old session is
+    /// closed.
     pub(super) fn expects_peer(&self, identity: &SpiffeId) -> bool {
-        let max = 2 * self.peers.iter().filter(|(_, peer)| peer.identity.covers(identity)).count();
-        let is_theirs = |principal: &Principal| matches!(principal, Principal::Certificate(own) if own == identity);
-        max > 0
-            && self
-                .sessions
-                .iter()
-                .filter(|(_, state)| is_theirs(&state.principal) && state.kind != SessionKind::Transfers)
-                .take(max)
-                .count()
-                < max
+        let max_sessions = 2 * self.peers.iter().filter(|(_, peer)| peer.identity.covers(identity)).count();
+        if max_sessions == 0 {
+            return false;
+        }
+        let has_identity =
+            |state: &SessionState| matches!(&state.principal, Principal::Certificate(own) if own == identity);
+        let sessions =
+            self.sessions.iter().filter(|(_, state)| has_identity(state) && state.kind != SessionKind::Transfers);
+        sessions.take(max_sessions).count() < max_sessions
     }
 
     /// Whether a configured peer has a session.
@@ -104,14 +111,12 @@ impl Context {
         self.sessions.peers().any(|(id, _, peer)| peer.index == Some(index) && !self.sessions.is_closing(id))
     }
 
-    /// Whether a peer's token was accepted for this tenant.
+    /// Whether a peer has an inbound gossip stream for the tenant, which proves that its token covers the tenant.
     pub(super) fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
-        let accepts =
-            |stream: &Stream<StreamKind>| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn);
-        self.sessions.get(id).is_some_and(|state| state.protocol.streams().any(|(_, stream)| accepts(stream)))
+        self.sessions.get(id).is_some_and(|state| state.has_inbound_gossip(tenant))
     }
 
-    /// The purpose of a stream that is the link to a peer.
+    /// Describes a link for the object engine. A link is the stream that carries objects to and from the peer `daemon`.
     pub(super) fn link_to(&self, daemon: Incarnation) -> Purpose {
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
         let knows_leases =

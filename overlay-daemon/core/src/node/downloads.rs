@@ -1,12 +1,14 @@
 //! Backpressure for the clients that read objects.
 //!
-//! A reader asks for up to 1 MiB of pieces at once, and the engine of objects sends whatever it is asked for. A hundred
-//! slow readers would so fill the memory budget, and refusing them would make reads fail before writes (I-6).
+//! A client reads an object in *pieces* of 64 KiB, and asks for up to 1 MiB at once. The object engine sends every
+//! piece that it is asked for. A hundred slow readers would fill the memory budget that way, and refusing them would
+//! make reads fail before writes (I-6).
 //!
-//! So requests for pieces wait here, and reach the engine only when there is memory for the answer. Readers share a part
-//! of the memory that is free below the shed threshold. When that is short, they take turns with one piece each.
+//! So requests for pieces wait here, and reach the engine only when there is memory for the answer. Readers share a
+//! part of the free memory below the *shed threshold*, at which the daemon starts to reject writes. When memory is
+//! short, readers take turns with one piece each.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use super::context::Context;
@@ -17,7 +19,7 @@ use crate::transfer::{Event, StreamId, to_ranges};
 
 const BEYOND_WINDOW: Rejection = Rejection::new(Status::BadRequest, "a reader may wait for at most 16 pieces");
 
-/// What a piece may take of the budget: while it is sent, TLS has an encrypted copy.
+/// The memory that a piece may take. While the piece is sent, TLS holds an encrypted copy.
 const PIECE_COST: u64 = 2 * PIECE_BYTES;
 /// While writes are shed, readers still get a sixteenth of the working memory.
 const RESERVE_DIVISOR: u64 = 16;
@@ -28,16 +30,16 @@ const MAX_UNSENT_BYTES: u64 = WINDOW_PIECES as u64 * PIECE_BYTES;
 #[derive(Debug)]
 struct Download {
     name: ObjectName,
-    /// The pieces that the client has asked for, and of which the engine does not know yet.
+    /// The pieces that the client has asked for, and that were not yet requested from the engine.
     wanted: VecDeque<u32>,
     /// How many pieces the engine was asked for, and has not sent.
     requested: u32,
-    /// The round in which the engine was last asked.
+    /// The last round in which this reader was granted a piece.
     served_in: u64,
 }
 
 impl Download {
-    /// Whether its client has received all pieces that the engine was asked for.
+    /// Whether no piece is on its way to the client. `unsent_bytes` is the backlog of the client's session.
     fn is_idle(&self, unsent_bytes: u64) -> bool {
         self.requested == 0 && unsent_bytes < PIECE_BYTES
     }
@@ -45,26 +47,26 @@ impl Download {
 
 /// The memory that readers may take in one round.
 struct Allowance {
-    /// What readers have taken, with the pieces that the engine has yet to send.
+    /// Bytes that readers use, including the pieces that the engine has yet to send.
     taken: u64,
-    /// What is free below the shed threshold if readers take nothing.
+    /// Bytes below the shed threshold that are available to all readers together.
     below_shedding: u64,
-    /// What is free in all if readers take nothing.
+    /// Bytes below the memory limit that are available to all readers together.
     below_limit: u64,
-    /// How many more readers get a piece even above the shed threshold. Only the number of busy readers counts for
-    /// that, so a few slow ones with a full window can't block the others.
+    /// How many more readers get a piece even above the shed threshold. This reserve counts readers and not bytes, so
+    /// that a few slow readers with a full window can't block the others.
     spare_readers: u64,
 }
 
 impl Allowance {
-    /// Takes the memory for the next piece of an idle reader.
+    /// Takes the memory for the next piece of an idle reader. Returns false if there is not enough.
     fn take_first_piece(&mut self) -> bool {
         let limit = if self.spare_readers > 0 { self.below_limit } else { self.below_shedding / 4 * 3 };
         self.spare_readers = self.spare_readers.saturating_sub(1);
         self.take_within(limit)
     }
 
-    /// Takes the memory for a further piece of a busy reader.
+    /// Takes the memory for a further piece of a busy reader. Its limit is lower, so idle readers have priority.
     fn take_read_ahead(&mut self) -> bool {
         self.take_within(self.below_shedding / 2)
     }
@@ -82,6 +84,7 @@ impl Allowance {
 #[derive(Debug, Default)]
 pub(super) struct Downloads {
     streams: BTreeMap<StreamId, Download>,
+    /// Counts the calls of [`Self::poll_reads`] in which a reader was waiting.
     round: u64,
 }
 
@@ -111,7 +114,7 @@ impl Downloads {
         Ok(())
     }
 
-    /// The engine has sent a record on a stream. After a reader's offer, each of its records is a piece.
+    /// Notes that the engine has sent a record. On a download, every record after the initial offer is a piece.
     pub(super) fn handle_sent(&mut self, stream: StreamId) {
         if let Some(download) = self.streams.get_mut(&stream) {
             download.requested = download.requested.saturating_sub(1);
@@ -119,14 +122,21 @@ impl Downloads {
     }
 
     fn allowance(&self, cx: &Context) -> Allowance {
-        let sessions: BTreeSet<SessionId> = self.streams.keys().map(|stream| SessionId(stream.session)).collect();
-        let unsent: u64 = sessions.into_iter().map(|id| cx.sessions.unsent_bytes(id)).sum();
+        let mut unsent = 0;
         let mut requested = 0;
         let mut busy_readers = 0;
+        let mut previous_session = None;
         for (stream, download) in &self.streams {
+            // Count each session's backlog once. The streams are ordered by session.
+            let session_unsent = cx.sessions.unsent_bytes(SessionId(stream.session));
+            if previous_session != Some(stream.session) {
+                previous_session = Some(stream.session);
+                unsent += session_unsent;
+            }
             requested += u64::from(download.requested);
-            busy_readers += u64::from(!download.is_idle(cx.sessions.unsent_bytes(SessionId(stream.session))));
+            busy_readers += u64::from(!download.is_idle(session_unsent));
         }
+
         let limit = cx.sessions.memory_limit();
         let shed_at = limit / 100 * u64::from(cx.config.readiness.shed_at_percent);
         let used_by_others = cx.sessions.memory_used().saturating_sub(unsent);
@@ -138,7 +148,7 @@ impl Downloads {
         }
     }
 
-    /// The requests for pieces for which there is memory now.
+    /// Grants the available memory to waiting readers, and returns their requests for the engine.
     pub(super) fn poll_reads(&mut self, cx: &Context) -> Vec<Event> {
         if self.streams.values().all(|download| download.wanted.is_empty()) {
             return Vec::new();

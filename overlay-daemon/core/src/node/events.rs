@@ -1,4 +1,4 @@
-//! What the node exchanges with the shell around it.
+//! The inputs and outputs of the node. The *shell* is the code that owns the sockets and drives the node.
 
 use std::time::Duration;
 
@@ -23,14 +23,13 @@ pub struct NewSession {
     pub principal: Principal,
     /// The configured peer that was dialed, if this daemon dialed.
     pub dialed_peer: Option<PeerIndex>,
-    /// Whether it was dialed for [`Output::DialTransfers`].
+    /// Whether the connection was dialed in response to [`Output::DialTransfers`].
     pub is_for_transfers: bool,
     /// None for the Unix socket.
     pub transport: Option<Transport>,
     /// The key exchange's name in reports: `hybrid`, `classical` or `none`.
     pub key_exchange: &'static str,
-    /// When HELLO must be answered. It counts from the connection's first moment, so the TLS handshake
-    /// has used some of the time.
+    /// The deadline for the answer to HELLO. The timeout starts with the connection, so it includes the TLS handshake.
     pub handshake_deadline: Millis,
 }
 
@@ -48,7 +47,7 @@ impl NewSession {
         }
     }
 
-    /// Bytes that the transport buffers in this process: QUIC's windows. TCP's are the kernel's.
+    /// Bytes that the transport buffers in this process. QUIC's windows count, but TCP's buffers are in the kernel.
     pub(super) fn transport_bytes(&self) -> u64 {
         match self.transport {
             Some(Transport::Quic) => QUIC_BYTES,
@@ -73,28 +72,28 @@ impl From<Time> for Arrival {
     }
 }
 
-/// The frames of gossip streams since the start, for messages and for values.
+/// Counters of the frames on gossip streams, which carry messages and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipFrames {
-    /// Those that were queued for peers.
+    /// Frames that were queued for peers.
     pub sent: u64,
-    /// Those that came from peers.
+    /// Frames that were received from peers.
     pub received: u64,
 }
 
 /// Something that the shell must do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Close a connection, after its writer has sent what it was given.
+    /// Close a connection, after its writer has sent the current batch.
     Close(SessionId),
     /// Note whether a configured peer has a session.
     PeerStatus {
         /// The peer.
         peer: PeerIndex,
-        /// Whether it has one.
+        /// Whether the peer has a session.
         connected: bool,
     },
-    /// Dial a second session with a peer, for objects, unless that is being done.
+    /// Dial a second session with a peer, for objects, unless such a dial is in progress.
     DialTransfers(PeerIndex),
     /// Log that messages can be exchanged with a peer again, or for the first time.
     PeerReady(PeerIndex),
@@ -105,16 +104,16 @@ pub enum Output {
         /// What is wrong.
         problem: PeerProblem,
     },
-    /// Log that a daemon takes this one for its peer, but isn't configured here.
+    /// Log that another daemon tries to gossip with this daemon, but is not in the peers file.
     UnlistedDaemon {
-        /// The name that it gave itself.
+        /// The name in the other daemon's HELLO.
         name: String,
-        /// Its identity.
+        /// The identity in its certificate.
         identity: String,
-        /// It has done that for longer than scaling takes.
+        /// Whether the attempts have lasted too long to be explained by scaling.
         has_lasted: bool,
     },
-    /// Log that the daemon is current again, or why it is not.
+    /// Log why the daemon may be missing data, or with None, that it is current again.
     Current(Option<Cause>),
     /// Record the latency of a request, which has ended just now.
     RequestEnded {

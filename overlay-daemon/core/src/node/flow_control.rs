@@ -1,5 +1,10 @@
-//! How fast a session may go: the window that ACK_REQ asks for, and the limits for useless frames and for
-//! gossip.
+//! Limits how fast the other end of a session may send.
+//!
+//! | Traffic | Mechanism |
+//! | --- | --- |
+//! | Frames with the flag ACK_REQ | The answer grants a window of bytes. |
+//! | A peer's gossip | Above a rate limit, the daemon pauses reading. |
+//! | *Useless* frames, which cost work and carry no data: see [`crate::flood`] | The daemon pauses reading, and finally closes the session. |
 
 use bytes::Bytes;
 
@@ -13,10 +18,12 @@ use crate::record::Record;
 use crate::status::{Rejection, Status};
 use crate::time::Millis;
 
-/// Pauses reading from a peer that sends too much gossip. This drops no message and closes no session. A record of
-/// values is None.
+/// Counts a gossip record, and pauses reading if the peer exceeds its rate. This drops no message and closes no
+/// session. `record` is None for a record of the value engine.
 pub(super) fn limit_gossip(cx: &mut Context, id: SessionId, record: Option<&Record>, now: Millis) {
-    if cx.sessions.get_mut(id).is_some_and(|state| !state.limits.admit_gossip(record, now)) {
+    let Some(state) = cx.sessions.get_mut(id) else { return };
+    let is_within_limit = state.limits.admit_gossip(record, now);
+    if !is_within_limit {
         cx.sessions.output(Output::PauseReading(id, now.after(PAUSE_MS)));
     }
 }
@@ -26,10 +33,13 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     if !request.flags.has(Flags::ACK_REQ) {
         return;
     }
-    let stream = cx.sessions.get(id).and_then(|state| state.protocol.stream(request.corr_id));
-    let buffered = match stream.filter(|stream| !stream.opened_here).map(|stream| &stream.kind) {
-        Some(StreamKind::Publish { upload: Upload::Open { received, .. }, .. }) => *received,
-        Some(StreamKind::Publish { .. } | StreamKind::GossipIn) => 0,
+    let Some(stream) = cx.sessions.stream(id, request.corr_id) else { return };
+    if stream.opened_here {
+        return;
+    }
+    let buffered = match &stream.kind {
+        StreamKind::Publish { upload: Upload::Open(upload), .. } => upload.received_bytes,
+        StreamKind::Publish { .. } | StreamKind::GossipIn => 0,
         _ => return,
     };
     let window = u32::try_from(MAX_MESSAGE_BYTES.saturating_sub(buffered)).unwrap_or(u32::MAX);

@@ -1,4 +1,8 @@
-//! Where each frame of a session goes.
+//! Dispatches incoming frames.
+//!
+//! The session's protocol state machine first validates a frame, and turns it into an [`Event`]. The event selects the
+//! handler. For example, a START goes to `start`, and the later frames of a publish stream go to `publishing`. Flow
+//! control runs last, because the handler decides whether the frame counts as [useless](crate::flood).
 
 use bytes::Bytes;
 
@@ -9,17 +13,17 @@ use super::session_state::{ClientRecords, SessionKind, SessionState, StreamKind}
 use super::{Node, admission, answers, flow_control, uploads};
 use crate::control::{DaemonHello, Hello, HelloReply};
 use crate::frame::{AppProto, Flags, Frame};
+use crate::gossip::LinkId;
 use crate::grant::Grant;
 use crate::record::version1::Received;
 use crate::record::{COUNTS_SINCE, ENVELOPES_SINCE, Record};
-use crate::session::Event;
-use crate::session::State;
+use crate::session::{Event, State};
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::values;
 
 impl Node {
-    /// A frame arrived. `token` is the verified capability token of a START.
+    /// Handles a frame. If the frame is a START, `token` is the result of verifying its capability token.
     pub fn handle_frame(
         &mut self,
         id: SessionId,
@@ -31,11 +35,11 @@ impl Node {
         let time = arrival.time;
         let header = frame.header();
         let Some(event) = self.process_frame(id, frame, &header, time) else { return };
-        // Every frame of a peer is a heartbeat, also that of a renewal. A record counts where it is handled.
+        // Every frame from a peer counts as a heartbeat, even a renewal. Gossip records are counted by their handlers.
         if !matches!(event, Event::Request(_))
             && let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer)
         {
-            self.cx.engine.handle_activity(peer.link, time.now);
+            self.cx.gossip.handle_activity(peer.link, time.now);
         }
         match event {
             Event::Ignored => self.cx.sessions.count_useless(id, 1),
@@ -70,8 +74,7 @@ impl Node {
         flow_control::check_flood(&mut self.cx, id, time.now);
     }
 
-    /// A frame arrived whose payload could not be decompressed, and is missing. The frame is rejected,
-    /// and with it the upload that it belongs to.
+    /// Handles a frame whose payload could not be decompressed. Rejects the frame, and any upload that it is part of.
     pub fn handle_corrupt_payload(&mut self, id: SessionId, frame: Frame, rejection: &Rejection, time: Time) {
         let header = frame.header();
         match self.process_frame(id, frame, &header, time) {
@@ -96,7 +99,8 @@ impl Node {
         flow_control::check_flood(&mut self.cx, id, time.now);
     }
 
-    /// What a frame means in its session. An illegal one is rejected here.
+    /// Runs a frame through the session's protocol state machine. Returns None if the session is closing, or if the
+    /// frame is illegal and has been rejected.
     fn process_frame(&mut self, id: SessionId, frame: Frame, header: &Frame, time: Time) -> Option<Event> {
         let state = self.cx.sessions.open_mut(id)?;
         let was_handshake = state.protocol.state() == State::Handshake;
@@ -109,7 +113,8 @@ impl Node {
                 Some(event)
             }
             Err(rejection) => {
-                // END must not close another, open stream of the same number.
+                // A rejected START is answered with END, unless that would close an open stream with the same
+                // `corr_id`.
                 let is_new = state.protocol.stream(header.corr_id).is_none();
                 self.cx.sessions.reject(id, header, &rejection, is_new && header.flags.has(Flags::START));
                 if was_handshake {
@@ -131,6 +136,7 @@ impl Node {
         }
     }
 
+    /// Establishes the session, or sends the rejection that admission has stored for it.
     fn answer_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, time: Time) {
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
         if let Some(rejection) = state.rejection.clone() {
@@ -157,9 +163,9 @@ impl Node {
         }
     }
 
-    /// A frame of an open stream.
+    /// Dispatches a frame of an open stream by the stream's kind.
     fn handle_request(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
-        let stream = self.cx.sessions.get(id).and_then(|state| state.protocol.stream(frame.corr_id));
+        let stream = self.cx.sessions.stream(id, frame.corr_id);
         match stream.map(|stream| &stream.kind) {
             Some(StreamKind::Publish { .. }) => self.handle_publish(id, frame, arrival),
             Some(StreamKind::Objects) => self.handle_object_request(id, frame, arrival),
@@ -173,37 +179,50 @@ impl Node {
         }
     }
 
-    /// A gossip record of a peer.
+    /// Dispatches a record from a peer's gossip stream, which carries both values and messages.
     fn handle_gossip(&mut self, id: SessionId, frame: Frame, time: Time) {
-        let peer = self.cx.sessions.get(id).and_then(|state| state.peer());
-        let Some((link, version)) = peer.map(|peer| (peer.link, peer.records)) else { return };
+        let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer) else { return };
+        let link = peer.link;
+        let version = peer.records;
         self.cx.sessions.gossip_frames.received += 1;
         if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
-            flow_control::limit_gossip(&mut self.cx, id, None, time.now);
-            self.cx.engine.handle_activity(link, time.now);
-            if !self.cx.values.handle_record(link, frame.tenant, &frame.payload, time) {
-                self.cx.sessions.count_rejection(Reason::Protocol);
-                self.cx.sessions.count_useless(id, 1);
-            }
-            return self.update_other_memory();
+            self.handle_value_record(id, link, &frame, time);
+        } else if version < ENVELOPES_SINCE {
+            self.handle_version1_record(id, link, &frame, time);
+        } else {
+            self.handle_gossip_record(id, link, &frame, time);
         }
-        // A copy: the engine keeps messages as they came, and a slice would keep the whole read buffer.
-        let payload = Bytes::copy_from_slice(&frame.payload);
-        if version < ENVELOPES_SINCE {
-            // Its PRUNE has no counterpart.
-            let Some(received) = Received::decode(payload, frame.tenant) else { return };
-            received
-                .record()
-                .into_iter()
-                .for_each(|record| flow_control::limit_gossip(&mut self.cx, id, Some(record), time.now));
-            let result =
-                self.cx.engine.handle_version1_record(link, frame.tenant, &received, time, &mut self.cx.sessions);
-            return self.finish_gossip(result, time.now);
+    }
+
+    fn handle_value_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
+        flow_control::limit_gossip(&mut self.cx, id, None, time.now);
+        self.cx.gossip.handle_activity(link, time.now);
+        let is_valid = self.cx.values.handle_record(link, frame.tenant, &frame.payload, time);
+        if !is_valid {
+            self.cx.sessions.count_rejection(Reason::Protocol);
+            self.cx.sessions.count_useless(id, 1);
         }
+        self.update_other_memory();
+    }
+
+    fn handle_version1_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
+        // A record that can't be translated is not an error: version 1 has a PRUNE without a current counterpart.
+        let Some(received) = Received::decode(copy_payload(frame), frame.tenant) else { return };
+        if let Some(record) = received.record() {
+            flow_control::limit_gossip(&mut self.cx, id, Some(record), time.now);
+        }
+        let result = self.cx.gossip.handle_version1_record(link, frame.tenant, &received, time, &mut self.cx.sessions);
+        self.finish_gossip(result, time.now);
+    }
+
+    fn handle_gossip_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
+        let payload = copy_payload(frame);
         let Some(record) = Record::decode(payload.clone()) else {
             self.cx.sessions.count_rejection(Reason::Protocol);
             return self.cx.sessions.count_useless(id, 1);
         };
+
+        // A page of the peer's log can contain messages of other tenants. The peer must be authorized for all of them.
         if let Record::LogPage(page) = &record
             && page.frames.iter().any(|frame| !self.cx.accepts_gossip(id, frame.tenant))
         {
@@ -211,9 +230,9 @@ impl Node {
         }
         flow_control::limit_gossip(&mut self.cx, id, Some(&record), time.now);
         if record == Record::DialTransfers {
-            return self.transfers.want();
+            return self.transfers.enable();
         }
-        let result = self.cx.engine.handle_record(link, frame.tenant, record, payload, time.now, &mut self.cx.sessions);
+        let result = self.cx.gossip.handle_record(link, frame.tenant, record, payload, time.now, &mut self.cx.sessions);
         self.finish_gossip(result, time.now);
     }
 
@@ -225,13 +244,23 @@ impl Node {
         self.handle_gossip_output(now);
     }
 
-    /// HELLO was exchanged, and the other end may be a daemon.
+    /// Registers a session after HELLO. `daemon` is None unless the other end has introduced itself as a daemon.
     fn handle_daemon_hello(&mut self, id: SessionId, daemon: Option<DaemonHello>, time: Time) {
-        if self.cx.sessions.get(id).is_none_or(|state| state.kind != SessionKind::Transfers) {
+        let is_for_transfers = self.cx.sessions.get(id).is_some_and(|state| state.kind == SessionKind::Transfers);
+        if is_for_transfers {
+            let Some(daemon) = daemon else { return self.cx.sessions.close(id, None) };
+            let is_attached = self.transfers.attach_transfers(&mut self.cx, id, daemon.incarnation);
+            if !is_attached {
+                self.cx.sessions.close(id, None);
+            }
+        } else {
             self.peering.handle_peer_hello(&mut self.cx, id, daemon, time);
             self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
-        } else if !daemon.is_some_and(|daemon| self.transfers.attach_transfers(&mut self.cx, id, daemon.incarnation)) {
-            self.cx.sessions.close(id, None);
         }
     }
+}
+
+/// Copies a payload for the gossip engine. The engine stores messages, and a slice would pin the whole read buffer.
+fn copy_payload(frame: &Frame) -> Bytes {
+    Bytes::copy_from_slice(&frame.payload)
 }

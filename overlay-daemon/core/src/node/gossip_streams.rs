@@ -1,5 +1,12 @@
-//! This daemon's gossip streams to its peers: opening them, going on with a new token without a break, and the delays
-//! after rejections.
+//! This daemon's outbound gossip streams: one for each peer and tenant.
+//!
+//! A stream ends when its token expires, but gossip must not pause then. So when the daemon gets a new token, it
+//! *renews* each stream. For example, to renew stream 3, it sends a START for stream 5 with the new token, and
+//! continues on stream 5 at once. If the peer accepts, the peer ends stream 3. If the peer rejects the token, the
+//! daemon returns to stream 3 and retries later.
+//!
+//! If a peer rejects a stream that is not a renewal, the session enters [`State::Backoff`], in which it opens no
+//! streams.
 
 use bytes::Bytes;
 
@@ -20,32 +27,34 @@ use crate::time::{Millis, Time};
 
 /// Milliseconds before a gossip stream is opened again after a rejection that isn't temporary. The peer
 /// may not have the keys of a new token yet.
-const REJECTED_MS: u64 = 10_000;
+const REJECTED_BACKOFF_MS: u64 = 10_000;
 /// Milliseconds for which no stream is opened at a peer while this daemon sheds writes.
 const SHEDDING_BACKOFF_MS: u64 = 1_000;
 
-/// Milliseconds that a peer's rejection asks to wait at least.
-fn wait_ms(rejection: &Frame) -> u64 {
+/// The minimum delay before a retry, after a peer has sent this rejection.
+fn retry_delay_ms(rejection: &Frame) -> u64 {
     let temporary = Status::ALL.iter().any(|status| status.retryable() && status.code() == rejection.code);
     if !temporary {
-        return REJECTED_MS;
+        return REJECTED_BACKOFF_MS;
     }
     parse::<ErrorBody>(&rejection.payload).and_then(|body| body.retry_after_ms).unwrap_or(0)
 }
 
-/// Tells the engines that a peer takes the records of a tenant, and may have missed earlier ones.
+/// Tells the engines that a peer now accepts the records of a tenant, and may have missed earlier records.
 fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
     let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
-    cx.engine.handle_tenant_up(peer.link, tenant, time.now);
+    cx.gossip.handle_tenant_up(peer.link, tenant, time.now);
     if peer.records >= COUNTS_SINCE {
         cx.values.handle_stream_up(peer.link, tenant, time);
     }
 }
 
+/// Opens and renews the streams. The streams themselves are stored in their sessions.
 #[derive(Debug)]
 pub(super) struct GossipStreams {
-    /// The capability tokens for them, and how often these were replaced.
+    /// The capability tokens that this daemon presents to its peers.
     tokens: PeerTokens,
+    /// Incremented whenever `tokens` changes. A stream of an older generation needs renewal.
     generation: u64,
     jitter: Jitter,
 }
@@ -55,14 +64,14 @@ impl GossipStreams {
         Self { tokens: PeerTokens::default(), generation: 0, jitter: Jitter::new(incarnation.0) }
     }
 
-    /// The token for peers of this version.
+    /// The token for peers that speak the current version of the records.
     pub(super) fn token(&self) -> &Bytes {
         &self.tokens.current
     }
 
-    /// A peer rejected a stream: no other is opened there for at least `asked_ms`. After too many
-    /// rejections in a row the session closes, and is dialed again.
-    pub(super) fn back_off(&mut self, cx: &mut Context, id: SessionId, asked_ms: u64, now: Millis) {
+    /// Backs off for at least `asked_ms` after a peer has rejected a stream. After too many rejections in a row, the
+    /// session is closed instead, and is dialed again.
+    fn back_off(&mut self, cx: &mut Context, id: SessionId, asked_ms: u64, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
         match state.limits.handle_rejection(state.protocol.state(), asked_ms, now, &mut self.jitter) {
             Some(delay_ms) => {
@@ -95,7 +104,7 @@ impl GossipStreams {
         let tokens = self.tokens.clone();
         let token_generation = self.generation;
         for tenant in cx.config.overlay.tenants.clone() {
-            // In Backoff none is opened. The end of the delay calls this again.
+            // No stream is opened during a backoff. This method is called again when the backoff ends.
             let active = cx.sessions.get_mut(id).filter(|state| state.protocol.state() == State::Active);
             let Some(state) = active else { return };
             let Some(peer) = state.peer() else { return };
@@ -116,7 +125,7 @@ impl GossipStreams {
         }
     }
 
-    /// A peer answered on a gossip stream that this daemon opened.
+    /// Handles a peer's response on an outbound gossip stream.
     pub(super) fn handle_gossip_response(
         &mut self,
         cx: &mut Context,
@@ -133,52 +142,87 @@ impl GossipStreams {
             _ => None,
         });
         let is_current = state.peer().is_some_and(|peer| peer.streams.get(&tenant) == Some(&corr_id));
-        match (response.code, response.flags.has(Flags::END), renews) {
-            // The end of a stream that another one has replaced.
-            (200, true, None) if !is_current => drop(state.protocol.close_stream(corr_id)),
-            (200, false, Some(_)) => self.handle_renewal_accepted(cx, health, id, corr_id),
-            (200, false, None) => {
-                state.limits.handle_success();
-                let Some(peer) = state.peer_mut() else { return };
-                if peer.streams.insert(tenant, corr_id).is_none() {
-                    tenant_up(cx, id, tenant, time);
-                    self.renew_gossip(cx, id);
-                    health.handle_gossip_accepted(cx, id);
-                }
+        let has_end = response.flags.has(Flags::END);
+        let is_accepted = response.code == 200 && !has_end;
+
+        if let Some(old) = renews {
+            if is_accepted {
+                self.handle_renewal_accepted(cx, health, id, corr_id);
+            } else {
+                self.handle_renewal_rejected(cx, health, id, response, old, time);
             }
-            // A rejected record. Gossip expects no answers.
-            (_, false, None) if is_current || response.code < Status::BadRequest.code() => {}
-            (_, _, Some(old)) => self.handle_renewal_rejected(cx, health, id, response, old, time),
-            (_, _, None) => {
-                state.protocol.close_stream(corr_id);
-                if is_current && let Some(peer) = state.peer_mut() {
-                    peer.streams.remove(&tenant);
-                }
-                if let Some(peer) = state.peer().filter(|_| is_foreign_tenant(response)) {
-                    cx.engine.handle_tenant_refused(peer.link, tenant, time.now);
-                }
-                self.back_off(cx, id, wait_ms(response), time.now);
-                self.note_rejection(cx, health, id, response);
-            }
+            return;
+        }
+
+        let ends_renewed_stream = response.code == 200 && has_end && !is_current;
+        // For example, the peer has rejected a single record. Gossip expects no answers, so this is ignored.
+        let stream_continues = !has_end && (is_current || response.code < Status::BadRequest.code());
+        if is_accepted {
+            self.handle_stream_accepted(cx, health, id, response, time);
+        } else if ends_renewed_stream {
+            state.protocol.close_stream(corr_id);
+        } else if !stream_continues {
+            self.handle_stream_rejected(cx, health, id, response, time);
         }
     }
 
-    /// A peer rejected a gossip stream, or ended it.
-    pub(super) fn note_rejection(
+    /// Starts to gossip on a new stream that the peer has accepted.
+    fn handle_stream_accepted(
+        &mut self,
+        cx: &mut Context,
+        health: &mut PeerHealthTable,
+        id: SessionId,
+        response: &Frame,
+        time: Time,
+    ) {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        state.limits.handle_success();
+        let Some(peer) = state.peer_mut() else { return };
+        let previous = peer.streams.insert(response.tenant, response.corr_id);
+        if previous.is_none() {
+            tenant_up(cx, id, response.tenant, time);
+            self.renew_gossip(cx, id); // the token may have changed since the START
+            health.handle_gossip_accepted(cx, id);
+        }
+    }
+
+    /// Closes a stream that the peer has rejected or ended, and backs off.
+    fn handle_stream_rejected(
         &mut self,
         cx: &mut Context,
         health: &mut PeerHealthTable,
         id: SessionId,
         rejection: &Frame,
+        time: Time,
     ) {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        let tenant = rejection.tenant;
+        state.protocol.close_stream(rejection.corr_id);
+        if let Some(peer) = state.peer_mut() {
+            if peer.streams.get(&tenant) == Some(&rejection.corr_id) {
+                peer.streams.remove(&tenant);
+            }
+            if is_foreign_tenant(rejection) {
+                cx.gossip.handle_tenant_refused(peer.link, tenant, time.now);
+            }
+        }
+        self.back_off(cx, id, retry_delay_ms(rejection), time.now);
+        self.note_rejection(cx, health, id, rejection);
+    }
+
+    /// Records a peer's rejection of a gossip stream as a problem with that peer.
+    fn note_rejection(&mut self, cx: &mut Context, health: &mut PeerHealthTable, id: SessionId, rejection: &Frame) {
         if let Some(peer) = cx.peer_of(id) {
             health.note_problem(cx, peer, PeerProblem::of_stream(rejection));
         }
     }
 
-    /// Opens the gossip streams that a peer has rejected without further delay: it probably accepts them now.
+    /// Ends a backoff early and reopens the rejected streams. Call it when the peer is likely to accept them now.
     pub(super) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
-        let Some(state) = cx.sessions.open_mut(id).filter(|_| !cx.shedding.is_on()) else { return };
+        if cx.shedding.is_on() {
+            return;
+        }
+        let Some(state) = cx.sessions.open_mut(id) else { return };
         if state.protocol.state() == State::Backoff {
             state.protocol.resume();
             cx.sessions.schedule(id);
@@ -192,14 +236,17 @@ impl GossipStreams {
     pub(super) fn renew_gossip(&mut self, cx: &mut Context, id: SessionId) {
         let tokens = self.tokens.clone();
         let token_generation = self.generation;
-        // In Backoff no stream is opened. The end of the delay calls this again.
-        let active = cx.sessions.open_mut(id).filter(|state| state.protocol.state() == State::Active);
-        let Some(peer) = active.and_then(|state| state.peer()).filter(|peer| peer.renew_at.is_none()) else { return };
+        let Some(state) = cx.sessions.open_mut(id) else { return };
+        let Some(peer) = state.peer() else { return };
+        // Wait during a backoff, and after a rejected renewal. This method is called again when either delay ends.
+        if state.protocol.state() != State::Active || peer.renew_at.is_some() {
+            return;
+        }
         let token = tokens.for_records(peer.records);
         let accepted: Vec<(TenantId, u64)> = peer.streams.iter().map(|(tenant, corr_id)| (*tenant, *corr_id)).collect();
         for (tenant, old) in accepted {
             let Some(state) = cx.sessions.get_mut(id) else { return };
-            // A renewal that isn't answered yet calls this again when it is.
+            // Skip a stream whose own renewal is unanswered. This method is called again when the peer accepts it.
             let is_outdated = matches!(
                 state.protocol.stream(old).map(|stream| &stream.kind),
                 Some(StreamKind::GossipOut { token_generation: used, renews: None }) if *used != token_generation
@@ -218,14 +265,8 @@ impl GossipStreams {
         }
     }
 
-    /// A peer accepted a renewal. The END of the old stream follows.
-    pub(super) fn handle_renewal_accepted(
-        &mut self,
-        cx: &mut Context,
-        health: &mut PeerHealthTable,
-        id: SessionId,
-        corr_id: u64,
-    ) {
+    /// Completes a renewal that the peer has accepted. The peer sends the END of the old stream next.
+    fn handle_renewal_accepted(&mut self, cx: &mut Context, health: &mut PeerHealthTable, id: SessionId, corr_id: u64) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
         state.limits.handle_success();
         let stream = state.protocol.stream_mut(corr_id);
@@ -236,9 +277,9 @@ impl GossipStreams {
         self.renew_gossip(cx, id); // the token may have changed again
     }
 
-    /// A peer rejected a renewal: the old stream goes on. What was sent on the new one was dropped, so
-    /// every message is announced again.
-    pub(super) fn handle_renewal_rejected(
+    /// Returns to the stream `old` after the peer has rejected its renewal. The peer has dropped the records that were
+    /// sent on the new stream, so every message is announced again.
+    fn handle_renewal_rejected(
         &mut self,
         cx: &mut Context,
         health: &mut PeerHealthTable,
@@ -255,16 +296,16 @@ impl GossipStreams {
         let Some(peer) = state.peer_mut() else { return };
         if is_open {
             peer.streams.insert(rejection.tenant, old);
-            peer.renew_at = Some(time.now.after(wait_ms(rejection).clamp(INITIAL_DELAY_MS, MAX_DELAY_MS)));
+            peer.renew_at = Some(time.now.after(retry_delay_ms(rejection).clamp(INITIAL_DELAY_MS, MAX_DELAY_MS)));
             tenant_up(cx, id, rejection.tenant, time);
         } else {
             // The old stream ended meanwhile: open another one.
             peer.streams.remove(&rejection.tenant);
-            self.back_off(cx, id, wait_ms(rejection), time.now);
+            self.back_off(cx, id, retry_delay_ms(rejection), time.now);
         }
     }
 
-    /// Repeats renewals that were rejected and have waited.
+    /// Retries the rejected renewals whose delay has passed.
     pub(super) fn retry_renewals(&mut self, cx: &mut Context, now: Millis) {
         for id in cx.sessions.linked() {
             let peer = cx.sessions.get_mut(id).and_then(|state| state.peer_mut());
@@ -275,6 +316,7 @@ impl GossipStreams {
         }
     }
 
+    /// Replaces the tokens. If they have changed, retries rejected streams and renews open streams.
     pub(super) fn set_tokens(&mut self, cx: &mut Context, tokens: PeerTokens) {
         if tokens != self.tokens {
             self.tokens = tokens;

@@ -1,6 +1,6 @@
-//! The state machine of one daemon: what each frame does, what is sent next, and when to look again.
+//! The state machine of one daemon. It handles incoming frames and timeouts, and decides which frames to send.
 //!
-//! It has no sockets and no clock. The shell around it calls:
+//! A [`Node`] has no sockets and no clock. The *shell*, which is the tokio code that owns both, calls:
 //!
 //! 1. The `handle_*` method for what happened: a connection has authenticated ([`Node::handle_open`]), a
 //!    frame arrived ([`Node::handle_frame`]), a writer has sent its batch ([`Node::handle_sent`]), or a
@@ -8,7 +8,7 @@
 //! 2. [`Node::handle_timeout`], when [`Node::poll_timeout`] is due.
 //! 3. [`Node::poll_transmit`] until it returns None. Each batch goes to its session's writer, which gets
 //!    the next one only after [`Node::handle_sent`].
-//! 4. [`Node::poll_output`] until it returns None, and does what it says.
+//! 4. [`Node::poll_output`] until it returns None. The shell carries out each [`Output`].
 //!
 //! ```
 //! use overlay_core::config::{DaemonConfig, KeyExchange, PeersConfig, Profile, Tls, Token, FORMAT};
@@ -44,21 +44,34 @@
 //! # }
 //! ```
 //!
-//! [`Node`] only passes each call on. The parts below own the state, and each uses only those before it:
+//! # Terms
 //!
-//! | Module | Decides |
+//! | Term | Meaning |
 //! | --- | --- |
-//! | `request_kind`, `request`, `start_request` | which kind a request is, and which rules apply to it |
-//! | `sessions`, `shares`, `context` | what is sent next, how much memory and quota are left, and what counts when a request ends |
-//! | `admission`, `flow_control` | whether a session, request or stream may start, and how fast a session may go |
-//! | `peer_health`, `gossip_streams` | whether messages can be exchanged with a peer, and if not, why |
-//! | `placement`, `peering`, `transfer_sessions` | which sessions are with peers, for gossip and for objects |
-//! | `topic_table`, `subscriptions` | who gets a message, now or when there is capacity |
-//! | `token_expiry`, `object_queue`, `downloads`, `streams` | what waits for [`crate::transfer`], and when and how a stream ends |
-//! | `publisher`, `answers`, `uploads`, `publishing` | when a message is complete, and when its publisher is answered |
+//! | session | An authenticated connection with a client or a peer. Its first request is HELLO. Parameters named `id` identify a session. |
+//! | stream | The frames of a session that share a `corr_id`, from the frame with the flag START to the frame with END. |
+//! | peer | Another daemon that the peers file lists. |
+//! | engine | A state machine for one kind of data: messages ([`crate::gossip`]), values ([`crate::values`]) or objects ([`crate::transfer`]). The node owns the first two. The shell runs the object engine on another thread. |
+//! | tick | The housekeeping that runs once a second. |
+//! | I-6, G-6, F6 | Rows of `tests/REQUIREMENTS.md` and `tests/ATTACKS.md`. |
 //!
-//! The methods of [`Node`] are here, and in `frames`, `start`, `value_streams`, `object_streams`, `pings`, `queries`
-//! and `report`.
+//! # Modules
+//!
+//! [`Node`] only delegates. The modules below own the state, and each row depends only on earlier rows:
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `request_kind`, `request`, `start_request` | the kinds of requests, and the rules for each kind |
+//! | `sessions`, `shares`, `context` | outboxes, and the accounting of memory and quotas |
+//! | `admission`, `flow_control` | whether a session, request or stream may start, and how fast a session may send |
+//! | `peer_health`, `gossip_streams` | whether messages can be exchanged with a peer, and if not, why |
+//! | `placement`, `peering`, `transfer_sessions` | the sessions with peers, for gossip and for objects |
+//! | `topic_table`, `subscriptions` | the delivery of messages to subscribers |
+//! | `token_expiry`, `object_queue`, `downloads`, `streams` | the input of the object engine, and the end of a stream |
+//! | `publisher`, `answers`, `uploads`, `publishing` | assembling a published message, and answering its publisher |
+//!
+//! The methods of [`Node`] are here, and in `frames`, `start`, `value_streams`, `object_streams`, `pings`, `timeouts`,
+//! `queries` and `report`.
 
 mod peer_problem;
 mod request_kind;
@@ -92,6 +105,7 @@ mod frames;
 mod start;
 mod value_streams;
 mod object_streams;
+mod timeouts;
 mod queries;
 mod report;
 
@@ -99,13 +113,14 @@ use std::collections::BTreeSet;
 
 use self::admission::{MAX_REJECTED_SESSIONS, OUT_OF_MEMORY};
 use self::context::Context;
-use self::peer_health::Ending;
+use self::peer_health::EndingSession;
 use self::peering::Peering;
 use self::pings::HeldPongs;
 use self::publishing::Publishing;
 use self::session_state::SessionState;
 use self::streams::Streams;
-use self::token_expiry::{EXPIRED, KEY_REMOVED};
+use self::subscriptions::ReviewTrigger;
+use self::token_expiry::KEY_REMOVED;
 use self::transfer_sessions::TransferSessions;
 use crate::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use crate::control::{Hello, USER_AGENT};
@@ -115,7 +130,7 @@ use crate::grant::{PeerTokens, TokenKey};
 use crate::identity::{Incarnation, SpiffeId};
 use crate::memory::{max_history_bytes, working_memory};
 use crate::readiness::{ReadinessReport, Shedding};
-use crate::session::{Role, Session, TimerAction, Timers};
+use crate::session::{Role, Session, Timers};
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::transfer::{Event, Naming};
@@ -127,14 +142,14 @@ pub use request_kind::Route;
 pub use sessions::BATCH_BYTES;
 pub use shares::ApplicationStats;
 
-/// What the shell has told the node, or was told by it.
+/// The latest facts that the node and the shell have reported to each other.
 #[derive(Debug, Default)]
 struct Observed {
     readiness: ReadinessReport,
     expiry: Option<CredentialExpiry>,
     /// Bytes of the shell's read buffers.
     reader_memory: u64,
-    /// Why the daemon was last reported not to be current.
+    /// The cause in the last [`Output::Current`]. None means that the daemon was current.
     cause: Option<Cause>,
 }
 
@@ -148,8 +163,8 @@ pub struct Node {
     publishing: Publishing,
     held_pongs: HeldPongs,
     observed: Observed,
-    /// When stalled uploads, removed peers and the like are looked for.
-    housekeeping_at: Millis,
+    /// When the next tick is due.
+    next_tick_at: Millis,
 }
 
 impl Node {
@@ -162,7 +177,7 @@ impl Node {
         incarnation: Incarnation,
         now: Millis,
     ) -> Self {
-        let cx = Context::new(config, peers, (identity, incarnation), now);
+        let cx = Context::new(config, peers, identity, incarnation, now);
         Self {
             peering: Peering::new(incarnation, &cx.peers),
             cx,
@@ -171,7 +186,7 @@ impl Node {
             held_pongs: HeldPongs::default(),
             transfers: TransferSessions::default(),
             observed: Observed::default(),
-            housekeeping_at: now.next_tick(),
+            next_tick_at: now.next_tick(),
         }
     }
 
@@ -179,7 +194,7 @@ impl Node {
     /// [`DaemonConfig::with_live_settings`].
     pub fn handle_config(&mut self, new: &DaemonConfig, now: Millis) {
         self.cx.config = self.cx.config.with_live_settings(new);
-        self.cx.engine.handle_config(&self.cx.config.gossip);
+        self.cx.gossip.handle_config(&self.cx.config.gossip);
         self.cx.sessions.handle_config(&self.cx.config, now);
         self.cx.values.handle_limits(self.cx.config.value_limits());
         self.update_other_memory();
@@ -191,7 +206,7 @@ impl Node {
     /// Sets the daemon's readiness, and whether it sheds writes.
     pub fn handle_readiness(&mut self, readiness: ReadinessReport, shedding: Shedding) {
         if readiness.is_stopping() {
-            self.cx.engine.handle_leaving();
+            self.cx.gossip.handle_leaving();
         }
         self.observed.readiness = readiness;
         self.cx.shedding = shedding;
@@ -203,17 +218,23 @@ impl Node {
         self.update_other_memory();
     }
 
-    /// Tells the sessions what objects, messages, values and read buffers leave of the memory budget.
+    /// Updates the session table's view of the memory that sessions don't own. Call it when that memory changes.
     fn update_other_memory(&mut self) {
         let budget = self.cx.config.overlay.memory_bytes;
+
+        // Stored objects and values shrink the budget. The remainder is the working memory.
         let limit = working_memory(budget, self.streams.objects.stats.memory_bytes, self.cx.values.stored_bytes());
-        self.cx.engine.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
-        let held = self.cx.engine.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
+        self.cx.gossip.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
+
+        // Messages, unfinished writes, queued events and read buffers share the working memory with the sessions.
+        let held = self.cx.gossip.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
         self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
     }
 
-    /// Adds a session. One that can't be admitted gets a rejection as the answer to its HELLO. If too
-    /// many already wait for that, this returns false, and the connection is to be closed.
+    /// Adds a session. Returns false if the shell must close the connection instead.
+    ///
+    /// A session that is not admitted normally stays open, so that the answer to its HELLO can give the reason. It is
+    /// closed at once if this daemon dialed it, or if too many rejected sessions are open already.
     pub fn handle_open(&mut self, id: SessionId, new: NewSession, now: Millis) -> bool {
         let rejection = admission::admit_session(&mut self.cx, &new, now).err();
         if let Some(rejection) = &rejection
@@ -226,15 +247,19 @@ impl Node {
         let idle_timeout_ms = self.cx.config.idle_timeout_ms(new.transport);
         let timers = Timers { handshake_deadline: new.handshake_deadline, idle_timeout_ms };
         let mut protocol = Session::new(role, timers, now);
+
+        // Only the dialer sends HELLO. On a transfer session it doesn't introduce itself as a daemon, or the peer would
+        // use the session for gossip.
         let daemon = (!new.is_for_transfers).then(|| self.cx.hello.clone());
         let hello = Hello { ua: Some(USER_AGENT.into()), daemon, records: None };
-        let hello = protocol.handle_connected(&hello, now);
+        let hello_frame = protocol.handle_connected(&hello, now);
+
         let transport_bytes = new.transport_bytes();
         let mut state = SessionState::new(protocol, new, &self.cx.config, now);
         state.rejection = rejection;
         self.cx.sessions.insert(id, state, self.cx.config.gossip.lane_depth_frames, transport_bytes);
-        if let Some(hello) = hello {
-            self.cx.sessions.push(id, hello);
+        if let Some(frame) = hello_frame {
+            self.cx.sessions.push(id, frame);
         }
         true
     }
@@ -253,8 +278,7 @@ impl Node {
         }
     }
 
-    /// The bytes of a session are not a frame, or there is no memory for the rest of it. The session is
-    /// rejected and closed.
+    /// Rejects and closes a session whose reader found invalid bytes, or had no memory for the rest of a frame.
     pub fn handle_framing_error(&mut self, id: SessionId, status: Status) {
         let rejection = match status {
             Status::Unavailable => OUT_OF_MEMORY,
@@ -264,7 +288,7 @@ impl Node {
         self.cx.sessions.reject_session(id, &rejection);
     }
 
-    /// A writer has sent its batch and is idle.
+    /// Handles a writer that has sent its batch, and refills the session's outbox.
     pub fn handle_sent(&mut self, id: SessionId, now: Millis) {
         self.cx.sessions.handle_sent(id, now);
         self.cx.values.handle_sent();
@@ -276,11 +300,12 @@ impl Node {
 
     /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`].
     pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
+        // The engines collect their output until now, so that it leaves in few frames.
         self.flush_values(now);
         self.pass_on_large_values();
-        self.cx.engine.flush(&mut self.cx.sessions);
-        if self.cx.is_draining && self.has_finished() {
-            self.cx.engine.leave(now, &mut self.cx.sessions);
+        self.cx.gossip.flush(&mut self.cx.sessions);
+        if self.cx.is_draining && self.has_finished_work() {
+            self.cx.gossip.leave(now, &mut self.cx.sessions);
         }
         self.cx.sessions.poll_transmit(now)
     }
@@ -288,79 +313,6 @@ impl Node {
     /// The next thing for the shell to do.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.cx.sessions.poll_output()
-    }
-
-    /// A deadline passed.
-    pub fn handle_timeout(&mut self, time: Time) {
-        let now = time.now;
-        while let Some(id) = self.cx.sessions.pop_due(now) {
-            self.handle_session_timeout(id, now);
-        }
-        let is_tick = now >= self.housekeeping_at;
-        if is_tick {
-            self.housekeeping_at = now.next_tick();
-            self.cx.sessions.handle_tick(self.streams.objects.stats.sent_bytes);
-            uploads::reject_stalled_uploads(&mut self.cx, now);
-            self.peering.streams.back_off_under_pressure(&mut self.cx, now);
-            admission::close_idle_under_pressure(&mut self.cx, now);
-            self.peering.close_removed_peers(&mut self.cx, now);
-            self.peering.streams.retry_renewals(&mut self.cx, now);
-            self.transfers.check_soon();
-        }
-        if is_tick || !self.cx.values.has_ticked() {
-            self.cx.values.tick(time);
-            self.pass_on_large_values();
-            if let Some(loaded) = self.cx.values.poll_loaded() {
-                self.streams.objects.push(loaded);
-            }
-            self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
-        }
-        self.transfers.maintain_transfers(&mut self.cx, self.peering.streams.token());
-        while let Some(stream) = self.streams.tokens.pop_expired(time) {
-            self.revoke(stream, &EXPIRED);
-        }
-        self.cx.engine.handle_timeout(now, &mut self.cx.sessions);
-        self.handle_gossip_output(now);
-        if is_tick {
-            self.streams.subscriptions.review_subscriptions(&mut self.cx, false, now);
-            self.release_pongs(now);
-        }
-        for id in self.streams.subscriptions.resume_subscriptions(&mut self.cx, now) {
-            self.release_pong(id, now);
-            self.streams.finish_subscriptions(&mut self.cx, id);
-        }
-    }
-
-    fn handle_session_timeout(&mut self, id: SessionId, now: Millis) {
-        let Some(state) = self.cx.sessions.get_mut(id) else { return };
-        match state.protocol.handle_timeout(now) {
-            Err(reason) => return self.peering.health.close_silent(&mut self.cx, id, reason),
-            Ok(TimerAction::Ping(frame)) => self.cx.sessions.push(id, frame),
-            Ok(TimerAction::Resume) => {
-                self.peering.streams.open_gossip(&mut self.cx, id);
-                self.peering.streams.renew_gossip(&mut self.cx, id);
-            }
-            Ok(TimerAction::OutOfStreamIds) => return self.cx.sessions.close_when_sent(id),
-            Ok(TimerAction::Nothing) => {}
-        }
-        self.cx.sessions.resume_sending(id);
-        self.cx.sessions.schedule(id);
-    }
-
-    /// When [`Self::handle_timeout`] has something to do next.
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<Millis> {
-        [
-            self.cx.sessions.poll_timeout(),
-            self.streams.tokens.poll_timeout(),
-            self.cx.engine.poll_timeout(),
-            self.streams.subscriptions.poll_timeout(),
-            (self.transfers.is_due() || !self.cx.values.has_ticked()).then_some(Millis(0)),
-            Some(self.housekeeping_at),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
     }
 
     /// Starts the drain: no new sessions and writes. Subscriptions end after the messages that are
@@ -374,16 +326,16 @@ impl Node {
         }
     }
 
-    /// Whether the drain is complete: every frame was sent, every message has its answer, objects and values are handed over, and
-    /// peers have the daemon's last word.
+    /// Whether the drain is complete: no work is left, and the gossip engine has announced that this daemon leaves.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.has_finished() && self.cx.engine.has_left()
+        self.has_finished_work() && self.cx.gossip.has_left()
     }
 
-    fn has_finished(&self) -> bool {
+    /// Whether every message is confirmed, every frame is sent, and objects and values are handed over to peers.
+    fn has_finished_work(&self) -> bool {
         let has_handed_over = self.cx.values.has_handed_over() && !self.streams.objects.stats.delays_drain;
-        self.cx.engine.unconfirmed() == 0 && self.cx.sessions.all_sent() && has_handed_over
+        self.cx.gossip.unconfirmed() == 0 && self.cx.sessions.all_sent() && has_handed_over
     }
 
     /// Closes every session, after the drain or when it takes too long.
@@ -391,23 +343,27 @@ impl Node {
         self.cx.sessions.close_all();
     }
 
-    /// Removes a session whose connection is gone, for this reason. It doesn't count if this daemon closed it.
+    /// Like [`Self::handle_closed`], but also reports the loss of a peer. `reason` is ignored if this daemon closed the
+    /// connection.
     pub fn handle_disconnected(&mut self, id: SessionId, reason: &str) {
-        let ending = Ending::of(&self.cx, id);
+        let ending = EndingSession::of(&self.cx, id);
         self.handle_closed(id);
         self.peering.health.note_ended(&mut self.cx, ending, reason);
     }
 
-    /// Replaces the list of peers. A session whose peer is now another daemon is closed. One whose peer
-    /// is no longer configured stays for as long as that peer may take to drain: it is probably
-    /// stopping, and what it still accepts must find its way out. A daemon that dialed before it was
-    /// configured here becomes a peer by the session that it has.
+    /// Replaces the list of peers, and updates the existing sessions:
+    ///
+    /// - If a peer's name is now configured as another daemon, its session is closed.
+    /// - If a peer is no longer configured, its session stays open for as long as a drain may take. The peer is
+    ///   probably stopping, and must still be able to forward the writes that it accepts.
+    /// - If a daemon dialed before it was configured here, its existing session becomes a peer session.
     pub fn handle_peers(&mut self, table: PeerTable, time: Time) {
         self.peering.replace_peers(&mut self.cx, table, time);
         self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
     }
 
-    /// Replaces this daemon's tokens for its peers. Open gossip streams are renewed with it, and rejected ones opened.
+    /// Replaces the tokens that this daemon presents to peers. Renews open gossip streams, and retries rejected
+    /// streams.
     pub fn handle_token(&mut self, tokens: impl Into<PeerTokens>) {
         self.peering.streams.set_tokens(&mut self.cx, tokens.into());
     }
@@ -426,42 +382,46 @@ impl Node {
         }
     }
 
-    /// Delivers and confirms what the gossip engine has ready.
+    /// Passes the gossip engine's output on to subscribers and publishers.
     fn handle_gossip_output(&mut self, now: Millis) {
         self.update_other_memory();
-        if self.cx.engine.poll_news() {
+
+        // The engine requires that subscriptions are reviewed before the next delivery.
+        if self.cx.gossip.poll_news() {
             self.cx.values.handle_gossip_news();
-            self.streams.subscriptions.review_subscriptions(&mut self.cx, true, now);
-            let cause = self.cx.engine.doubt().map(|doubt| doubt.cause);
-            if std::mem::replace(&mut self.observed.cause, cause) != cause {
+            self.streams.subscriptions.review_subscriptions(&mut self.cx, ReviewTrigger::GossipNews, now);
+            let cause = self.cx.gossip.doubt().map(|doubt| doubt.cause);
+            if cause != self.observed.cause {
+                self.observed.cause = cause;
                 self.cx.sessions.output(Output::Current(cause));
             }
         }
-        while let Some(delivery) = self.cx.engine.poll_delivery() {
+        while let Some(delivery) = self.cx.gossip.poll_delivery() {
             self.streams.subscriptions.deliver(&mut self.cx, &delivery);
         }
-        while let Some((message, confirmed)) = self.cx.engine.poll_confirmation() {
+        while let Some((message, confirmed)) = self.cx.gossip.poll_confirmation() {
             self.publishing.handle_confirmation(&mut self.cx, &mut self.streams, message, confirmed);
         }
     }
 
-    /// The engine of objects has found that no daemon has these.
+    /// Notifies the value engine of objects that no daemon has any more.
     pub fn handle_lost_objects(&mut self, lost: &[Naming], time: Time) {
         self.pass_on_large_values();
         self.cx.values.handle_lost_objects(lost, time);
     }
 
-    /// Tells the engine of objects which ones the values name.
+    /// Tells the object engine which objects are in use. A large value is stored as an object, and refers to it by
+    /// name.
     fn pass_on_large_values(&mut self) {
         for event in self.cx.values.poll_object_events() {
             self.streams.objects.push(event);
         }
         if self.cx.values.names_objects() {
-            self.transfers.want();
+            self.transfers.enable();
         }
     }
 
-    /// A configured peer could not be dialed.
+    /// Records that a configured peer could not be dialed.
     pub fn handle_dial_failed(&mut self, peer: PeerIndex, error: String) {
         self.peering.health.note_problem(&mut self.cx, peer, PeerProblem::Unreachable(error));
     }

@@ -1,4 +1,7 @@
-//! What has happened on the streams of objects, and waits for [`crate::transfer`].
+//! The queue of events for the object engine, [`crate::transfer`].
+//!
+//! That engine runs on another thread, and may fall behind. The queue therefore counts its bytes: in total for the
+//! memory budget, and by session, so that the caller can close a session that exceeds [`MAX_WAITING_BYTES`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,32 +9,41 @@ use super::events::SessionId;
 use crate::memory::FRAME_BYTES;
 use crate::transfer::{Event, ObjectStats, Peers, StreamId};
 
-/// Bytes of a session that may wait for the engine, or to be sent. Windows keep an honest one below; another is closed.
+/// The most bytes that a session may have in this queue, or in its outbox. A session that respects the flow control
+/// windows stays below this limit. A session that exceeds it is closed.
 pub(super) const MAX_WAITING_BYTES: u64 = 16 << 20;
-/// Events that the engine gets at once.
+/// The maximum number of events that the engine gets at once.
 const BATCH_EVENTS: usize = 64;
+/// The session number under which the node's own events are counted.
+const NO_SESSION: u64 = 0;
 
-/// What waits for the engine, and what that said last.
+/// The events that the engine has not taken yet.
 #[derive(Debug, Default)]
 pub(super) struct ObjectQueue {
     events: VecDeque<Event>,
     bytes: u64,
     bytes_of_session: BTreeMap<u64, u64>,
+    /// The last [`Event::Peers`] that was queued.
     peers: Option<Peers>,
+    /// The statistics that the engine reported last.
     pub(super) stats: ObjectStats,
 }
 
 impl ObjectQueue {
-    /// Returns the bytes that wait of the event's session.
+    /// Queues an event. Returns the total bytes that are now queued for the event's session.
     pub(super) fn push(&mut self, event: Event) -> u64 {
         let (session, cost) = cost(&event);
         self.events.push_back(event);
         self.bytes += cost;
-        *self.bytes_of_session.entry(session).and_modify(|bytes| *bytes += cost).or_insert(cost)
+        let session_bytes = self.bytes_of_session.entry(session).or_default();
+        *session_bytes += cost;
+        *session_bytes
     }
 
+    /// Notifies the engine if the summary of the peers has changed.
     pub(super) fn set_peers(&mut self, peers: Peers) {
-        if self.peers.replace(peers) != Some(peers) {
+        if self.peers != Some(peers) {
+            self.peers = Some(peers);
             self.push(Event::Peers(peers));
         }
     }
@@ -45,8 +57,12 @@ impl ObjectQueue {
         let event = self.events.pop_front()?;
         let (session, cost) = cost(&event);
         self.bytes -= cost;
-        let left = self.bytes_of_session.remove(&session).map(|bytes| bytes - cost);
-        self.bytes_of_session.extend(left.filter(|left| *left > 0).map(|left| (session, left)));
+        if let Some(session_bytes) = self.bytes_of_session.get_mut(&session) {
+            *session_bytes -= cost;
+            if *session_bytes == 0 {
+                self.bytes_of_session.remove(&session);
+            }
+        }
         Some(event)
     }
 
@@ -55,17 +71,20 @@ impl ObjectQueue {
     }
 }
 
-/// The session of an event, and its bytes.
+/// Returns the session that an event is charged to, and the event's size in bytes.
 fn cost(event: &Event) -> (u64, u64) {
     match event {
         Event::Record(stream, payload) => (stream.session, FRAME_BYTES + payload.len() as u64),
         Event::Opened(stream, ..) | Event::Closed(stream) => (stream.session, FRAME_BYTES),
-        Event::Named(namings) => (0, FRAME_BYTES + size_of_val(namings.as_slice()) as u64),
-        Event::Unnamed(keys) | Event::Superseded(keys) => (0, FRAME_BYTES + size_of_val(keys.as_slice()) as u64),
-        Event::Limits(_) | Event::Peers(_) | Event::ValuesLoaded | Event::Drain => (0, FRAME_BYTES),
+        Event::Named(namings) => (NO_SESSION, FRAME_BYTES + size_of_val(namings.as_slice()) as u64),
+        Event::Unnamed(keys) | Event::Superseded(keys) => {
+            (NO_SESSION, FRAME_BYTES + size_of_val(keys.as_slice()) as u64)
+        }
+        Event::Limits(_) | Event::Peers(_) | Event::ValuesLoaded | Event::Drain => (NO_SESSION, FRAME_BYTES),
     }
 }
 
+/// The id by which the object and value engines know a stream.
 pub(super) fn stream_id(id: SessionId, corr_id: u64) -> StreamId {
     StreamId { session: id.0, corr_id }
 }

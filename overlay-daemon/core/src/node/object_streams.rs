@@ -1,4 +1,11 @@
-//! Connects the engine of [`crate::transfer`] with streams and sessions.
+//! Connects streams to the object engine, [`crate::transfer`].
+//!
+//! The engine runs on another thread and knows nothing of tokens or quotas. So the node authorizes and admits each
+//! stream, and queues its frames as events. The shell carries events to the engine ([`Node::poll_object_events`]), and
+//! brings commands back ([`Node::handle_object_commands`]).
+//!
+//! A client's stream is one request, such as a put or a get. A peer's stream is a *link*, which stays open and carries
+//! all transfers of a tenant.
 
 use bytes::Bytes;
 
@@ -17,7 +24,7 @@ use crate::time::Time;
 use crate::transfer::{Command, Event, ObjectStats, Purpose};
 
 impl Node {
-    /// The next events for the engine of objects. Those that aren't taken count in the memory budget.
+    /// Takes the next events for the object engine. Events count in the memory budget until they are taken.
     pub fn poll_object_events(&mut self) -> Vec<Event> {
         for read in self.streams.downloads.poll_reads(&self.cx) {
             self.streams.objects.push(read);
@@ -25,12 +32,12 @@ impl Node {
         self.streams.objects.take_batch()
     }
 
-    /// Carries out what the engine of objects has decided.
+    /// Carries out the object engine's commands, and stores its latest statistics.
     pub fn handle_object_commands(&mut self, commands: Vec<Command>, stats: ObjectStats) {
         self.streams.objects.stats = stats;
         self.update_other_memory();
         if stats.kept + stats.cached > 0 {
-            self.transfers.want();
+            self.transfers.enable();
         }
         for command in commands {
             self.streams.handle_command(&mut self.cx, command);
@@ -62,11 +69,12 @@ impl Node {
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
         self.cx.sessions.push_last(id, Frame::response(start, 200, false, Bytes::new()));
         self.streams.objects.push(Event::Opened(stream, start.tenant, purpose));
-        self.transfers.want();
+        self.transfers.enable();
         Ok(if is_upload { Turn::Client } else { Turn::Daemon })
     }
 
-    /// The content of a large value is an object, and the permissions for the value are enough for that object.
+    /// Checks that a token allows a request. A large value is stored as an object, so the permission for the value also
+    /// covers that object.
     fn permit_objects(&self, purpose: &Purpose, grant: &Grant, tenant: TenantId) -> Result<(), Rejection> {
         let permit = |action| grant.permit(action, tenant);
         match purpose {
@@ -78,13 +86,13 @@ impl Node {
                 permit(Action::WriteLarge).or_else(|_| permit(Action::Put))
             }
             Purpose::Remove(_) => permit(Action::Put),
-            // A name is all that it takes to read an object.
+            // A list reveals names, and a name is all that it takes to read an object.
             Purpose::List => permit(Action::Admin).and_then(|()| permit(Action::Get)),
             Purpose::Link { .. } => permit(Action::Gossip),
         }
     }
 
-    /// A further frame of a stream that a client or a peer has opened.
+    /// Handles a frame after the START, on a stream that a client or a peer has opened.
     pub(super) fn handle_object_request(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
         let corr_id = frame.corr_id;
         if let Err(rejection) = self.accept_object_record(id, frame, arrival) {
@@ -95,6 +103,7 @@ impl Node {
     fn accept_object_record(&mut self, id: SessionId, frame: Frame, arrival: Arrival) -> Result<(), Rejection> {
         let stream = stream_id(id, frame.corr_id);
         match ObjectRecord::decode(frame.payload.clone()) {
+            // A client's request for pieces waits in `downloads` until there is memory for the answer.
             Some(ObjectRecord::Read(name, ranges)) if self.streams.downloads.object_of(stream) == Some(name) => {
                 return self.streams.downloads.handle_read(stream, ranges);
             }
@@ -111,8 +120,8 @@ impl Node {
         Ok(())
     }
 
-    /// A peer answered on a link that this daemon opened. One that ends, as with its token, is opened again within a
-    /// second.
+    /// Handles a peer's response on a link that this daemon opened. If the link ends, for example because its token has
+    /// expired, it is reopened within a second.
     pub(super) fn handle_link_response(&mut self, id: SessionId, response: Frame) {
         if response.flags.has(Flags::END) {
             self.streams.close_stream(&mut self.cx, id, response.corr_id);
@@ -127,6 +136,7 @@ impl Node {
         self.cx.sessions.count_useless(id, 1);
     }
 
+    /// Queues a record for the engine. Closes the session if it has too much queued, or if memory is used up.
     fn queue_object_record(&mut self, id: SessionId, frame: Frame) {
         let waiting = self.streams.objects.push(Event::Record(stream_id(id, frame.corr_id), frame.payload));
         self.update_other_memory();

@@ -1,5 +1,12 @@
-//! Whether messages can be exchanged with each configured peer, and if not, why. The shell logs each change, and
-//! `overlay-daemon status` shows the current state.
+//! Tracks whether messages can be exchanged with each configured peer, and if not, why.
+//!
+//! A peer may be down for days while this daemon keeps redialing, and the log must not repeat the error each time. So
+//! each distinct problem is reported once in an outage. For example, a thousand refused connections cause one
+//! [`Output::PeerProblem`], and the recovery causes one [`Output::PeerReady`]. `overlay-daemon status` shows the latest
+//! problem.
+//!
+//! An *unlisted* daemon tries to gossip with this daemon, but is not in its peers file. That is normal for a moment
+//! while the mesh is scaled, and a misconfiguration if it lasts.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +21,36 @@ use crate::session::State;
 use crate::status::{Reason, Rejection};
 use crate::time::Millis;
 
-/// Different problems with a peer that are reported in one outage, at most.
+/// The maximum number of distinct problems that are reported in one outage of a peer.
 const MAX_REPORTED: usize = 8;
-/// Names of unlisted daemons that are remembered, so that each is reported once, at most. Further ones are not reported.
+/// The maximum number of unlisted daemons that are remembered. Further daemons are not reported.
 const MAX_UNLISTED: usize = 64;
 /// Scaling gives two daemons their new peers files within this time.
 const SCALING_MS: u64 = 60_000;
 /// An unlisted daemon that has not tried again for so long has given up.
 const GIVEN_UP_MS: u64 = 2 * MAX_DELAY_MS;
 
-/// The attempts of a daemon that takes this one for its peer.
+/// The attempts of an unlisted daemon to open a gossip stream.
 #[derive(Debug)]
 struct Unlisted {
     /// The first attempt after a pause.
     since: Millis,
     latest: Millis,
-    /// It was reported that they have outlasted scaling.
+    /// Whether it was already reported that the attempts have lasted for [`SCALING_MS`].
     has_lasted: bool,
 }
 
-/// What is known of one peer.
+/// The health of one configured peer.
 #[derive(Debug, Default)]
 struct PeerHealth {
-    /// Messages could be exchanged, and there was no problem since.
-    is_good: bool,
+    /// Whether the peer was reported as ready, and no problem has interrupted the exchange since.
+    is_ready: bool,
     problem: Option<PeerProblem>,
-    /// The problems that were reported since messages could last be exchanged. Each is reported once, because a peer may
-    /// be down for days.
+    /// The problems that were reported in the current outage.
     reported: Vec<PeerProblem>,
 }
 
-/// What is known of the configured peers, and of daemons that take this one for a peer. Both are bounded.
+/// The health of the configured peers, and the unlisted daemons by name. Both maps are bounded.
 #[derive(Debug, Default)]
 pub(super) struct PeerHealthTable {
     peers: BTreeMap<PeerIndex, PeerHealth>,
@@ -52,7 +58,7 @@ pub(super) struct PeerHealthTable {
 }
 
 impl PeerHealthTable {
-    /// Forgets peers that `is_same` doesn't know any more.
+    /// Handles a new peers file: keeps only the peers for which `is_same` is true, and forgets all unlisted daemons.
     pub(super) fn handle_peers(&mut self, is_same: impl Fn(PeerIndex) -> bool) {
         self.peers.retain(|index, _| is_same(*index));
         self.unlisted.clear();
@@ -64,46 +70,46 @@ impl PeerHealthTable {
     }
 }
 
-/// What must be known of a session before it is removed, to say afterwards what has happened to its peer.
+/// A snapshot of a session that is about to be removed, for [`PeerHealthTable::note_ended`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ending {
+pub(super) struct EndingSession {
     peer: Option<PeerIndex>,
-    closing: bool,
-    unanswered: bool,
+    /// Whether this daemon decided to close the session.
+    closed_here: bool,
+    /// Whether HELLO was still unanswered.
+    in_handshake: bool,
 }
 
-impl Ending {
+impl EndingSession {
     pub(super) fn of(cx: &Context, id: SessionId) -> Self {
-        let unanswered = cx.sessions.get(id).is_some_and(|state| state.protocol.state() == State::Handshake);
-        Self { peer: cx.peer_of(id), closing: cx.sessions.is_closing(id), unanswered }
+        let in_handshake = cx.sessions.get(id).is_some_and(|state| state.protocol.state() == State::Handshake);
+        Self { peer: cx.peer_of(id), closed_here: cx.sessions.is_closing(id), in_handshake }
     }
 }
 
 impl PeerHealthTable {
-    /// Closes a session that has timed out. That is no rejection for a client that waits for nothing.
+    /// Closes a session that has timed out. This counts as a rejection, unless a client has merely left it unused.
     pub(super) fn close_silent(&mut self, cx: &mut Context, id: SessionId, reason: Reason) {
-        let Ending { peer, unanswered, .. } = Ending::of(cx, id);
+        let EndingSession { peer, in_handshake, .. } = EndingSession::of(cx, id);
         let is_unused = cx.sessions.get(id).is_some_and(SessionState::is_unused_client);
         cx.sessions.close(id, (!is_unused).then_some(reason));
         let Some(peer) = peer.filter(|peer| !cx.is_peer_connected(*peer)) else { return };
-        self.note_problem(
-            cx,
-            peer,
-            match unanswered {
-                true => PeerProblem::Unreachable("no answer to HELLO".to_owned()),
-                false => PeerProblem::SessionEnded("it does not answer".to_owned()),
-            },
-        );
+        let problem = if in_handshake {
+            PeerProblem::Unreachable("no answer to HELLO".to_owned())
+        } else {
+            PeerProblem::SessionEnded("it does not answer".to_owned())
+        };
+        self.note_problem(cx, peer, problem);
     }
 
-    /// Notes a problem with a peer, and reports it unless it is known.
+    /// Records a problem with a peer, and reports the problem if it is new in this outage.
     pub(super) fn note_problem(&mut self, cx: &mut Context, peer: PeerIndex, problem: PeerProblem) {
         if cx.peers.get(peer).is_none() {
             return; // it was removed meanwhile
         }
         let is_ready = cx.is_peer_ready(peer);
         let health = self.peers.entry(peer).or_default();
-        health.is_good &= is_ready;
+        health.is_ready &= is_ready;
         health.problem = Some(problem.clone());
         let is_new = health.reported.len() < MAX_REPORTED && !health.reported.contains(&problem);
         if is_new && !cx.is_draining {
@@ -112,18 +118,20 @@ impl PeerHealthTable {
         }
     }
 
-    /// A gossip stream was accepted, by this daemon or the peer. If there is one in each direction now, earlier problems
-    /// are over.
+    /// Ends a peer's outage if gossip now flows in both directions. Call it when either side accepts a gossip stream.
     pub(super) fn handle_gossip_accepted(&mut self, cx: &mut Context, id: SessionId) {
         let is_exchanging = cx.sessions.get(id).is_some_and(|state| cx.is_exchanging(id, state));
-        let Some(peer) = cx.peer_of(id).filter(|_| is_exchanging) else { return };
-        let before = self.peers.insert(peer, PeerHealth { is_good: true, ..PeerHealth::default() });
-        if !before.is_some_and(|health| health.is_good) {
+        if !is_exchanging {
+            return;
+        }
+        let Some(peer) = cx.peer_of(id) else { return };
+        let before = self.peers.insert(peer, PeerHealth { is_ready: true, ..PeerHealth::default() });
+        if !before.is_some_and(|health| health.is_ready) {
             cx.sessions.output(Output::PeerReady(peer));
         }
     }
 
-    /// This daemon rejected a gossip stream of a peer, or ended it.
+    /// Records a problem if this daemon has rejected or ended a peer's gossip stream because it is not authorized.
     pub(super) fn note_rejected_gossip(
         &mut self,
         cx: &mut Context,
@@ -131,20 +139,25 @@ impl PeerHealthTable {
         app: AppProto,
         rejection: &Rejection,
     ) {
-        let Some(peer) = cx.peer_of(id).filter(|_| app == AppProto::GOSSIP) else { return };
-        if rejection.status.reason() == Reason::Auth {
+        if app == AppProto::GOSSIP
+            && rejection.status.reason() == Reason::Auth
+            && let Some(peer) = cx.peer_of(id)
+        {
             self.note_problem(cx, peer, PeerProblem::PeerTokenRejected(rejection.message));
         }
     }
 
-    /// This daemon rejected the start of a stream. Reports a daemon that takes this one for a peer: when it begins, and
-    /// once more if it goes on for longer than scaling takes.
+    /// Reports an unlisted daemon whose START this daemon has rejected: at the first attempt, and once more if the
+    /// attempts last longer than scaling takes.
     pub(super) fn note_unlisted(&mut self, cx: &mut Context, id: SessionId, app: AppProto, now: Millis) {
-        let Some(state) = cx.sessions.get(id).filter(|_| app == AppProto::GOSSIP) else { return };
+        if app != AppProto::GOSSIP {
+            return;
+        }
+        let Some(state) = cx.sessions.get(id) else { return };
         let Some(daemon) = &state.unknown_daemon else { return };
         let name = daemon.name.clone();
         let identity = state.principal.to_string();
-        let has_room = self.unlisted.len() < MAX_UNLISTED;
+        let has_capacity = self.unlisted.len() < MAX_UNLISTED;
         let has_lasted = match self.unlisted.get_mut(&name) {
             Some(unlisted) => {
                 if now.since(unlisted.latest) > GIVEN_UP_MS {
@@ -157,7 +170,7 @@ impl PeerHealthTable {
                 unlisted.has_lasted = true;
                 true
             }
-            None if has_room => {
+            None if has_capacity => {
                 self.unlisted.insert(name.clone(), Unlisted { since: now, latest: now, has_lasted: false });
                 false
             }
@@ -166,15 +179,23 @@ impl PeerHealthTable {
         cx.sessions.output(Output::UnlistedDaemon { name, identity, has_lasted });
     }
 
-    /// The connection of a session is gone, for this reason. Call it after the session was removed.
-    pub(super) fn note_ended(&mut self, cx: &mut Context, Ending { peer, closing, unanswered }: Ending, reason: &str) {
-        let Some(peer) = peer.filter(|peer| !cx.is_peer_connected(*peer)) else { return };
-        let problem = match (closing, unanswered) {
-            // Whatever made this daemon close it was noted, unless messages could still be exchanged.
-            (true, _) if !self.peers.get(&peer).is_some_and(|health| health.is_good) => return,
-            (true, _) => PeerProblem::SessionEnded("this daemon closed it".to_owned()),
-            (false, true) => PeerProblem::Unreachable(format!("no answer to HELLO: {reason}")),
-            (false, false) => PeerProblem::SessionEnded(reason.to_owned()),
+    /// Records a problem if a peer has lost its last session. Call it after the session was removed.
+    pub(super) fn note_ended(&mut self, cx: &mut Context, session: EndingSession, reason: &str) {
+        let Some(peer) = session.peer else { return };
+        if cx.is_peer_connected(peer) {
+            return;
+        }
+        let problem = if session.closed_here {
+            // If the peer was not ready, the cause is recorded already, and must not be overwritten.
+            let was_ready = self.peers.get(&peer).is_some_and(|health| health.is_ready);
+            if !was_ready {
+                return;
+            }
+            PeerProblem::SessionEnded("this daemon closed it".to_owned())
+        } else if session.in_handshake {
+            PeerProblem::Unreachable(format!("no answer to HELLO: {reason}"))
+        } else {
+            PeerProblem::SessionEnded(reason.to_owned())
         };
         self.note_problem(cx, peer, problem);
     }

@@ -1,9 +1,12 @@
-//! Why no messages can be exchanged with a peer, and the rejections by which peers tell each other.
+//! The reasons why messages can't be exchanged with a peer, as the log and `overlay-daemon status` show them.
+//!
+//! Some reasons are derived from a peer's rejection. A 403 has several causes, which daemons tell apart by the text. So
+//! the texts of [`NOT_A_PEER`] and [`FOREIGN_TENANT`] are part of the protocol, and must not change.
 
 use crate::frame::Frame;
 use crate::status::{ErrorBody, Rejection, Status};
 
-/// Characters of a reason that a peer gives, at most.
+/// The text of a peer's rejection is truncated to this length.
 const MAX_REASON_CHARS: usize = 200;
 
 /// The answer to a gossip stream of a daemon that isn't a configured peer. Other versions of the program recognize
@@ -21,25 +24,25 @@ pub(super) fn is_foreign_tenant(rejection: &Frame) -> bool {
 /// Why no messages can be exchanged with a peer, or soon can't be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerProblem {
-    /// Dialing it failed.
+    /// Dialing the peer failed.
     #[error("{0}")]
     Unreachable(String),
-    /// The last session with it has ended.
+    /// The last session with the peer has ended.
     #[error("the session ended: {0}")]
     SessionEnded(String),
-    /// It rejected HELLO.
+    /// The peer rejected HELLO.
     #[error("it rejects the session: {0}")]
     SessionRejected(String),
-    /// It doesn't have this daemon in its list of peers.
+    /// The peer doesn't have this daemon in its peers file.
     #[error("its peers file does not list this daemon, with its name and identity")]
     NotListed,
-    /// It rejects the token that this daemon presents.
+    /// The peer rejects this daemon's token.
     #[error("it rejects this daemon's token (token.file): {0}")]
     TokenRejected(String),
-    /// This daemon rejects the token that it presents.
+    /// This daemon rejects the peer's token.
     #[error("this daemon rejects its token: {0}")]
     PeerTokenRejected(&'static str),
-    /// It takes no messages for another reason.
+    /// The peer rejects the gossip stream for another reason.
     #[error("it takes no messages: {0}")]
     StreamRejected(String),
 }
@@ -63,6 +66,8 @@ impl PeerProblem {
 
 /// The text of a peer's rejection.
 fn message(rejection: &Frame) -> String {
-    let message = crate::control::parse::<ErrorBody>(&rejection.payload).map(|body| body.message);
-    message.map_or_else(|| format!("code {}", rejection.code), |text| text.chars().take(MAX_REASON_CHARS).collect())
+    match crate::control::parse::<ErrorBody>(&rejection.payload) {
+        Some(body) => body.message.chars().take(MAX_REASON_CHARS).collect(),
+        None => format!("code {}", rejection.code),
+    }
 }

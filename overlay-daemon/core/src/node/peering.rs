@@ -1,5 +1,11 @@
-//! Which sessions are with peers. Peers come from configuration alone (I-1): HELLO and certificate say
-//! which of them is at the other end.
+//! Decides which sessions are with peers.
+//!
+//! Peers come from the peers file alone (I-1), but they connect to the same port as clients. A session becomes a peer
+//! session when its certificate and HELLO match an entry of the file. The gossip engine calls such a session a *link*.
+//!
+//! Daemons don't get a new peers file at the same moment. For example, a new daemon `m-3` may dial `m-0` before `m-0`
+//! has read the file that lists `m-3`. So the session of an unknown daemon stays open, and is matched again when the
+//! file changes. Likewise, the session of a removed peer stays open for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,17 +28,17 @@ use crate::status::Reason;
 use crate::time::{Millis, Time};
 use crate::transfer::Peers;
 
-/// Bytes of a daemon's name; configuration has the same limit.
+/// The maximum length of a daemon's name. The configuration has the same limit.
 const MAX_NAME_BYTES: usize = 63;
-/// A session with a removed peer stays for at least this long. That peer may be stopped only once all others have read
-/// their files too.
+/// The minimum time for which a removed peer's session stays open. That peer may be stopped only after all other
+/// daemons have read their new peers files too.
 const MIN_LINGER_MS: u64 = 5_000;
 
-/// This daemon among its peers.
+/// The state of this daemon's relations with its peers.
 #[derive(Debug)]
 pub(super) struct Peering {
-    /// The names that peers gave themselves, where the peers file has others.
-    own_names: BTreeMap<PeerIndex, String>,
+    /// The name in a peer's HELLO, if it differs from the name in the peers file.
+    hello_names: BTreeMap<PeerIndex, String>,
     /// Peers that were added while this daemon ran, and had no session yet.
     awaited: BTreeSet<PeerIndex>,
     /// Sessions with peers that are no longer configured, and when they are closed.
@@ -45,7 +51,7 @@ pub(super) struct Peering {
 impl Peering {
     pub(super) fn new(incarnation: Incarnation, peers: &PeerTable) -> Self {
         Self {
-            own_names: BTreeMap::new(),
+            hello_names: BTreeMap::new(),
             awaited: BTreeSet::new(),
             removed: BTreeMap::new(),
             placement: Placement::new(peers.iter().map(|(index, _)| index)),
@@ -56,15 +62,17 @@ impl Peering {
 
     /// The names of the configured peers, as they call themselves.
     fn names(&self, table: &PeerTable) -> Vec<Name> {
-        table.iter().map(|(index, peer)| self.own_names.get(&index).unwrap_or(&peer.name).as_str().into()).collect()
+        table.iter().map(|(index, peer)| self.hello_names.get(&index).unwrap_or(&peer.name).as_str().into()).collect()
     }
 
     pub(super) fn forget_session(&mut self, id: SessionId) {
         self.removed.remove(&id);
     }
 
-    /// Finds the configured peer that a daemon is. All daemons of a mesh may share an identity, so it isn't enough:
-    /// the daemon was dialed at the peer's address, or has its name, or the peer's identity is that of a single pod.
+    /// Finds a daemon's entry in the peers file.
+    ///
+    /// The identity must match, but all daemons of a mesh may share it. So in addition, the daemon must have been
+    /// dialed at the entry's address, or have the entry's name, or the entry's identity must be that of a single pod.
     fn recognize(
         &self,
         table: &PeerTable,
@@ -76,24 +84,25 @@ impl Peering {
         if dialed.is_some() {
             return dialed.filter(|index| table.get(*index).is_some_and(has_identity));
         }
-        let candidates = || table.iter().filter(|(_, peer)| has_identity(peer));
+        let with_identity = || table.iter().filter(|(_, peer)| has_identity(peer));
         let is_pod = |peer: &Peer| peer.identity == *identity && identity.without_pod() != *identity;
-        let found = candidates()
+        let found = with_identity()
             .find(|(_, peer)| peer.name == name)
-            .or_else(|| candidates().find(|(index, _)| self.own_names.get(index).is_some_and(|own| own == name)))
-            .or_else(|| candidates().find(|(_, peer)| is_pod(peer)));
+            .or_else(|| with_identity().find(|(index, _)| self.hello_names.get(index).is_some_and(|own| own == name)))
+            .or_else(|| with_identity().find(|(_, peer)| is_pod(peer)));
         found.map(|(index, _)| index)
     }
 
-    /// Notes what a peer calls itself: it is recognized by that when it dials. Returns whether this is new.
+    /// Remembers the name in a peer's HELLO, to recognize the peer when it dials. Returns whether the name has changed.
     fn learn_name(&mut self, table: &PeerTable, index: PeerIndex, name: &str) -> bool {
         if table.get(index).is_none_or(|peer| peer.name == name) {
-            return self.own_names.remove(&index).is_some();
+            return self.hello_names.remove(&index).is_some();
         }
-        self.own_names.insert(index, name.to_owned()).as_deref() != Some(name)
+        let previous = self.hello_names.insert(index, name.to_owned());
+        previous.as_deref() != Some(name)
     }
 
-    /// This daemon's own node, if peers there must not hold a second copy.
+    /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write: see `placement`.
     fn excluded_node(&self, cx: &Context) -> Option<Name> {
         cx.hello.node.as_deref().filter(|node| self.placement.excludes(node)).map(Name::from)
     }
@@ -101,10 +110,10 @@ impl Peering {
     fn update_placement(&mut self, cx: &mut Context, now: Millis) {
         let node = self.excluded_node(cx);
         let may_exclude = cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node));
-        cx.engine.handle_placement(may_exclude, node, now);
+        cx.gossip.handle_placement(may_exclude, node, now);
     }
 
-    /// HELLO was exchanged: makes the session a peer's if the other end is a configured one.
+    /// Turns a session into a peer session, if its HELLO and certificate match a configured peer.
     pub(super) fn handle_peer_hello(
         &mut self,
         cx: &mut Context,
@@ -121,16 +130,15 @@ impl Peering {
             }
             return;
         };
-        if daemon.name.len() > MAX_NAME_BYTES || daemon.node.as_ref().is_some_and(|it| it.len() > MAX_NODE_BYTES) {
+        if daemon.name.len() > MAX_NAME_BYTES || daemon.node.as_ref().is_some_and(|node| node.len() > MAX_NODE_BYTES) {
             return cx.sessions.close(id, Some(Reason::Protocol));
         }
+
+        // A wrong address in the peers file can make a daemon dial itself.
         if daemon.incarnation == cx.hello.incarnation && identity == cx.identity {
             if let Some(peer) = dialed {
-                self.health.note_problem(
-                    cx,
-                    peer,
-                    PeerProblem::Unreachable("its address is this daemon's own".to_owned()),
-                );
+                let problem = PeerProblem::Unreachable("its address is this daemon's own".to_owned());
+                self.health.note_problem(cx, peer, problem);
             }
             return cx.sessions.close(id, None);
         }
@@ -138,19 +146,25 @@ impl Peering {
             if dialed.is_some() {
                 cx.sessions.close(id, Some(Reason::Auth)); // another identity than configured
             } else if let Some(state) = cx.sessions.get_mut(id) {
+                // Keep the HELLO, because a later peers file may list this daemon.
                 state.unknown_daemon = Some(daemon);
             }
             return;
         };
-        if self.learn_name(&cx.peers, index, &daemon.name) {
-            cx.engine.handle_peers(self.names(&cx.peers), time.now);
+
+        // The peer may have dialed earlier under this name, without being recognized.
+        let is_new_name = self.learn_name(&cx.peers, index, &daemon.name);
+        if is_new_name {
+            cx.gossip.handle_peers(self.names(&cx.peers), time.now);
             self.recognize_daemons(cx, time);
         }
-        if self.keeps_session(cx, id, &identity, &daemon) {
+        let is_kept = self.close_duplicate(cx, id, &identity, &daemon);
+        if is_kept {
             self.add_peer(cx, id, identity, daemon, index, time);
         }
     }
 
+    /// Registers a recognized peer's session as a link, and opens its gossip streams.
     fn add_peer(
         &mut self,
         cx: &mut Context,
@@ -174,8 +188,9 @@ impl Peering {
             fresh_ms,
             knows_overdue: daemon.records >= OVERDUE_SINCE,
         };
-        let link = self.has_free_link(cx, index).then(|| cx.engine.handle_link_up(remote, time.now));
-        let Some(link) = link.flatten() else { return cx.sessions.close(id, Some(Reason::Quota)) };
+        let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
+        let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };
+
         cx.sessions.add_link(link, id, cx.config.gossip.burst_frames, time.now);
         self.awaited.remove(&index);
         self.placement.handle_hello(index, daemon.node.as_deref());
@@ -199,25 +214,26 @@ impl Peering {
         self.streams.open_gossip(cx, id);
     }
 
-    /// For how long a peer may be silent before it counts as out of reach. This matters only with a short idle timeout,
-    /// since the link stops being fresh after a time that no setting changes.
+    /// How long a peer may be silent before it counts as unreachable. This matters only with a short idle timeout,
+    /// because a link stops being [fresh](crate::freshness) after a fixed time anyway.
     fn silence_timeout_ms(&self, cx: &Context, id: SessionId) -> u64 {
         cx.config.idle_timeout_ms(cx.sessions.get(id).and_then(|state| state.transport)) / 2
     }
 
-    /// The idle timeouts may have changed.
+    /// Applies changed idle timeouts to all links.
     pub(super) fn update_silence_timeouts(&mut self, cx: &mut Context) {
         let links: Vec<_> =
             cx.sessions.peers().map(|(id, _, peer)| (peer.link, self.silence_timeout_ms(cx, id))).collect();
-        links
-            .into_iter()
-            .for_each(|(link, silence_timeout_ms)| cx.engine.set_silence_timeout(link, silence_timeout_ms));
+        for (link, silence_timeout_ms) in links {
+            cx.gossip.set_silence_timeout(link, silence_timeout_ms);
+        }
     }
 
-    /// Closes one of two sessions with the same daemon. If both sides dialed, the session stays that the
-    /// daemon with the lower (identity, incarnation) dialed. If one side dialed both, the newer one stays.
-    /// Returns whether `id` stays.
-    fn keeps_session(&mut self, cx: &mut Context, id: SessionId, identity: &SpiffeId, daemon: &DaemonHello) -> bool {
+    /// If there is another session with the same daemon, closes one of the two. Returns whether session `id` is kept.
+    ///
+    /// Both ends must make the same choice. If each daemon dialed, the daemon with the lower (identity, incarnation)
+    /// keeps the session that it dialed. If one daemon dialed twice, the newer session is kept.
+    fn close_duplicate(&mut self, cx: &mut Context, id: SessionId, identity: &SpiffeId, daemon: &DaemonHello) -> bool {
         let is_same = |peer: &PeerSession| peer.identity == *identity && peer.incarnation == daemon.incarnation;
         let is_other = |other: SessionId| other != id && !cx.sessions.is_closing(other);
         let other = cx.sessions.peers().find(|(other, _, peer)| is_other(*other) && is_same(peer));
@@ -230,17 +246,21 @@ impl Peering {
         keeps
     }
 
-    /// Whether there is a link for this peer. One is kept free for each configured peer without a
-    /// session, so that a daemon that connects many times can't keep the others out.
+    /// Whether a link is available for this peer. A link is reserved for each configured peer without a session, so
+    /// that a daemon that connects many times can't lock the other peers out.
     fn has_free_link(&self, cx: &Context, index: PeerIndex) -> bool {
         let missing = cx.missing_peers();
         missing.contains(&index) || cx.sessions.link_count() + missing.len() < MAX_LINKS
     }
 
-    /// Makes peers of the daemons that dialed before this one knew them.
+    /// Matches the sessions of unknown daemons against the peers again.
     fn recognize_daemons(&mut self, cx: &mut Context, time: Time) {
-        let unknown: Vec<_> =
-            cx.sessions.iter_mut().filter_map(|(id, state)| Some((id, state.unknown_daemon.take()?))).collect();
+        let mut unknown = Vec::new();
+        for (id, state) in cx.sessions.iter_mut() {
+            if let Some(daemon) = state.unknown_daemon.take() {
+                unknown.push((id, daemon));
+            }
+        }
         for (id, daemon) in unknown {
             if !cx.sessions.is_closing(id) {
                 self.handle_peer_hello(cx, id, Some(daemon), time);
@@ -248,7 +268,7 @@ impl Peering {
         }
     }
 
-    /// Peers that are configured again keep their sessions.
+    /// Keeps the sessions of removed peers that are in the peers file again.
     fn restore_removed_peers(&mut self, cx: &mut Context) {
         let removed: Vec<SessionId> = self.removed.keys().copied().collect();
         for id in removed {
@@ -261,9 +281,9 @@ impl Peering {
         }
     }
 
-    /// Closes the sessions of removed peers that had time to drain, once every peer that was added has had a session: a
-    /// mesh that grows keeps its old connections until the new daemons are up.
+    /// Closes the sessions of removed peers that have had time to drain.
     pub(super) fn close_removed_peers(&mut self, cx: &mut Context, now: Millis) {
+        // A growing mesh keeps its old connections until the new daemons are up.
         if !self.awaited.is_empty() {
             return;
         }
@@ -276,9 +296,9 @@ impl Peering {
         });
     }
 
-    /// A peer's session is closed: its link goes, and the peer is down unless it has another session.
+    /// Removes the link of a closed session. Reports the peer as disconnected unless it has another session.
     pub(super) fn remove_peer(&mut self, cx: &mut Context, peer: &PeerSession) {
-        cx.engine.handle_link_down(peer.link, &mut cx.sessions);
+        cx.gossip.handle_link_down(peer.link, &mut cx.sessions);
         cx.values.handle_link_down(peer.link);
         let Some(index) = peer.index else { return };
         if !cx.sessions.peers().any(|(_, _, other)| other.index == Some(index)) {
@@ -286,7 +306,7 @@ impl Peering {
         }
     }
 
-    /// What the engine of objects needs to know.
+    /// Summarizes the peers for the object engine.
     pub(super) fn object_peers(&self, cx: &Context) -> Peers {
         Peers {
             count: cx.peers.iter().count(),
@@ -298,18 +318,33 @@ impl Peering {
     /// See [`super::Node::handle_peers`].
     pub(super) fn replace_peers(&mut self, cx: &mut Context, table: PeerTable, time: Time) {
         let old = std::mem::replace(&mut cx.peers, table);
-        let drain = &cx.config.drain;
-        let until = time.now.after(drain.delay_ms.saturating_add(drain.timeout_ms).max(MIN_LINGER_MS));
+
+        // An index may now stand for another peer, so forget the state of every entry that has changed.
         let is_same = |index: PeerIndex| old.get(index).is_some() && old.get(index) == cx.peers.get(index);
         self.health.handle_peers(is_same);
-        self.own_names.retain(|index, _| is_same(*index));
+        self.hello_names.retain(|index, _| is_same(*index));
         self.placement.retain(is_same);
+
+        // Await the added peers, in addition to the peers that are still awaited from earlier changes.
         let is_known = |peer: &Peer| old.iter().any(|(_, known)| known.name == peer.name);
         let added = cx.peers.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         self.awaited = added.chain(self.awaited.iter().copied().filter(|index| is_same(*index))).collect();
-        cx.engine.handle_peers(self.names(&cx.peers), time.now);
-        cx.engine.handle_newcomers(&cx.peers.newcomers, time.now);
+        cx.gossip.handle_peers(self.names(&cx.peers), time.now);
+        cx.gossip.handle_newcomers(&cx.peers.newcomers, time.now);
         self.update_placement(cx, time.now);
+
+        self.detach_changed_peers(cx, &old, time.now);
+        self.restore_removed_peers(cx);
+        self.recognize_daemons(cx, time);
+    }
+
+    /// Detaches each session from its peer index, if the name or identity at that index differs from `old`.
+    ///
+    /// If the old name is still configured, the session is closed now. Otherwise the peer gets time to drain.
+    fn detach_changed_peers(&mut self, cx: &mut Context, old: &PeerTable, now: Millis) {
+        let drain = &cx.config.drain;
+        let linger_ms = drain.delay_ms.saturating_add(drain.timeout_ms).max(MIN_LINGER_MS);
+        let until = now.after(linger_ms);
         let mut replaced = Vec::new();
         for (id, state) in cx.sessions.iter_mut() {
             let Some(index) = state.peer().and_then(|peer| peer.index).or(state.dialed) else { continue };
@@ -329,8 +364,8 @@ impl Peering {
                 self.removed.insert(id, until);
             }
         }
-        replaced.into_iter().for_each(|id| cx.sessions.close(id, None));
-        self.restore_removed_peers(cx);
-        self.recognize_daemons(cx, time);
+        for id in replaced {
+            cx.sessions.close(id, None);
+        }
     }
 }

@@ -1,8 +1,12 @@
-//! Pings, which prove that a link is [fresh](crate::freshness).
+//! Answers pings. The answer, a *pong*, proves that a session is [fresh](crate::freshness).
 //!
-//! Between daemons, the answer travels in the control lane, behind all announcements. Those say what the peer still lacks.
-//! A client gets no announcements. So its answer must not overtake the messages and values that the daemon had for it
-//! when the ping came, not even those for which its outbox has no room yet.
+//! A client takes a pong to mean that it has everything that the daemon had when the ping arrived. Suppose that the log
+//! ends at message 100, and a slow subscriber has been sent 60. An immediate pong would make the subscriber believe
+//! that it is up to date. So the pong is held until the missing messages and values are in the outbox, and is queued
+//! behind them.
+//!
+//! A peer's pong is not held. It travels in the control lane behind all announcements, which tell the peer what it
+//! still lacks.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +21,7 @@ use super::{Node, admission};
 use crate::frame::Frame;
 use crate::time::Millis;
 
-/// An answer that waits until the streams of its session have been served.
+/// A pong that waits until the session's subscriptions and watches have caught up.
 #[derive(Debug)]
 struct HeldPong {
     request: Request,
@@ -26,10 +30,11 @@ struct HeldPong {
     log_end: u64,
 }
 
-/// The answers that wait, at most one for each session. If a client pings again, the earlier answer is sent at once.
+/// The held pongs, at most one for each session. If a client pings again, the earlier pong is sent at once.
 #[derive(Debug, Default)]
 pub(super) struct HeldPongs(BTreeMap<SessionId, HeldPong>);
 
+/// Whether a session has a stream whose data a pong could overtake.
 fn has_reading_stream(state: &SessionState) -> bool {
     state
         .protocol
@@ -56,20 +61,20 @@ impl Node {
             return self.cx.sessions.end_request(id, request);
         }
         self.streams.subscriptions.tell_progress(&mut self.cx, id, now);
-        self.held_pongs.0.insert(id, HeldPong { request, frame, log_end: self.cx.engine.log_end() });
+        self.held_pongs.0.insert(id, HeldPong { request, frame, log_end: self.cx.gossip.log_end() });
         self.release_pong(id, now);
     }
 
     pub(super) fn handle_pong(&mut self, id: SessionId, asked_at: Millis, now: Millis) {
         self.cx.sessions.count_useless(id, 1);
-        // The next ping is due earlier than the end of the session was.
+        // The session's deadline was its idle timeout. Now the next ping is due before that.
         self.cx.sessions.schedule(id);
         if let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer) {
-            self.cx.engine.handle_pong(peer.link, asked_at, now);
+            self.cx.gossip.handle_pong(peer.link, asked_at, now);
         }
     }
 
-    /// Queues the answer that a session waits for, if everything that must precede it is queued.
+    /// Queues a session's held pong, if all data that must precede the pong is queued.
     pub(super) fn release_pong(&mut self, id: SessionId, now: Millis) {
         if !self.held_pongs.0.contains_key(&id) {
             return;
@@ -85,14 +90,15 @@ impl Node {
         }
     }
 
-    /// Ends the ping that a session waits for, because its answer is queued or the session is gone.
+    /// Forgets a held pong and ends its request, because the pong is queued or the session is gone.
     pub(super) fn end_ping(&mut self, id: SessionId) {
         if let Some(pong) = self.held_pongs.0.remove(&id) {
             self.cx.sessions.end_request(id, pong.request);
         }
     }
 
-    /// Tries all answers again. A session that waits for memory has sent nothing that would remind of its answer.
+    /// Retries all held pongs. Normally a finished batch triggers the retry, but a session that waits for memory sends
+    /// no batch.
     pub(super) fn release_pongs(&mut self, now: Millis) {
         let ids: Vec<SessionId> = self.held_pongs.0.keys().copied().collect();
         for id in ids {

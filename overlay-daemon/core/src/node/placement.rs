@@ -1,21 +1,27 @@
-//! Whether a peer on this daemon's own node may hold the second copy of a message or an object.
+//! Decides whether a peer on this daemon's own Kubernetes node may hold the second copy of a message or an object.
 //!
-//! It may not if the peers are on at least two other nodes: the mesh then survives the loss of any node. With fewer, all
-//! publishing would stop whenever another node is down, so such a peer stands in.
+//! Two copies on one node are lost together. So peers on the own node are *excluded* if there are peers on at least two
+//! other nodes. With fewer nodes, exclusion would stop all publishing whenever another node is down.
 //!
-//! The other daemons rely on that, also for a process that starts while its node is cut off. So a daemon assumes that each
-//! peer is on a node of its own until it has met it.
+//! For example, a daemon on node A with peers on A, B and C needs a confirmation from B or C. With peers only on A and
+//! B, the peer on A may confirm too.
+//!
+//! Other daemons rely on the exclusion, even if this daemon restarts while its node is cut off. So until a peer's HELLO
+//! arrives, the daemon assumes that the peer is on a separate node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::PeerIndex;
 
+/// This daemon's own node and two others.
+const MIN_NODES_TO_EXCLUDE: usize = 3;
+
 /// Where the configured peers are.
 #[derive(Debug)]
 pub(super) struct Placement {
-    /// The node on which each was last seen.
+    /// The node in each peer's latest HELLO.
     seen: BTreeMap<PeerIndex, String>,
-    /// Those that an earlier process of this daemon may have seen, and this one has not.
+    /// The initial peers that have sent no HELLO yet. This daemon may have known their nodes before it restarted.
     unseen: BTreeSet<PeerIndex>,
 }
 
@@ -27,8 +33,10 @@ impl Placement {
 
     pub(super) fn handle_hello(&mut self, peer: PeerIndex, node: Option<&str>) {
         self.unseen.remove(&peer);
-        self.seen.remove(&peer);
-        self.seen.extend(node.map(|node| (peer, node.to_owned())));
+        match node {
+            Some(node) => self.seen.insert(peer, node.to_owned()),
+            None => self.seen.remove(&peer),
+        };
     }
 
     pub(super) fn retain(&mut self, is_configured: impl Fn(PeerIndex) -> bool) {
@@ -36,18 +44,18 @@ impl Placement {
         self.unseen.retain(|peer| is_configured(*peer));
     }
 
-    /// Whether a peer is on the node `own`, and must not confirm anything. Other daemons are told so.
+    /// Whether a peer is on the node `own`, and is known to be excluded. This is announced to other daemons.
     pub(super) fn excludes(&self, own: &str) -> bool {
         self.excludes_with(own, 0)
     }
 
-    /// Whether that may be so, once this daemon has met all its peers.
+    /// Like [`Self::excludes`], but assumes that each unseen peer is on a separate node.
     pub(super) fn may_exclude(&self, own: &str) -> bool {
         self.excludes_with(own, self.unseen.len())
     }
 
     fn excludes_with(&self, own: &str, further_nodes: usize) -> bool {
         let nodes: BTreeSet<&str> = self.seen.values().map(String::as_str).collect();
-        nodes.contains(own) && nodes.len() + further_nodes >= 3
+        nodes.contains(own) && nodes.len() + further_nodes >= MIN_NODES_TO_EXCLUDE
     }
 }

@@ -1,4 +1,10 @@
-//! The publisher of a stream: the order of its messages, and the answers that it still gets.
+//! The state of one publish stream: the number of its last message, and the queue of its answers.
+//!
+//! A client may publish without waiting for answers, and its messages must stay in order. For example, if message 5 is
+//! rejected, then message 6 is rejected too, until the client has repeated 5.
+//!
+//! A message is answered once a peer has *confirmed* that it has a copy. Confirmations can arrive in any order, so
+//! answers wait in a queue until all earlier answers are sent.
 
 use std::collections::VecDeque;
 
@@ -8,7 +14,7 @@ use crate::message::{MessageId, PublisherId};
 use crate::routine::OUT_OF_TURN;
 use crate::status::{Rejection, Status};
 
-/// Answers that may wait for an earlier one, at most. A client may have fewer requests in flight.
+/// The limit on a stream's queued answers. The limit on a client's requests in flight may be lower.
 const MAX_ANSWERS: usize = 1_024;
 
 /// The answer to a message.
@@ -17,7 +23,7 @@ enum Answer {
     /// No peer has confirmed the message yet.
     Unconfirmed {
         message: MessageId,
-        /// What the client gets as its id.
+        /// The id in the answer. It differs from `message` only for a client of version 1.
         answer: MessageId,
         request: Request,
     },
@@ -49,6 +55,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
+    /// Creates a publisher. `after` is its last message on an earlier stream, if it resumes.
     pub(super) fn new(id: PublisherId, after: Option<LastMessage>) -> Self {
         let none = LastMessage { number: 0, id: MessageId::NONE };
         Self { id, last: after.unwrap_or(none), answers: VecDeque::new() }
@@ -58,15 +65,15 @@ impl Publisher {
         self.id
     }
 
-    /// The message that the next one follows.
+    /// The last message that was published.
     pub(super) fn last(&self) -> LastMessage {
         self.last
     }
 
-    /// The next number, which a message must have unless it has 0.
+    /// Checks the `number` that the client gave a message, and returns the number to use. 0 stands for the next number.
     ///
     /// # Errors
-    /// 503 if an earlier message was rejected: that one has to come first.
+    /// 503 if a number was skipped, as after a rejected message. 400 if the number was used before.
     pub(super) fn next_number(&self, number: u64) -> Result<u64, Rejection> {
         match self.last.number.checked_add(1) {
             Some(next) if number == next || number == 0 => Ok(next),
@@ -75,8 +82,8 @@ impl Publisher {
         }
     }
 
-    /// A message is published, and gets `answer` as its id. With a `waiting` request, the answer waits until a peer has
-    /// confirmed the message.
+    /// Queues the answer to a published message. `answer` is the id that the client gets. If there is a `waiting`
+    /// request, the answer is held until a peer confirms the message.
     pub(super) fn handle_published(&mut self, message: LastMessage, answer: MessageId, waiting: Option<Request>) {
         self.last = message;
         self.answers.push_back(match waiting {
@@ -85,13 +92,16 @@ impl Publisher {
         });
     }
 
-    /// A frame is rejected. False if too many answers wait already.
-    pub(super) fn handle_rejected(&mut self, rejection: Rejection) -> bool {
+    /// Queues a rejection. The caller checks [`Self::has_too_many_answers`] afterwards.
+    pub(super) fn handle_rejected(&mut self, rejection: Rejection) {
         self.answers.push_back(Answer::Rejected(rejection));
-        self.answers.len() <= MAX_ANSWERS
     }
 
-    /// A peer confirmed a message. Returns the request that has waited for that.
+    pub(super) fn has_too_many_answers(&self) -> bool {
+        self.answers.len() > MAX_ANSWERS
+    }
+
+    /// Accepts a message that a peer has confirmed. Returns its request, which the caller ends.
     pub(super) fn handle_confirmed(&mut self, id: MessageId) -> Option<Request> {
         self.answers.iter_mut().find(|answer| answer.awaits(id))?.accept()
     }
@@ -110,7 +120,7 @@ impl Publisher {
         self.answers.iter().any(|answer| answer.awaits(id))
     }
 
-    /// The next answer to send.
+    /// Takes the oldest answer, unless its message is still unconfirmed.
     pub(super) fn poll_answer(&mut self) -> Option<Result<MessageId, Rejection>> {
         match self.answers.pop_front()? {
             Answer::Accepted(id) => Some(Ok(id)),

@@ -1,14 +1,19 @@
-//! A publisher's frames: whole messages, and uploads in chunks. A complete message goes to the gossip
-//! engine. The publisher gets its id once a peer has it too.
+//! Handles the frames of publish streams.
+//!
+//! A message of up to 64 KiB arrives in one frame. A larger message is an *upload*: a `Begin` record with its size and
+//! hash, followed by chunks. The complete message goes to the gossip engine.
+//!
+//! An accepted message must survive the loss of this daemon. So the publisher gets the message's id only after a peer
+//! has *confirmed* that it has a copy. If no peer does so in time, the stream ends with 503.
 
 use std::collections::BTreeSet;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::context::Context;
 use super::events::{Arrival, SessionId};
 use super::request::Request;
-use super::session_state::{Announcement, StreamKind, Upload};
+use super::session_state::{Announcement, OpenUpload, StreamKind, Upload};
 use super::streams::Streams;
 use super::{answers, uploads};
 use crate::application::NAMED;
@@ -24,25 +29,28 @@ use crate::time::Time;
 const NO_RECORD: Rejection =
     Rejection::new(Status::BadRequest, "not a publish record with at most 1,024 bytes of headers");
 const NOT_IN_CHUNKS: Rejection = Rejection::new(Status::PayloadTooLarge, "over 64 KiB a message is sent in chunks");
+const NO_BEGIN: Rejection = Rejection::new(Status::BadRequest, "a chunk without a Begin");
+const WRONG_CHUNK: Rejection = Rejection::new(Status::BadRequest, "not the next chunk of the message");
+const WRONG_HASH: Rejection = Rejection::new(Status::BadRequest, "the chunks don't have the hash that was announced");
 const UNCONFIRMED: Rejection =
     Rejection::retry_after(Status::Unavailable, "no peer has confirmed the message in time", 500);
 
 /// A message that the gossip engine has taken.
 struct Published {
     message: LastMessage,
-    /// What the client gets as its id.
+    /// The id in the answer. It differs from `message.id` only for a client of version 1.
     answer: MessageId,
     is_confirmed: bool,
 }
 
-/// The messages that no peer has confirmed yet, and the sessions that wait for that.
+/// The messages that no peer has confirmed yet, each with the sessions that wait for the confirmation.
 #[derive(Debug, Default)]
 pub(super) struct Publishing {
     unconfirmed: BTreeSet<(MessageId, SessionId)>,
 }
 
 impl Publishing {
-    /// A peer confirmed a message, or none did in time.
+    /// Answers the streams that wait for a message. `confirmed` is false if no peer has confirmed it in time.
     pub(super) fn handle_confirmation(
         &mut self,
         cx: &mut Context,
@@ -50,6 +58,7 @@ impl Publishing {
         message: MessageId,
         confirmed: bool,
     ) {
+        // Several sessions can wait for one message, if its publisher has reconnected and repeated it.
         let first = (message, SessionId(0));
         let sessions: Vec<SessionId> =
             self.unconfirmed.range(first..).take_while(|(id, _)| *id == message).map(|(_, session)| *session).collect();
@@ -62,7 +71,8 @@ impl Publishing {
             let awaiting: Vec<u64> = awaiting.map(|(corr_id, _)| corr_id).collect();
             for corr_id in awaiting {
                 if !confirmed {
-                    // Later messages of the stream follow this one. The publisher repeats them on another stream.
+                    // Later messages depend on this message, so the whole stream ends. The publisher repeats them on a
+                    // new stream.
                     streams.reset_stream(cx, id, corr_id, UNCONFIRMED);
                 } else if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
                     if let Some(request) = publisher.handle_confirmed(message) {
@@ -74,6 +84,7 @@ impl Publishing {
         }
     }
 
+    /// Handles one frame of a publish stream. The caller sends the answers, or the returned rejection.
     pub(super) fn accept_publish(
         &mut self,
         cx: &mut Context,
@@ -106,6 +117,7 @@ impl Publishing {
         }
     }
 
+    /// Adds a chunk to the stream's upload, and publishes the message after its last chunk.
     fn handle_chunk(
         &mut self,
         cx: &mut Context,
@@ -114,48 +126,53 @@ impl Publishing {
         chunk: Chunk,
         arrival: Arrival,
     ) -> Result<(), Rejection> {
-        let invalid = |message| Err(Rejection::new(Status::BadRequest, message));
-        match uploads::replace_upload(cx, id, frame.corr_id, Upload::None) {
+        // Take the upload out of its stream. It is put back if more chunks are expected.
+        let mut upload = match uploads::replace_upload(cx, id, frame.corr_id, Upload::None) {
+            Some(Upload::Open(upload)) => upload,
+            // The upload has had its rejection, so its remaining chunks get no answer.
             Some(Upload::Rejected { hash }) if hash == chunk.hash => {
                 uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
                 cx.sessions.count_useless(id, 1);
-                Ok(())
+                return Ok(());
             }
-            Some(Upload::Open { mut request, announcement, mut chunks, received, mut hasher, .. }) => {
-                request.received_at = arrival.received_at;
-                let size = announcement.size;
-                let hash = announcement.hash;
-                let expected = (size as usize - received).min(CHUNK_BYTES);
-                if hash != chunk.hash || chunk.index as usize != chunks.len() || chunk.bytes.len() != expected {
-                    cx.sessions.finish_upload(id, size);
-                    cx.sessions.end_request(id, request);
-                    uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
-                    return invalid("not the next chunk of the message");
-                }
-                hasher.update(&chunk.bytes);
-                let received = received + chunk.bytes.len();
-                chunks.push(chunk.bytes);
-                if received < size as usize {
-                    let progress_at = arrival.time.now;
-                    let upload = Upload::Open { request, announcement, chunks, received, hasher, progress_at };
-                    uploads::replace_upload(cx, id, frame.corr_id, upload);
-                    return Ok(());
-                }
-                cx.sessions.finish_upload(id, size);
-                if hasher.finalize() != hash {
-                    cx.sessions.end_request(id, request);
-                    return invalid("the chunks don't have the hash that was announced");
-                }
-                let mut payload = BytesMut::with_capacity(received);
-                chunks.iter().for_each(|chunk| payload.extend_from_slice(chunk));
-                let published = publish(cx, id, frame, announcement, payload.freeze(), arrival.time);
-                self.await_confirmation(cx, id, frame.corr_id, request, published)
-            }
-            Some(Upload::Rejected { .. } | Upload::None) | None => invalid("a chunk without a Begin"),
+            Some(Upload::Rejected { .. } | Upload::None) | None => return Err(NO_BEGIN),
+        };
+        upload.request.received_at = arrival.received_at;
+
+        if !upload.is_next_chunk(&chunk) {
+            let hash = upload.announcement.hash;
+            cx.sessions.abandon_upload(id, Upload::Open(upload));
+            uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
+            return Err(WRONG_CHUNK);
         }
+        upload.push_chunk(chunk.bytes, arrival.time.now);
+        if upload.is_complete() {
+            return self.publish_upload(cx, id, frame, upload, arrival.time);
+        }
+        uploads::replace_upload(cx, id, frame.corr_id, Upload::Open(upload));
+        Ok(())
     }
 
-    /// Lets the request of a message wait for a peer. Ends it instead if the message is rejected, or confirmed already.
+    /// Verifies and publishes an upload that has all its chunks.
+    fn publish_upload(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        frame: &Frame,
+        upload: OpenUpload,
+        time: Time,
+    ) -> Result<(), Rejection> {
+        cx.sessions.finish_upload(id, upload.announcement.size);
+        let Some(payload) = upload.verified_payload() else {
+            cx.sessions.end_request(id, upload.request);
+            return Err(WRONG_HASH);
+        };
+        let published = publish(cx, id, frame, upload.announcement, payload, time);
+        self.await_confirmation(cx, id, frame.corr_id, upload.request, published)
+    }
+
+    /// Keeps a message's request in flight until a peer confirms the message. Ends the request at once if the message
+    /// was rejected, or is confirmed already.
     fn await_confirmation(
         &mut self,
         cx: &mut Context,
@@ -192,6 +209,8 @@ fn publish(
     if cx.is_draining {
         return Err(STOPPING); // an upload that began before the drain: subscriptions have ended
     }
+
+    // The daemon adds the application's name itself, so that subscribers can trust it.
     let (attributes, headers) = match cx.sessions.application(id) {
         Some(name) => (attributes | NAMED, name.add_to(&headers)?),
         None => (attributes, headers),
@@ -206,7 +225,9 @@ fn publish(
     let previous = publisher.last().id;
     let publisher = publisher.id();
     let envelope = Envelope { attributes, topic, publisher, number, previous, headers, size, hash };
+
+    // Version 1 of the records derives ids differently, and its clients expect such an id.
     let answer = state.version1().map(|node| version1::message_id(&envelope, time.unix_ms, frame.tenant, node));
-    let (message, is_confirmed) = cx.engine.publish(frame.tenant, envelope, payload, time, &mut cx.sessions)?;
+    let (message, is_confirmed) = cx.gossip.publish(frame.tenant, envelope, payload, time, &mut cx.sessions)?;
     Ok(Published { message: LastMessage { number, id: message }, answer: answer.unwrap_or(message), is_confirmed })
 }

@@ -1,4 +1,4 @@
-//! What the shell asks of the node, for its readiness, its metrics and the drain.
+//! Read-only accessors, from which the shell computes readiness and metrics, and follows the drain.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::time::Millis;
 use crate::values::ValueStats;
 
 impl Node {
-    /// The figures of values.
+    /// Statistics of the value engine.
     #[must_use]
     pub fn value_stats(&self) -> ValueStats {
         self.cx.values.stats()
@@ -24,7 +24,7 @@ impl Node {
         self.cx.peers.iter().next().is_some()
     }
 
-    /// Distinct daemons with which messages can be exchanged.
+    /// The number of distinct daemons with which messages can be exchanged.
     #[must_use]
     pub fn ready_peers(&self) -> u32 {
         let ready = self.cx.sessions.peers().filter(|(id, state, _)| self.cx.is_exchanging(*id, state));
@@ -32,7 +32,7 @@ impl Node {
         u32::try_from(distinct.len()).unwrap_or(u32::MAX)
     }
 
-    /// Distinct daemons that are connected as peers.
+    /// The number of distinct daemons that are connected as peers.
     #[must_use]
     pub fn connected_peers(&self) -> u32 {
         let distinct: BTreeSet<_> =
@@ -80,16 +80,16 @@ impl Node {
     /// Counters of the gossip engine.
     #[must_use]
     pub fn gossip_stats(&self) -> GossipStats {
-        self.cx.engine.stats()
+        self.cx.gossip.stats()
     }
 
-    /// Why the daemon is not current. None if it is.
+    /// Why the daemon may be missing data. None if the daemon is current.
     #[must_use]
     pub fn doubt(&self) -> Option<Cause> {
-        self.cx.engine.doubt().map(|doubt| doubt.cause)
+        self.cx.gossip.doubt().map(|doubt| doubt.cause)
     }
 
-    /// How full the queues that writers wait for are, in percent.
+    /// The utilization of the queues that delay writes, in percent.
     #[must_use]
     pub fn queue_utilization(&self) -> u8 {
         self.cx.sessions.queue_utilization()
@@ -98,13 +98,13 @@ impl Node {
     /// Whether the daemon has just started, and lacks recent messages.
     #[must_use]
     pub fn is_starting(&self, now: Millis) -> bool {
-        self.cx.engine.is_starting(now) || self.cx.values.is_loading()
+        self.cx.gossip.is_starting(now) || self.cx.values.is_loading()
     }
 
-    /// Whether there is no session with a peer that is known to run.
+    /// Whether some peer is known to run, but has no session with this daemon.
     #[must_use]
     pub fn lacks_session(&self) -> bool {
-        self.cx.engine.lacks_session()
+        self.cx.gossip.lacks_session()
     }
 
     /// How much of the working memory is used, in percent: see [`crate::memory`].

@@ -1,4 +1,4 @@
-//! What `overlay-daemon status` shows. It names peers and clients, which metrics never do.
+//! Builds the JSON report that `overlay-daemon status` shows. Unlike the metrics, it identifies each peer and client.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -26,8 +26,8 @@ impl Node {
         let conditions: Vec<_> = conditions
             .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
             .collect();
-        let (messages, bytes) = self.cx.engine.logged_size();
-        let doubt = self.cx.engine.doubt();
+        let (messages, bytes) = self.cx.gossip.logged_size();
+        let doubt = self.cx.gossip.doubt();
         control::json(&json!({
             "format": REPORT_FORMAT,
             "daemon": {
@@ -47,14 +47,14 @@ impl Node {
             "peers": self.peer_reports(),
             "applications": self.application_reports(),
             "sessions": sessions,
-            "messages": {"held": messages, "bytes": bytes, "history_ms": self.cx.engine.history_ms(now)},
+            "messages": {"held": messages, "bytes": bytes, "history_ms": self.cx.gossip.history_ms(now)},
             "objects": self.streams.objects.stats,
             "values": self.cx.values.stats(),
             "memory": {"used": self.memory_used(), "limit": self.cx.config.overlay.memory_bytes},
         }))
     }
 
-    /// What the clients without a name have done, and then each configured application.
+    /// The statistics of all unnamed clients together, followed by those of each configured application.
     pub fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
         self.cx.sessions.application_stats()
     }
@@ -113,11 +113,10 @@ impl Node {
         })
     }
 
-    /// How far the subscriptions of a session are behind, in milliseconds: the age of the oldest message that waits
-    /// for one.
+    /// The age of the oldest message that any subscription of the session has yet to read, in milliseconds.
     fn lag_ms(&self, state: &SessionState, now: Millis) -> u64 {
         let lags = state.protocol.streams().filter_map(|(_, stream)| match &stream.kind {
-            StreamKind::Subscribe(cursor) => cursor.behind_at().map(|position| self.cx.engine.lag_ms(position, now)),
+            StreamKind::Subscribe(cursor) => cursor.behind_at().map(|position| self.cx.gossip.lag_ms(position, now)),
             _ => None,
         });
         lags.max().unwrap_or(0)
@@ -130,10 +129,10 @@ impl Node {
         behind.map(|state| self.lag_ms(state, now)).max().unwrap_or(0)
     }
 
-    /// For how many milliseconds the daemon has every message.
+    /// How far back the daemon's log of messages is complete, in milliseconds.
     #[must_use]
     pub fn history_ms(&self, now: Millis) -> u64 {
-        self.cx.engine.history_ms(now)
+        self.cx.gossip.history_ms(now)
     }
 
     /// Requests in flight with each configured peer, by [`PeerIndex`]. The last

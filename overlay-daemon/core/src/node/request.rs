@@ -1,8 +1,8 @@
 //! A request between its beginning and its end.
 //!
 //! Every request begins in [`super::admission::begin_request`], which applies the rules of its kind. It ends in
-//! [`super::sessions::SessionTable::end_request`], which frees its slot and times it. In between, whoever owes the
-//! answer owns the [`Request`].
+//! [`super::sessions::SessionTable::end_request`], which releases its quota and records its latency. In between, the
+//! [`Request`] is stored with the state that will produce the answer, such as an upload.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use super::request_kind::RequestKind;
 #[must_use = "pass it to end_request"]
 pub(super) struct Request {
     pub(super) kind: RequestKind,
-    /// When its latest frame was read. Latency counts from there, and so leaves out the time of an upload.
+    /// When the request's latest frame was read. Latency is measured from then, so it excludes the time of an upload.
     pub(super) received_at: Duration,
-    /// Whether it counts as a request in flight.
+    /// Whether the request holds a *slot*, that is, counts against the limits on requests in flight.
     pub(super) has_slot: bool,
 }
 

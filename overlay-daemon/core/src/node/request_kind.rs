@@ -77,6 +77,7 @@ impl Route {
     }
 }
 
+/// The classes of requests that admission distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {
     Hello,
@@ -94,13 +95,14 @@ pub(super) enum RequestKind {
     Subscribe,
     Renew,
     ValueRead,
-    /// A client adds keys to its copy. That is how a sidecar reads a key for the first time.
+    /// A client adds keys to its *copy*, the values that it keeps in memory. A sidecar does so on a key's first read.
     KeyLoad,
     ValueWatch,
     /// The START of a write names no keys. Its first batch turns it into one of the next three kinds.
     UnclassifiedWrite,
     ValueWrite,
     ValueDelete,
+    /// A write in which a follower of files says which version it has applied.
     Report,
     ObjectRead,
     ObjectWrite,
@@ -112,30 +114,30 @@ pub(super) enum RequestKind {
 /// When a daemon that is overloaded or stopping refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// It is always served.
+    /// Always served.
     Control,
-    /// It is refused only during the drain.
+    /// Refused only during the drain.
     Read,
-    /// A write that takes no memory, such as a deletion. It is shed unless memory is the only reason.
+    /// A write that takes no memory, such as a deletion. Like [`Self::Write`], but not shed for lack of memory alone.
     LightWrite,
-    /// It is refused during the drain, and whenever writes are shed.
+    /// Refused during the drain, and whenever writes are shed.
     Write,
 }
 
-/// The limits on requests a second that bind a request.
+/// Which limits on requests per second apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rate {
     /// None. The limit of [`crate::flood`] bounds such requests instead.
     Exempt,
     /// As [`Self::Exempt`], but the request shows in the metrics of its application.
     Counted,
-    /// That of its session.
+    /// Only the session's limit.
     Session,
-    /// Those of its session, its application and the daemon.
+    /// The limits of the session, the application and the daemon.
     All,
 }
 
-/// How the limits on requests in flight bind a request.
+/// How the limits on requests in flight apply to a request. A *slot* is one unit of such a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InFlight {
     /// The request takes no slot, and starts even if none is free.
@@ -146,6 +148,7 @@ pub(super) enum InFlight {
     BoundToHalf,
 }
 
+/// How a kind of request is admitted and measured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
     pub(super) route: Route,
@@ -165,7 +168,7 @@ impl RequestKind {
             // A client without a valid token uses up only its own quota.
             Self::Invalid => (Route::Invalid, Access::Control, Rate::Session, InFlight::Exempt),
 
-            // Its rejection must say that a retry is useless, so no temporary one may come first.
+            // The client must learn that a retry is useless, so no limit may answer with a temporary rejection first.
             Self::MalformedMessage => (Route::Publish, Access::Control, Rate::Exempt, InFlight::Exempt),
             Self::Publish => (Route::Publish, Access::Write, Rate::All, InFlight::Bound),
             Self::ChunkedPublish => (Route::Publish, Access::Write, Rate::All, InFlight::BoundToHalf),
@@ -176,7 +179,7 @@ impl RequestKind {
             // A sidecar that starts reads thousands of keys at once, and a refusal would end its whole copy.
             Self::KeyLoad => (Route::ValueRead, Access::Read, Rate::Counted, InFlight::Exempt),
             Self::ValueWatch => (Route::ValueWatch, Access::Read, Rate::All, InFlight::Exempt),
-            // It may turn out to be a deletion or a report, so it gets the milder rule of each.
+            // The write may turn out to be a deletion or a report, so it gets the milder rule of each.
             Self::UnclassifiedWrite => (Route::ValueWrite, Access::LightWrite, Rate::All, InFlight::Exempt),
             Self::ValueWrite => (Route::ValueWrite, Access::Write, Rate::All, InFlight::Bound),
             Self::ValueDelete => (Route::ValueWrite, Access::LightWrite, Rate::All, InFlight::Bound),

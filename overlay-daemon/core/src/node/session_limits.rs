@@ -1,4 +1,7 @@
-//! How much a session may send: useless frames, a peer's gossip, and streams after a rejection.
+//! The rate limiters of one session, apart from its request quota.
+//!
+//! Two of them limit the other end: its [useless frames](crate::flood), and its gossip if it is a peer. The third is
+//! this daemon's own backoff after the peer has rejected a stream.
 
 use crate::admission::TokenBucket;
 use crate::backoff::{Backoff, Jitter, MAX_DELAY_MS};
@@ -9,16 +12,16 @@ use crate::time::Millis;
 
 /// Gossip records per second that a peer may send besides messages and chunks.
 const RECORDS_PER_SECOND: u32 = 1_000;
-/// Message ids, ranges or items of one record that count as one more record.
+/// A record that contains a list costs one extra token for every this many items.
 const IDS_PER_RECORD: usize = 64;
 
 /// The limits of one session.
 #[derive(Debug)]
 pub(super) struct SessionLimits {
     flood: FloodGuard,
-    /// Useless frames that `flood` does not know of yet.
+    /// Useless frames since the last [`Self::check_flood`].
     useless: u32,
-    /// Gossip records that a peer may send.
+    /// The rate limit on a peer's gossip records. None for other sessions.
     gossip: Option<TokenBucket>,
     backoff: Backoff,
 }
@@ -35,7 +38,8 @@ impl SessionLimits {
         self.gossip = Some(TokenBucket::new(rate, rate.saturating_mul(2), now));
     }
 
-    /// Whether a gossip record is within the limit. It is counted in either case.
+    /// Charges a gossip record to the rate limit, and returns whether there were enough tokens. `record` is None for a
+    /// record of the value engine.
     pub(super) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
         let cost = match record {
             Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
@@ -44,13 +48,19 @@ impl SessionLimits {
             Some(Record::Ack(ids)) => 1 + ids.len() / IDS_PER_RECORD,
             _ => 1,
         };
-        self.gossip.as_mut().is_none_or(|bucket| (0..cost).filter(|_| bucket.take(now)).count() == cost)
+        let Some(bucket) = &mut self.gossip else { return true };
+        let mut is_within_limit = true;
+        for _ in 0..cost {
+            is_within_limit &= bucket.take(now);
+        }
+        is_within_limit
     }
 
     pub(super) fn count_useless(&mut self, frames: u32) {
         self.useless = self.useless.saturating_add(frames);
     }
 
+    /// Charges the useless frames since the last call, and returns what to do with the session.
     pub(super) fn check_flood(&mut self, now: Millis) -> FloodVerdict {
         match std::mem::take(&mut self.useless) {
             0 => FloodVerdict::Continue,
@@ -58,12 +68,13 @@ impl SessionLimits {
         }
     }
 
-    /// The other side accepted a stream: the next delay is short again.
+    /// Resets the backoff, because the peer has accepted a stream.
     pub(super) fn handle_success(&mut self) {
         self.backoff.reset();
     }
 
-    /// Milliseconds to wait after a rejection; none if there were too many in a row.
+    /// Returns the delay in milliseconds after a rejection, or None after too many rejections in a row. `asked_ms` is
+    /// the delay that the peer asked for.
     pub(super) fn handle_rejection(
         &mut self,
         state: State,

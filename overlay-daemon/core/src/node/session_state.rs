@@ -1,8 +1,12 @@
-//! What the node knows of one session: who is at the other end, its streams, its quotas.
+//! The state of one session: the identity of its other end, its streams and its quotas.
+//!
+//! An accepted session starts as [`SessionKind::Client`], and changes its kind if the other end proves to be a peer.
+//! Each open stream keeps its state in a [`StreamKind`]. *Records* are the binary payloads of frames. Their format has
+//! versions, and the session remembers which version the other end speaks.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::events::NewSession;
 use super::publisher::Publisher;
@@ -12,24 +16,25 @@ use super::shares::ShareIndex;
 use crate::admission::{Quota, Scope};
 use crate::config::{DaemonConfig, PeerIndex};
 use crate::control::DaemonHello;
+use crate::frame::CHUNK_BYTES;
 use crate::gossip::{Cursor, LinkId};
 use crate::grant::{Principal, Validity};
 use crate::identity::{Incarnation, SpiffeId, TenantId, Topic};
 use crate::memory::{STREAM_BYTES, TOPIC_BYTES};
 use crate::message::Digest;
-use crate::record::{COMMITS_SINCE, ENVELOPES_SINCE};
+use crate::record::{COMMITS_SINCE, Chunk, ENVELOPES_SINCE};
 use crate::session::{Session, State};
 use crate::status::Rejection;
 use crate::time::Millis;
 use crate::transport::Transport;
 
-/// One session. [`super::sessions::SessionTable`] adds what it has to send and the memory it uses.
+/// One session. Its outbox and memory accounting are in [`super::sessions::SessionTable`].
 #[derive(Debug)]
 pub(super) struct SessionState {
     /// The protocol's state machine, with the open streams.
     pub(super) protocol: Session<StreamKind>,
     pub(super) principal: Principal,
-    /// The configured peer that was dialed.
+    /// The configured peer that this daemon dialed for gossip.
     pub(super) dialed: Option<PeerIndex>,
     /// None for the Unix socket.
     pub(super) transport: Option<Transport>,
@@ -38,25 +43,25 @@ pub(super) struct SessionState {
     pub(super) kind: SessionKind,
     /// The HELLO of a daemon that isn't a configured peer, and may become one.
     pub(super) unknown_daemon: Option<DaemonHello>,
-    /// What a client publishes and receives. None until HELLO or its first token says it.
+    /// The version of a client's records. None until HELLO or the first token reveals the version.
     pub(super) records: Option<ClientRecords>,
     /// Requests per second and in flight.
     pub(super) quota: Quota,
-    /// Its application's share of the daemon's quota.
+    /// The share of the daemon's quota that the session's application has.
     pub(super) share: ShareIndex,
     pub(super) limits: SessionLimits,
-    /// The session was not admitted: it is only kept open until its HELLO is answered with this.
+    /// Set if the session was not admitted. It stays open only until its HELLO is answered with this rejection.
     pub(super) rejection: Option<Rejection>,
-    /// Subscriptions that end once nothing of them is queued.
-    pub(super) ending: Vec<u64>,
+    /// During the drain, the `corr_id`s of the subscriptions that end as soon as they have caught up.
+    pub(super) draining_subscriptions: Vec<u64>,
 }
 
 /// The version of the records that a client publishes and receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ClientRecords {
-    /// Its events name this OverlayNode.
+    /// Version 1, whose events contain the identity of the mesh's OverlayNode.
     Version1(SpiffeId),
-    /// It differs only in what it is told about values.
+    /// Differs from the current version only in the answers about values.
     BeforeCommits,
     Current,
 }
@@ -72,7 +77,7 @@ impl ClientRecords {
     }
 }
 
-/// What HELLO says about the other end.
+/// The role of a session's other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SessionKind {
     /// Not a daemon, or not known yet.
@@ -83,31 +88,32 @@ pub(super) enum SessionKind {
     Transfers,
 }
 
-/// A peer's side of a session.
+/// The additional state of a session with a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerSession {
     pub(super) identity: SpiffeId,
     pub(super) incarnation: Incarnation,
     pub(super) name: String,
-    /// None if it only shares its identity with a configured peer.
+    /// The peer's entry in the peers file. None after that entry was removed or replaced.
     pub(super) index: Option<PeerIndex>,
+    /// The gossip engine's id for this session.
     pub(super) link: LinkId,
-    /// The version of its gossip records.
+    /// The version of the peer's gossip records.
     pub(super) records: u16,
-    /// Whether it runs on this daemon's own node.
+    /// Whether the peer runs on the same Kubernetes node as this daemon.
     pub(super) shares_node: bool,
-    /// This daemon's gossip streams to it that were accepted, by tenant.
+    /// For each tenant, the `corr_id` of the outbound gossip stream that is in use.
     pub(super) streams: BTreeMap<TenantId, u64>,
-    /// When to renew a stream again whose renewal was rejected.
+    /// When to retry a renewal that the peer has rejected.
     pub(super) renew_at: Option<Millis>,
 }
 
-/// What a stream is for.
+/// The purpose of a stream, with the state for that purpose.
 #[derive(Debug)]
 pub(super) enum StreamKind {
     Publish {
         topic: Topic,
-        /// When its token is valid.
+        /// The period in which the stream's token is valid.
         validity: Validity,
         publisher: Publisher,
         upload: Upload,
@@ -117,6 +123,7 @@ pub(super) enum StreamKind {
     Objects,
     /// Anything that [`crate::values`] handles.
     Values {
+        /// The size of the START's payload.
         request_bytes: usize,
         /// The number of keys and prefixes, if it is a watch.
         watched: usize,
@@ -125,7 +132,7 @@ pub(super) enum StreamKind {
     GossipIn,
     /// This daemon's gossip.
     GossipOut {
-        /// Which of this daemon's tokens it was opened with.
+        /// The generation of the token with which the stream was opened.
         token_generation: u64,
         /// The old stream that this one renews. None once the peer has accepted the renewal.
         renews: Option<u64>,
@@ -136,20 +143,21 @@ impl StreamKind {
     /// Bytes that a stream takes, here and in the table of subscriptions.
     pub(super) fn memory(&self) -> u64 {
         let topic_bytes = |text: &str| TOPIC_BYTES + 2 * text.len() as u64;
-        STREAM_BYTES
-            + match self {
-                Self::Subscribe(subscription) => {
-                    subscription.memory() + subscription.topics().iter().map(|it| topic_bytes(it.as_str())).sum::<u64>()
-                }
-                Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
-                // A watcher keeps its filters, and a writer some stamps. Each filter of a watch is also in an index.
-                Self::Values { request_bytes, watched } => (4_096 + 4 * request_bytes + 128 * watched) as u64,
-                Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
+        let extra_bytes = match self {
+            Self::Subscribe(cursor) => {
+                let topics: u64 = cursor.topics().iter().map(|filter| topic_bytes(filter.as_str())).sum();
+                cursor.memory() + topics
             }
+            Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
+            // An estimate: a watch keeps its filters, and a write some stamps. Each filter is also in an index.
+            Self::Values { request_bytes, watched } => (4_096 + 4 * request_bytes + 128 * watched) as u64,
+            Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
+        };
+        STREAM_BYTES + extra_bytes
     }
 }
 
-/// What a publisher says of a message before its payload.
+/// The metadata of a message, which a publisher sends ahead of the payload.
 #[derive(Debug)]
 pub(super) struct Announcement {
     pub(super) attributes: u8,
@@ -163,19 +171,60 @@ pub(super) struct Announcement {
 #[derive(Debug)]
 pub(super) enum Upload {
     None,
-    Open {
-        request: Request,
-        announcement: Announcement,
-        chunks: Vec<Bytes>,
-        received: usize,
-        hasher: Box<blake3::Hasher>,
-        /// When its last chunk came.
-        progress_at: Millis,
-    },
-    /// The rest of its chunks is dropped.
+    Open(OpenUpload),
+    /// The message with this hash was rejected, and its remaining chunks are dropped.
     Rejected {
         hash: Digest,
     },
+}
+
+/// An admitted upload, with the chunks that have arrived so far.
+#[derive(Debug)]
+pub(super) struct OpenUpload {
+    pub(super) request: Request,
+    pub(super) announcement: Announcement,
+    pub(super) received_bytes: usize,
+    /// When the upload began, or its latest chunk arrived.
+    pub(super) progress_at: Millis,
+    chunks: Vec<Bytes>,
+    hasher: Box<blake3::Hasher>,
+}
+
+impl OpenUpload {
+    pub(super) fn new(request: Request, announcement: Announcement, now: Millis) -> Self {
+        Self { request, announcement, received_bytes: 0, progress_at: now, chunks: Vec::new(), hasher: Box::default() }
+    }
+
+    /// Whether a chunk belongs to this message, and has the expected index and length.
+    pub(super) fn is_next_chunk(&self, chunk: &Chunk) -> bool {
+        let missing_bytes = self.announcement.size as usize - self.received_bytes;
+        chunk.hash == self.announcement.hash
+            && chunk.index as usize == self.chunks.len()
+            && chunk.bytes.len() == missing_bytes.min(CHUNK_BYTES)
+    }
+
+    pub(super) fn push_chunk(&mut self, bytes: Bytes, now: Millis) {
+        self.hasher.update(&bytes);
+        self.received_bytes += bytes.len();
+        self.chunks.push(bytes);
+        self.progress_at = now;
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.received_bytes >= self.announcement.size as usize
+    }
+
+    /// Joins the chunks. Returns None if they don't have the announced hash.
+    pub(super) fn verified_payload(&self) -> Option<Bytes> {
+        if self.hasher.finalize() != self.announcement.hash {
+            return None;
+        }
+        let mut payload = BytesMut::with_capacity(self.received_bytes);
+        for chunk in &self.chunks {
+            payload.extend_from_slice(chunk);
+        }
+        Some(payload.freeze())
+    }
 }
 
 impl SessionState {
@@ -183,7 +232,7 @@ impl SessionState {
         Self {
             protocol,
             principal: new.principal,
-            dialed: new.dialed_peer.filter(|_| !new.is_for_transfers),
+            dialed: if new.is_for_transfers { None } else { new.dialed_peer },
             transport: new.transport,
             key_exchange: new.key_exchange,
             kind: if new.is_for_transfers { SessionKind::Transfers } else { SessionKind::Client },
@@ -198,11 +247,11 @@ impl SessionState {
             share: ShareIndex::default(),
             limits: SessionLimits::new(now),
             rejection: None,
-            ending: Vec::new(),
+            draining_subscriptions: Vec::new(),
         }
     }
 
-    /// This OverlayNode, if the client speaks version 1 of the records.
+    /// The identity of the mesh's OverlayNode, if the client speaks version 1 of the records.
     pub(super) fn version1(&self) -> Option<&SpiffeId> {
         match &self.records {
             Some(ClientRecords::Version1(node)) => Some(node),
@@ -210,12 +259,12 @@ impl SessionState {
         }
     }
 
-    /// Whether it is neither a peer's session nor may become one.
+    /// Whether the other end was neither dialed nor recognized as a peer.
     pub(super) fn is_client(&self) -> bool {
         self.dialed.is_none() && self.kind == SessionKind::Client
     }
 
-    /// Whether it is a client that has said HELLO, and only keeps its session for a later request.
+    /// Whether this is an established client that waits for nothing, and only keeps its session for later requests.
     pub(super) fn is_unused_client(&self) -> bool {
         let is_established = self.protocol.state() == State::Active;
         let only_publishes =
@@ -237,7 +286,13 @@ impl SessionState {
         }
     }
 
-    /// Its subscriptions, each with its stream.
+    /// Whether the other end has an open gossip stream to this daemon for the tenant.
+    pub(super) fn has_inbound_gossip(&self, tenant: TenantId) -> bool {
+        let mut streams = self.protocol.streams();
+        streams.any(|(_, stream)| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn))
+    }
+
+    /// The `corr_id` and cursor of each subscription.
     pub(super) fn cursors(&mut self) -> impl Iterator<Item = (u64, &mut Cursor)> {
         self.protocol.streams_mut().filter_map(|(corr_id, stream)| match &mut stream.kind {
             StreamKind::Subscribe(cursor) => Some((corr_id, cursor)),
@@ -245,7 +300,7 @@ impl SessionState {
         })
     }
 
-    /// The stream's upload, if it is a publisher's.
+    /// The upload of a publish stream. None for other streams.
     pub(super) fn upload_mut(&mut self, corr_id: u64) -> Option<&mut Upload> {
         match &mut self.protocol.stream_mut(corr_id)?.kind {
             StreamKind::Publish { upload, .. } => Some(upload),

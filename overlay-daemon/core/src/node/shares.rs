@@ -1,7 +1,10 @@
-//! Divides the daemon's quota among applications, so that one that floods leaves the others theirs.
+//! Divides the daemon's quota among applications, so that a flood from one application can't starve the others.
 //!
-//! Each application has a share, and all clients without a name have one together. Beyond its share, an application
-//! may borrow while the daemon is less than half busy. So the other half is always there for requests within a share.
+//! Each application has a *share*, and all unnamed clients have one share together. Beyond its share, an application
+//! may *borrow* while the daemon is less than half busy. The other half is thus kept for requests within a share.
+//!
+//! For example, take 1,000 requests per second and two applications, of which the first is configured with 200. The
+//! first gets 200 and can't borrow more. The second application and the unnamed clients get 400 each, and may borrow.
 
 use crate::admission::{Backlog, Quota, RETRY_SOON_MS, Scope, TokenBucket};
 use crate::application::ApplicationName;
@@ -11,7 +14,7 @@ use crate::identity::SpiffeId;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
 
-/// From this utilization of the daemon's queues on, nobody borrows.
+/// Borrowing is allowed only while the utilization of the daemon's queues is below this.
 const BORROW_BELOW_PERCENT: u8 = 50;
 
 const SHARE_IN_FLIGHT: &str = "the application has too many requests in flight: raise the quota overlay.inflight \
@@ -21,12 +24,12 @@ const SHARE_OF_RATE: &str = "the application makes too many requests a second: r
 const OWN_RATE: &str = "the application makes too many requests a second: raise its quota application.rps \
                         (requestsPerSecond in spec.sidecar.applications)";
 
-/// What an application has done since it was configured.
+/// The counters of an application since it was configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplicationStats {
     /// None for all clients without a name.
     pub name: Option<ApplicationName>,
-    /// Requests a second that are reserved for it.
+    /// Requests per second that are reserved for the application.
     pub rps: u32,
     /// Requests that the quotas admitted.
     pub requests: u64,
@@ -38,24 +41,29 @@ pub struct ApplicationStats {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ShareIndex(Option<usize>);
 
+/// The position of the share of all unnamed clients.
+const UNNAMED_SHARE: usize = 0;
+
 #[derive(Debug)]
 struct Share {
+    /// None for the share of the unnamed clients.
     identity: Option<SpiffeId>,
     bucket: TokenBucket,
-    /// Its rate is configured, so it borrows none.
-    is_limited: bool,
+    /// Whether the application has a configured rate, which it can't exceed by borrowing.
+    has_fixed_rate: bool,
     inflight: u32,
     stats: ApplicationStats,
 }
 
-/// The quota of all sessions together, and its shares: that of the clients without a name, then one for each
-/// configured application.
+/// The quota of the whole daemon, and its shares.
 #[derive(Debug)]
 pub(super) struct SharedQuota {
     total: Quota,
+    /// Detects requests that stay in flight for a whole tick.
     backlog: Backlog,
-    /// The requests in flight that made progress before the last tick, however long they have waited.
+    /// How many requests in flight made progress before the last tick. These don't count as stalled.
     progressing: u32,
+    /// The share of the unnamed clients, followed by a share for each configured application.
     shares: Vec<Share>,
     /// Requests in flight that are reserved for each share.
     reserved_inflight: u32,
@@ -73,21 +81,28 @@ impl SharedQuota {
     /// Applies changed limits and applications. Call [`Self::assign`] for every session afterwards.
     pub(super) fn handle_config(&mut self, config: &DaemonConfig, now: Millis) {
         self.total.resize(Scope::Daemon, config.overlay.rps, config.overlay.inflight, now);
+
+        // There is one entry for each share. None stands for the unnamed clients.
         let entries = || std::iter::once(None).chain(config.applications.iter().map(Some));
-        let limit = |entry: Option<&Application>| entry.and_then(|application| application.rps);
+        let fixed_rps = |entry: Option<&Application>| entry.and_then(|application| application.rps);
         let divide = |total: u32, parts: usize| (total / u32::try_from(parts).unwrap_or(u32::MAX)).max(1);
-        let rest = entries().filter_map(limit).fold(config.overlay.rps, u32::saturating_sub);
-        let equal = divide(rest, entries().filter(|entry| limit(*entry).is_none()).count());
-        // A quarter: with the half that may be borrowed, that is less than what makes a daemon shed writes.
+
+        // Fixed rates are subtracted first. The other shares divide the remainder equally.
+        let remaining_rps = entries().filter_map(fixed_rps).fold(config.overlay.rps, u32::saturating_sub);
+        let flexible_shares = entries().filter(|entry| fixed_rps(*entry).is_none()).count();
+        let equal_rps = divide(remaining_rps, flexible_shares);
+        // Reserve only a quarter. Together with the half that may be borrowed, this stays below the shed threshold.
         self.reserved_inflight = divide(config.overlay.inflight / 4, entries().count());
+
+        // An existing application keeps its token bucket and its counters.
         let share = |entry: Option<&Application>| {
             let name = entry.map(|application| application.name.clone());
-            let rps = limit(entry).unwrap_or(equal);
+            let rps = fixed_rps(entry).unwrap_or(equal_rps);
             let old = self.shares.iter().find(|share| share.stats.name == name);
             Share {
                 identity: entry.map(|application| application.identity.clone()),
                 bucket: old.map_or_else(|| TokenBucket::new(rps, rps, now), |old| old.bucket.resized(rps, rps, now)),
-                is_limited: limit(entry).is_some(),
+                has_fixed_rate: fixed_rps(entry).is_some(),
                 inflight: 0,
                 stats: ApplicationStats { name, rps, ..old.map(|old| old.stats.clone()).unwrap_or_default() },
             }
@@ -97,12 +112,14 @@ impl SharedQuota {
 
     /// Finds the share of a session, and adds its requests in flight to it.
     pub(super) fn assign(&mut self, principal: &Principal, inflight: u32) -> ShareIndex {
-        let index = ShareIndex(match principal {
-            Principal::Local => Some(0),
-            Principal::Certificate(identity) => identity
-                .is_client()
-                .then(|| self.shares.iter().position(|share| share.identity.as_ref() == Some(identity)).unwrap_or(0)),
-        });
+        let index = match principal {
+            Principal::Local => ShareIndex(Some(UNNAMED_SHARE)),
+            Principal::Certificate(identity) if identity.is_client() => {
+                let position = self.shares.iter().position(|share| share.identity.as_ref() == Some(identity));
+                ShareIndex(Some(position.unwrap_or(UNNAMED_SHARE)))
+            }
+            Principal::Certificate(_) => ShareIndex(None),
+        };
         if let Some(share) = self.share_mut(index) {
             share.inflight = share.inflight.saturating_add(inflight);
         }
@@ -126,7 +143,8 @@ impl SharedQuota {
         self.total.check_slot()
     }
 
-    /// Takes a request that counts `cost` times for its share. `utilization` is that of the daemon's queues.
+    /// Takes one token from the daemon's rate limit, and `cost` tokens from the share. `utilization` is that of the
+    /// daemon's queues.
     ///
     /// # Errors
     /// 429, with the time to wait.
@@ -141,12 +159,15 @@ impl SharedQuota {
         let Some(share) = index.0.and_then(|index| self.shares.get_mut(index)) else {
             return self.total.take_rate(now);
         };
+
+        // A cost above the size of the bucket could never be paid.
         let cost = cost.min(share.stats.rps);
         let wait_ms = share.bucket.wait_for(cost, now);
         if is_divided && wait_ms > 0 {
-            let may_borrow = !share.is_limited && utilization < BORROW_BELOW_PERCENT && self.total.has_spare_rate(now);
+            let may_borrow =
+                !share.has_fixed_rate && utilization < BORROW_BELOW_PERCENT && self.total.has_spare_rate(now);
             if !may_borrow {
-                let message = if share.is_limited { OWN_RATE } else { SHARE_OF_RATE };
+                let message = if share.has_fixed_rate { OWN_RATE } else { SHARE_OF_RATE };
                 return Err(Rejection::retry_after(Status::QuotaExhausted, message, wait_ms));
             }
         }
@@ -163,7 +184,7 @@ impl SharedQuota {
         }
     }
 
-    /// As [`Quota::admit_long`], but an application always gets what is reserved for it.
+    /// Admits a request that may stay in flight for long: within the share's reserve, or else by [`Quota::admit_long`].
     pub(super) fn admit_long(&self, index: ShareIndex) -> Result<(), Rejection> {
         let is_reserved = self.share(index).is_some_and(|share| share.inflight < self.reserved_inflight);
         if self.is_divided() && is_reserved { Ok(()) } else { self.total.admit_long() }
@@ -186,14 +207,14 @@ impl SharedQuota {
         }
     }
 
-    /// A second has passed, in which `progressing` of the requests in flight have made progress.
+    /// Updates the detection of stalls, once a second. `progressing` requests in flight have made progress meanwhile.
     pub(super) fn handle_tick(&mut self, progressing: u32) {
         self.progressing = progressing;
         self.backlog.handle_tick(self.total.inflight().saturating_sub(progressing));
     }
 
-    /// How much of the limit on requests in flight is used while some have waited for a tick, in percent. The newer ones
-    /// count too, so that the daemon can shed writes before it is unready.
+    /// The utilization of the limit on requests in flight, in percent, or 0 unless some request has waited for a whole
+    /// tick. Newer requests count too, so that the daemon can shed writes before it becomes unready.
     pub(super) fn stalled_utilization(&self) -> u8 {
         if self.backlog.has_overdue() { self.total.utilization_without(self.progressing) } else { 0 }
     }

@@ -1,4 +1,13 @@
-//! What a START opens, or renews with another token.
+//! Handles START, the frame that opens a stream. It carries a capability token and an operation, such as "subscribe".
+//!
+//! A START passes three steps, each of which can reject it:
+//!
+//! 1. `decode_start` checks the token and the tenant, and parses the operation.
+//! 2. Admission applies the quotas for that kind of request.
+//! 3. `open_stream` checks that the token permits the operation, and carries it out.
+//!
+//! A stream ends when its token expires. To avoid that, the other end sends a *renewal*: a START with a new token,
+//! which takes over the state of an open stream.
 
 use bytes::Bytes;
 
@@ -20,10 +29,10 @@ use crate::record::Record;
 use crate::status::{Rejection, Status};
 use crate::time::Time;
 
-/// A START's capability token, as its session's reader verified it.
+/// The result of verifying a START's capability token in the session's reader. None if there was no token.
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
-/// What has become of a START that was not rejected.
+/// The outcome of an accepted START.
 enum Started {
     Answered,
     /// The engine of values or of objects will answer.
@@ -47,6 +56,7 @@ impl Node {
         token: VerifiedToken,
         arrival: Arrival,
     ) -> Result<(), Rejection> {
+        // An invalid START goes through admission too, so that it uses up the session's quota.
         let decoded = self.decode_start(id, start, token);
         let kind = decoded.as_ref().map_or(RequestKind::Invalid, |(operation, _)| operation.kind());
         let request = admission::begin_request(&mut self.cx, id, kind, 0, arrival)?;
@@ -70,6 +80,8 @@ impl Node {
     ) -> Result<(StartRequest, Grant), Rejection> {
         let grant = token.unwrap_or(Err(Rejection::new(Status::Unauthorized, "START has no capability token")))?;
         self.streams.tokens.check_key(grant.expiry().signed_by)?;
+
+        // If HELLO did not state the client's version, the first token decides.
         if let Some(state) = self.cx.sessions.get_mut(id) {
             state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), &self.cx.identity));
         }
@@ -134,24 +146,26 @@ impl Node {
         self.cx.sessions.push(id, Frame::response(start, 200, has_end, answer));
     }
 
+    /// Accepts a peer's inbound gossip stream.
     fn accept_gossip(&mut self, id: SessionId, start: &Frame, grant: &Grant, time: Time) -> Result<(), Rejection> {
         grant.permit(Action::Gossip, start.tenant)?;
         if self.cx.sessions.get(id).and_then(SessionState::peer).is_none() {
             return Err(NOT_A_PEER);
         }
         self.accept_stream(id, start, StreamKind::GossipIn, Bytes::new(), grant, time);
-        self.cx.engine.handle_streams(time.now);
+        self.cx.gossip.handle_streams(time.now);
         self.cx.values.handle_gossip_news();
-        self.peering.streams.retry_gossip(&mut self.cx, id); // a peer that had not known this daemon does now
+        // The peer evidently lists this daemon now, so it should accept the streams that it rejected earlier.
+        self.peering.streams.retry_gossip(&mut self.cx, id);
         self.peering.health.handle_gossip_accepted(&mut self.cx, id);
         self.transfers.check_soon();
         Ok(())
     }
 
-    /// Renews the stream `old` of another side with the token of `start`.
+    /// Renews the inbound stream `old`, which continues with the token and the `corr_id` of `start`.
     ///
     /// # Errors
-    /// The stream stays as it is.
+    /// After a rejection, the old stream is unchanged.
     fn renew_stream(
         &mut self,
         id: SessionId,
@@ -170,6 +184,8 @@ impl Node {
         if (stream.app, tenant) != (start.app, start.tenant) {
             return Err(Rejection::new(Status::BadRequest, "a stream keeps its START's app_proto_id and tenant_id"));
         }
+
+        // The new token must permit everything that the stream does.
         match &mut stream.kind {
             StreamKind::Publish { topic, validity, .. } => {
                 grant.permit(Action::Publish(&TopicFilter::from(&*topic)), tenant)?;
@@ -177,7 +193,9 @@ impl Node {
             }
             StreamKind::Subscribe(subscription) => {
                 let topics = subscription.topics();
-                topics.iter().try_for_each(|topic| grant.permit(Action::Subscribe(topic), tenant))?;
+                for topic in topics {
+                    grant.permit(Action::Subscribe(topic), tenant)?;
+                }
                 self.streams.subscriptions.topics.remove(tenant, topics, (id, old));
                 self.streams.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
             }
@@ -187,17 +205,24 @@ impl Node {
             }
         }
         answers::answer_version1(&mut self.cx, id, old);
+
+        // Move the stream's state and its queued frames to the new `corr_id`.
         let Some(state) = self.cx.sessions.get_mut(id) else { return Ok(()) };
         state.protocol.move_stream(old, start.corr_id);
         self.cx.sessions.relabel(id, old, start.corr_id);
         self.streams.tokens.remove(id, old);
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
+
+        // Accept the new stream, and then end the old stream.
         self.cx.sessions.push(id, Frame::response(start, 200, false, Bytes::new()));
         self.cx.sessions.push(id, Frame { corr_id: old, ..Frame::response(start, 200, true, Bytes::new()) });
         Ok(())
     }
 
-    /// The publisher of a new stream: the client that has the nonce, or the stream itself.
+    /// Creates the publisher of a new stream.
+    ///
+    /// With a nonce, the publisher's id derives from the client's identity, so the client can resume `after` a message
+    /// of an earlier stream. Without a nonce, the id is unique to this stream.
     fn new_publisher(
         &self,
         id: SessionId,
@@ -235,8 +260,11 @@ impl Node {
         if topics.is_empty() || topics.len() > MAX_TOPICS {
             return Err(Rejection::new(Status::BadRequest, "a subscription has 1 to 64 topics"));
         }
-        topics.iter().try_for_each(|topic| grant.permit(Action::Subscribe(topic), start.tenant))?;
-        let (cursor, progress) = self.cx.engine.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
+        for topic in topics {
+            grant.permit(Action::Subscribe(topic), start.tenant)?;
+        }
+
+        let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
         let answer = match kind {
             SubscriptionKind::Follower => Record::Progress(progress).encode(),
             SubscriptionKind::Plain => Bytes::new(),
@@ -252,7 +280,7 @@ impl Node {
         Ok(())
     }
 
-    /// Answers with the report of sessions, in frames like any large payload.
+    /// Answers with the status report, split into frames of at most [`CHUNK_BYTES`].
     fn send_report(&mut self, id: SessionId, start: &Frame, time: Time) -> Result<(), Rejection> {
         if self.cx.sessions.get(id).is_none_or(|state| state.principal != Principal::Local) {
             return Err(Rejection::new(Status::Forbidden, "only on the Unix socket"));

@@ -1,4 +1,7 @@
-//! Decodes what a START asks for, and says which kind of request that is.
+//! Decodes the payload of a START, the frame that opens a stream, and classifies it for admission.
+//!
+//! The payload is JSON, and the frame's [`AppProto`] says which operations are allowed. For example, `put` is valid
+//! only with [`AppProto::OBJECTS`]. Three wire types describe the operations, and [`StartRequest`] unites them.
 
 use super::request_kind::RequestKind;
 use crate::control::{Follow, LastMessage, LaterOperation, Operation, parse_start};
@@ -19,7 +22,7 @@ const NO_OPERATION: Rejection = Rejection::new(
 const NO_VALUE_REQUEST: Rejection =
     Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
 
-/// The operation of a START, in a protocol that has it.
+/// An operation that is valid for the protocol of its START.
 #[derive(Debug)]
 pub(super) enum StartRequest {
     Publish {
@@ -33,7 +36,7 @@ pub(super) enum StartRequest {
         app: AppProto,
     },
     Gossip,
-    /// This process of a peer opens a stream for objects.
+    /// A peer, identified by its incarnation, opens a stream for transfers of objects.
     Transfer(Incarnation),
     Status,
     Objects(Purpose),
@@ -48,6 +51,9 @@ impl StartRequest {
             }
             return parse_start(&start.payload).map(Self::Values).ok_or(NO_VALUE_REQUEST);
         }
+
+        // `Operation` is part of the client library's interface and can't grow. Newer operations are in
+        // `LaterOperation`.
         let request = match parse_start(&start.payload) {
             Some(operation) => Self::of_operation(start.app, operation),
             None => Self::of_later_operation(start.app, parse_start(&start.payload).ok_or(NO_OPERATION)?),

@@ -1,4 +1,8 @@
-//! The tables in which open streams are registered, and the end of a stream, whichever side ends it.
+//! Closes streams, and turns the commands of the object and value engines into frames.
+//!
+//! An open stream is registered in several tables. For example, a subscription is in its session, in the topic table
+//! and among the expiring tokens. It can end by the client's END, by a rejection, or with its session. All of these go
+//! through [`Streams::close_stream`], so that no table keeps a stale entry.
 
 use bytes::Bytes;
 
@@ -19,6 +23,7 @@ use crate::session::Stream;
 use crate::status::{Reason, Refusal};
 use crate::transfer::{Command, Event};
 
+/// The tables that refer to open streams. The streams themselves are stored in their sessions.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     pub(super) tokens: StreamTokens,
@@ -28,7 +33,7 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// Carries out what the engine of objects or of values has decided.
+    /// Carries out a command of the object or value engine. Does nothing if the stream has been closed meanwhile.
     pub(super) fn handle_command(&mut self, cx: &mut Context, command: Command) {
         let (Command::Send(to, _) | Command::Finish(to, _) | Command::Reject(to, ..)) = command;
         let id = SessionId(to.session);
@@ -37,10 +42,11 @@ impl Streams {
         let Some(stream) = state.protocol.stream(corr_id) else { return };
         // The memory for the pieces of a download was granted when they were requested.
         let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
-        let is_own = stream.opened_here;
+        let opened_here = stream.opened_here;
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
-            Command::Send(_, payload) if is_own => cx.sessions.push_last(id, Frame { payload, ..request }),
+            // The side that opened a stream sends requests, and the other side sends responses.
+            Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
             Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
@@ -57,13 +63,15 @@ impl Streams {
                 self.reset_stream(cx, id, corr_id, Refusal(rejection, detail));
             }
         }
+
+        // `push_last` ignores the capacity of the outbox, so the bound is enforced here.
         let (frames, bytes) = cx.sessions.queued(id);
         if frames as u64 * FRAME_BYTES + bytes as u64 > MAX_WAITING_BYTES {
             cx.sessions.close(id, Some(Reason::Overflow));
         }
     }
 
-    /// The other side closed a stream.
+    /// Closes a stream that the other side has ended, and confirms the END.
     pub(super) fn handle_end(&mut self, cx: &mut Context, id: SessionId, frame: &Frame) {
         if self.close_stream(cx, id, frame.corr_id).is_some() {
             cx.sessions.push(id, Frame::response(frame, 200, true, Bytes::new()));
@@ -110,13 +118,13 @@ impl Streams {
         Some(stream.app)
     }
 
-    /// Ends a session's subscriptions once they have everything.
+    /// During the drain, ends a session's subscriptions once all their messages are queued.
     pub(super) fn finish_subscriptions(&mut self, cx: &mut Context, id: SessionId) {
         if self.subscriptions.is_behind(id) {
             return;
         }
-        let Some(ending) = cx.sessions.get_mut(id).map(|state| std::mem::take(&mut state.ending)) else { return };
-        for corr_id in ending {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        for corr_id in std::mem::take(&mut state.draining_subscriptions) {
             self.reset_stream(cx, id, corr_id, STOPPING);
         }
     }
@@ -132,8 +140,11 @@ impl Streams {
     }
 }
 
-/// An engine has sent a frame that does not end its stream. The first such frame answers a read. In a write of values, it
-/// asks the client to go on. In an upload, it is only credit for more pieces.
+/// Updates a stream's pending request after an engine has sent a frame without END.
+///
+/// - A read counts as answered by the first such frame.
+/// - A write of values now waits for the client to continue.
+/// - An object's upload is unaffected, because the frame only grants credit for more pieces.
 fn handle_interim_answer(cx: &mut Context, id: SessionId, request: &Frame) {
     let Some(kind) = cx.sessions.pending_kind(id, request.corr_id) else { return };
     if kind.rules().access == Access::Read {

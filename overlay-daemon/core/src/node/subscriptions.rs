@@ -1,4 +1,11 @@
-//! Which subscriptions are served when. What each of them gets is decided by its [`crate::gossip::Cursor`].
+//! Schedules the delivery of messages to subscribers.
+//!
+//! A slow subscriber must neither block the others nor build up an unbounded queue. So each subscription has a
+//! [`crate::gossip::Cursor`] into the daemon's log of messages. Normally, a new message goes straight into the
+//! session's outbox. If the outbox is full, the subscription falls *behind*, and later catches up from the log.
+//!
+//! A session catches up whenever its writer finishes a batch. But the writer may have nothing to send, for example
+//! because memory is short. A timer resumes such sessions, a few at a time and in round-robin order.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +13,47 @@ use super::context::Context;
 use super::events::SessionId;
 use super::session_state::StreamKind;
 use super::topic_table::TopicTable;
-use crate::gossip::{Delivery, Step};
+use crate::gossip::{Cursor, Delivery, Step};
 use crate::status::Reason;
 use crate::time::{Deadline, Millis};
 
-/// Messages of the log that are looked at in a row for one session, at most.
+/// The maximum number of log entries that one call of [`Subscriptions::catch_up`] examines.
 const MAX_LOOKUPS: u32 = 256;
-/// Sessions that are looked at in one turn because nothing else reminds of them, at most.
+/// The maximum number of sessions that are resumed each time the timer fires.
 const MAX_RESUMED: usize = 16;
-/// Milliseconds between two such turns.
+/// The normal delay of the timer.
 const RESUME_MS: u64 = 2;
-/// The same while all of them wait for messages that the daemon gets from a peer.
+/// The delay of the timer while subscriptions wait for messages that the daemon must first get from a peer.
 const AWAIT_MS: u64 = 20;
 
-/// The subscribers of each topic, and those that are behind.
+/// The event that makes a session continue to catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wakeup {
+    /// The session's writer finishes a batch.
+    BatchSent,
+    /// The timer fires. The writer may be idle, so the session can't rely on a finished batch.
+    Timer,
+}
+
+/// The reason for [`Subscriptions::review_subscriptions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReviewTrigger {
+    /// A second has passed.
+    Tick,
+    /// [`crate::gossip::Engine::poll_news`] has asked for a review.
+    GossipNews,
+}
+
+/// The subscribers of each topic, and the sessions that have to catch up.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     pub(super) topics: TopicTable,
-    /// Sessions with a subscription that is behind. True for those whose writer has nothing to send, and so
-    /// won't remind of them.
-    behind: BTreeMap<SessionId, bool>,
-    /// When to look at those, and the last one that was.
-    resume: Deadline,
-    resumed: SessionId,
+    /// The sessions with a subscription that is behind.
+    behind: BTreeMap<SessionId, Wakeup>,
+    /// When to resume the sessions with [`Wakeup::Timer`].
+    timer: Deadline,
+    /// The position of the round robin.
+    last_resumed: SessionId,
 }
 
 impl Subscriptions {
@@ -46,79 +71,92 @@ impl Subscriptions {
         self.behind.keys().copied()
     }
 
-    /// A subscription of this session has something to read.
+    /// Marks a session as behind, and schedules it to catch up at once.
     pub(super) fn add_behind(&mut self, id: SessionId, now: Millis) {
-        self.behind.insert(id, true);
-        self.resume.by(now);
+        self.behind.insert(id, Wakeup::Timer);
+        self.timer.by(now);
     }
 
     /// When [`Self::resume_subscriptions`] has something to do.
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
-        self.resume.get()
+        self.timer.get()
     }
 
     /// Queues a new entry of the log for every subscriber of its topic.
     pub(super) fn deliver(&mut self, cx: &mut Context, delivery: &Delivery) {
         let entry = &delivery.entry;
         let topics = &self.topics;
-        let log_end = cx.engine.log_end();
+        let log_end = cx.gossip.log_end();
+
+        // An entry without a topic is a notice of lost messages of any topic, so it goes to all subscribers.
         let of_topic = entry.topic().into_iter().flat_map(|topic| topics.subscribers(entry.tenant, topic));
         let of_any = entry.topic().is_none().then(|| topics.all(entry.tenant)).into_iter().flatten();
         for subscriber in of_topic.chain(of_any) {
             let step = cx.sessions.serve(subscriber, |cursor, capacity| cursor.offer(delivery, log_end, capacity));
             if matches!(step, Step::Full) {
-                self.behind.entry(subscriber.0).or_insert(true);
-                self.resume.by(Millis(0));
+                self.behind.entry(subscriber.0).or_insert(Wakeup::Timer);
+                self.timer.by(Millis(0));
             }
         }
     }
 
-    /// Gives a session's subscriptions what they lack of the log, as far as its queue has capacity.
+    /// Fills the outbox of a session that is behind from the log, and schedules the next attempt if more is left.
     pub(super) fn catch_up(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
-        let Some(state) = cx.sessions.get_mut(id).filter(|_| self.is_behind(id)) else { return };
+        if !self.is_behind(id) {
+            return;
+        }
+        let Some(state) = cx.sessions.get_mut(id) else { return };
         let streams: Vec<u64> =
-            state.cursors().filter(|(_, it)| it.needs_reading()).map(|(corr_id, _)| corr_id).collect();
+            state.cursors().filter(|(_, cursor)| cursor.needs_reading()).map(|(corr_id, _)| corr_id).collect();
+
+        // The subscriptions share a budget of lookups, so that one session can't block the node for long.
         let mut lookups = MAX_LOOKUPS;
         let mut pause_ms = None;
         for corr_id in streams {
             loop {
-                match cx
-                    .sessions
-                    .serve((id, corr_id), |cursor, capacity| cx.engine.read(cursor, capacity, &mut lookups, now))
-                {
-                    Step::Send(_) => continue,
-                    Step::Overflow(_) => {
-                        cx.sessions.count_rejection(Reason::Overflow);
-                        continue;
+                let read_log = |cursor: &mut Cursor, capacity| cx.gossip.read(cursor, capacity, &mut lookups, now);
+                match cx.sessions.serve((id, corr_id), read_log) {
+                    Step::Send(_) => {}
+                    Step::Overflow(_) => cx.sessions.count_rejection(Reason::Overflow),
+                    Step::Full => {
+                        pause_ms = Some(RESUME_MS);
+                        break;
                     }
-                    Step::Full => pause_ms = Some(RESUME_MS),
-                    Step::Waiting => pause_ms = pause_ms.or(Some(AWAIT_MS)),
-                    Step::Done => {}
+                    Step::Waiting => {
+                        pause_ms = pause_ms.or(Some(AWAIT_MS));
+                        break;
+                    }
+                    Step::Done => break,
                 }
-                break;
             }
         }
+
+        // If no subscription had to pause, the session has caught up.
         let Some(pause_ms) = pause_ms else { return self.remove_session(id) };
-        let is_idle = cx.sessions.is_idle(id);
-        self.behind.insert(id, is_idle);
-        if is_idle {
-            self.resume.by(now.after(pause_ms));
+        if cx.sessions.is_idle(id) {
+            self.behind.insert(id, Wakeup::Timer);
+            self.timer.by(now.after(pause_ms));
+        } else {
+            self.behind.insert(id, Wakeup::BatchSent);
         }
     }
 
-    /// A client has pinged: its subscriptions are told how far they have come.
+    /// Asks each subscription of a session to send its position to the client. Called when the client pings.
     pub(super) fn tell_progress(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
-        state.cursors().for_each(|(_, cursor)| cursor.request_progress());
-        self.behind.entry(id).or_insert(true);
+        for (_, cursor) in state.cursors() {
+            cursor.request_progress();
+        }
+        self.behind.entry(id).or_insert(Wakeup::Timer);
         self.catch_up(cx, id, now);
     }
 
-    /// Has every subscription told what has changed for it. `has_news` is that of the engine.
-    pub(super) fn review_subscriptions(&mut self, cx: &mut Context, has_news: bool, now: Millis) {
+    /// Lets the gossip engine update every cursor, and schedules the sessions that now have something to receive.
+    pub(super) fn review_subscriptions(&mut self, cx: &mut Context, trigger: ReviewTrigger, now: Millis) {
+        let has_news = trigger == ReviewTrigger::GossipNews;
         for (id, state) in cx.sessions.iter_mut() {
             for (_, cursor) in state.cursors() {
-                cx.engine.review_cursor(cursor, has_news, now);
+                cx.gossip.review_cursor(cursor, has_news, now);
                 if cursor.needs_reading() {
                     self.add_behind(id, now);
                 }
@@ -126,38 +164,43 @@ impl Subscriptions {
         }
     }
 
-    /// Goes on with subscriptions that are behind although nothing is queued for them: there was no memory,
-    /// or they have much of the log to look through. Returns the sessions that it has looked at.
+    /// If the timer is due, lets the next few sessions catch up, and returns them. Such a session is behind with an
+    /// empty outbox, because memory was short or because it has used up its lookups.
     pub(super) fn resume_subscriptions(&mut self, cx: &mut Context, now: Millis) -> Vec<SessionId> {
-        if !self.resume.take_due(now) {
+        if !self.timer.take_due(now) {
             return Vec::new();
         }
-        let is_waiting = |(id, waiting): (&SessionId, &bool)| waiting.then_some(*id);
-        let after = SessionId(self.resumed.0.saturating_add(1));
+
+        // Continue the round robin. One extra session is taken, only to see whether the timer is needed again.
+        let is_waiting = |(id, wakeup): (&SessionId, &Wakeup)| (*wakeup == Wakeup::Timer).then_some(*id);
+        let after = SessionId(self.last_resumed.0.saturating_add(1));
         let later = self.behind.range(after..).filter_map(is_waiting);
         let earlier = self.behind.range(..after).filter_map(is_waiting);
         let mut waiting: Vec<SessionId> = later.chain(earlier).take(MAX_RESUMED + 1).collect();
         for id in waiting.iter().copied().take(MAX_RESUMED) {
-            self.resumed = id;
+            self.last_resumed = id;
             self.catch_up(cx, id, now);
         }
         if waiting.len() > MAX_RESUMED {
-            let pause_ms = if cx.engine.is_starting(now) { AWAIT_MS } else { RESUME_MS };
-            self.resume.by(now.after(pause_ms));
+            let pause_ms = if cx.gossip.is_starting(now) { AWAIT_MS } else { RESUME_MS };
+            self.timer.by(now.after(pause_ms));
         }
         waiting.truncate(MAX_RESUMED);
         waiting
     }
 
-    /// The drain began: every subscription ends after the messages that were logged before. Returns all sessions.
+    /// Starts the drain: marks every subscription to end after the messages that are in the log now. Returns all
+    /// sessions.
     pub(super) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
         self.topics.clear();
         let mut ids = Vec::new();
         for (id, state) in cx.sessions.iter_mut() {
             let streams = state.protocol.streams();
             let subscriptions = streams.filter(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_)));
-            state.ending = subscriptions.map(|(corr_id, _)| corr_id).collect();
-            state.cursors().for_each(|(_, cursor)| cursor.handle_drain(cx.engine.log_end()));
+            state.draining_subscriptions = subscriptions.map(|(corr_id, _)| corr_id).collect();
+            for (_, cursor) in state.cursors() {
+                cursor.handle_drain(cx.gossip.log_end());
+            }
             if state.cursors().any(|(_, cursor)| cursor.needs_reading()) {
                 self.add_behind(id, Millis(0));
             }

@@ -1,5 +1,8 @@
-//! When streams end by their token: at its expiry, and when its key is no longer trusted. Whether a
-//! token is valid in the first place is [`crate::grant`]'s to say.
+//! Finds the streams whose token is no longer valid.
+//!
+//! A token is verified once, when its stream starts (see [`crate::grant`]), but a subscription can stay open for days.
+//! So this table remembers each token's expiry and signing key. The node ends a stream when its token expires, or when
+//! the key is no longer trusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +14,17 @@ use crate::time::{Millis, Time};
 pub(super) const EXPIRED: Rejection = Rejection::new(Status::Unauthorized, "the token has expired");
 pub(super) const KEY_REMOVED: Rejection = Rejection::new(Status::Unauthorized, "the token's key is not known");
 
-/// The tokens of all streams that other sides opened, and the keys that are trusted to sign them.
+/// The tokens of all inbound streams, and the keys that are trusted to sign tokens.
 #[derive(Debug, Default)]
 pub(super) struct StreamTokens {
     trusted: BTreeSet<TokenKey>,
-    /// The number of the trusted set.
+    /// The version of `trusted`, which rises whenever the keys change.
     generation: u64,
+    /// The token of each stream, by session and `corr_id`.
     tokens: BTreeMap<(SessionId, u64), StreamExpiry>,
+    /// An index of `tokens`: the expiry in Unix milliseconds, the session and the `corr_id`.
     by_expiry: BTreeSet<(u64, SessionId, u64)>,
-    /// When the first token expires, by the wall clock as it was last seen.
+    /// The earliest expiry, converted to the monotonic clock.
     next_expiry: Option<Millis>,
 }
 
@@ -64,7 +69,10 @@ impl StreamTokens {
     /// Takes out the next stream whose token has expired.
     pub(super) fn pop_expired(&mut self, time: Time) -> Option<(SessionId, u64)> {
         self.schedule(time);
-        let (_, id, corr_id) = self.by_expiry.first().copied().filter(|first| first.0 <= time.unix_ms)?;
+        let &(expiry_unix_ms, id, corr_id) = self.by_expiry.first()?;
+        if expiry_unix_ms > time.unix_ms {
+            return None;
+        }
         self.remove(id, corr_id);
         Some((id, corr_id))
     }

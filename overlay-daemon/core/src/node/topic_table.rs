@@ -1,19 +1,25 @@
-//! Who subscribes to which topics. The cost of a lookup doesn't depend on the number of subscriptions.
+//! An index from topics to their subscribers.
+//!
+//! A filter is an exact topic, or a prefix followed by `*`. Testing every filter for every message would be too slow,
+//! so the table tracks which prefix lengths are in use. For example, with the filters `new*` and `news.*`, the lengths
+//! are 3 and 5. The topic `news.a` then takes three lookups, `news.a`, `new*` and `news.*`, however many subscriptions
+//! there are.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::events::SessionId;
 use crate::identity::{TenantId, Topic, TopicFilter};
 
-/// A subscription: its session, and its stream there.
+/// Identifies a subscription by its session and the `corr_id` of its stream.
 pub(super) type Subscriber = (SessionId, u64);
 
 /// The subscriptions of one tenant.
 #[derive(Debug, Default)]
 struct TenantTopics {
-    /// Sets, so that the end of a session with many streams costs no search.
+    /// The subscribers of each filter. They are a set, so that removing a session's many streams needs no linear
+    /// search.
     subscribers: BTreeMap<TopicFilter, BTreeSet<Subscriber>>,
-    /// The lengths of all prefixes, and how many filters have each.
+    /// For each prefix length in use, the number of filters with that length.
     prefix_lengths: BTreeMap<usize, usize>,
 }
 
@@ -43,6 +49,7 @@ impl TopicTable {
             if !subscribers.is_empty() {
                 continue;
             }
+            // The filter has lost its last subscriber.
             of_tenant.subscribers.remove(filter);
             if let Some(len) = filter.prefix().map(str::len)
                 && let Some(count) = of_tenant.prefix_lengths.get_mut(&len)
@@ -58,7 +65,7 @@ impl TopicTable {
         }
     }
 
-    /// The subscribers of a topic. One that asks for it twice is named twice.
+    /// The subscribers of a topic. A subscriber appears once for each of its filters that matches.
     pub(super) fn subscribers(&self, tenant: TenantId, topic: &Topic) -> impl Iterator<Item = Subscriber> {
         let of_tenant = self.0.get(&tenant);
         let exact = of_tenant.and_then(|of_tenant| of_tenant.subscribers.get(topic.as_str()));

@@ -1,7 +1,11 @@
-//! The sessions that carry objects between peers. They aren't those of gossip, so that no message waits behind a piece.
+//! Maintains the *transfer sessions*, which carry objects between peers.
 //!
-//! A mesh has none until it first deals with an object. From then on each pair of peers has one for as long as it has
-//! a session for gossip. The side that dialed that one dials this one too, since the other may not be able to.
+//! On the gossip session, messages would queue behind the pieces of a large object. So each pair of peers uses a second
+//! session for objects. It has one stream for each tenant, called a *link*.
+//!
+//! A mesh opens no transfer sessions until it first handles an object. From then on, each gossip session has a transfer
+//! session beside it. The same daemon dials both, because the network may allow only that direction. For example, if
+//! `m-0` dialed `m-1` and `m-1` gets an object, then `m-1` sends [`Record::DialTransfers`] to make `m-0` dial again.
 
 use std::collections::BTreeMap;
 
@@ -20,23 +24,29 @@ use crate::record::{OBJECTS_SINCE, Record};
 use crate::session::Role;
 use crate::status::{Rejection, Status};
 
-/// The sessions for transfers, by the process at their other end.
+/// The transfer sessions of this daemon.
 #[derive(Debug, Default)]
 pub(super) struct TransferSessions {
+    /// The session with each peer. An incarnation identifies one process of a daemon.
     sessions: BTreeMap<Incarnation, SessionId>,
-    is_wanted: bool,
+    /// Whether objects are in use. This is never reset.
+    is_enabled: bool,
+    /// Whether [`Self::maintain_transfers`] has to run.
     is_due: bool,
 }
 
 impl TransferSessions {
-    /// This daemon or a peer deals with objects.
-    pub(super) fn want(&mut self) {
-        self.is_due |= !std::mem::replace(&mut self.is_wanted, true);
+    /// Enables transfer sessions, because this daemon or a peer handles objects.
+    pub(super) fn enable(&mut self) {
+        if !self.is_enabled {
+            self.is_enabled = true;
+            self.is_due = true;
+        }
     }
 
-    /// A session or stream may be missing, or left over.
+    /// Schedules [`Self::maintain_transfers`], because a session or link may be missing or obsolete.
     pub(super) fn check_soon(&mut self) {
-        self.is_due = self.is_wanted;
+        self.is_due = self.is_enabled;
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -48,26 +58,39 @@ impl TransferSessions {
         self.check_soon();
     }
 
+    /// The peer at the other end of a transfer session.
     pub(super) fn daemon(&self, id: SessionId) -> Option<Incarnation> {
         self.sessions.iter().find(|(_, session)| **session == id).map(|(daemon, _)| *daemon)
     }
 
-    /// Opens the sessions and streams that are missing, and closes those with daemons that are no peers any more.
+    /// Opens missing sessions and links, and closes the sessions with daemons that are no longer peers.
     pub(super) fn maintain_transfers(&mut self, cx: &mut Context, token: &Bytes) {
-        if !std::mem::take(&mut self.is_due) {
+        if !self.is_due {
             return;
         }
+        self.is_due = false;
         for (daemon, id) in self.sessions.clone() {
             match self.gossip_session(cx, id, daemon) {
                 Some(gossip) => self.open_links(cx, id, gossip, token),
                 None => cx.sessions.close(id, None),
             }
         }
-        let lacking = cx.sessions.peers().filter_map(|(_, state, peer)| {
-            let lacks = peer.records >= OBJECTS_SINCE && !self.sessions.contains_key(&peer.incarnation);
-            lacks.then_some((state.dialed, peer.link, *peer.streams.keys().next()?))
-        });
-        for (dialed, link, tenant) in lacking.filter(|_| !cx.is_draining).collect::<Vec<_>>() {
+        if !cx.is_draining {
+            self.request_missing_sessions(cx);
+        }
+    }
+
+    /// Dials each peer that lacks a transfer session, or asks that peer to dial.
+    fn request_missing_sessions(&self, cx: &mut Context) {
+        let mut missing = Vec::new();
+        for (_, state, peer) in cx.sessions.peers() {
+            let needs_session = peer.records >= OBJECTS_SINCE && !self.sessions.contains_key(&peer.incarnation);
+            // The gossip stream of any tenant can carry the request.
+            if needs_session && let Some(&tenant) = peer.streams.keys().next() {
+                missing.push((state.dialed, peer.link, tenant));
+            }
+        }
+        for (dialed, link, tenant) in missing {
             if let Some(peer) = dialed {
                 cx.sessions.output(Output::DialTransfers(peer));
             } else {
@@ -76,7 +99,8 @@ impl TransferSessions {
         }
     }
 
-    /// The session for gossip with a process, if session `id` has the same identity.
+    /// Finds the gossip session with `daemon`. It must have the same principal as session `id`, because anyone could
+    /// claim an incarnation.
     fn gossip_session(&self, cx: &Context, id: SessionId, daemon: Incarnation) -> Option<SessionId> {
         let principal = &cx.sessions.get(id)?.principal;
         let mut peers = cx.sessions.peers().filter(|(other, ..)| *other != id && !cx.sessions.is_closing(*other));
@@ -89,27 +113,36 @@ impl TransferSessions {
         Some(&cx.sessions.get(gossip)?.peer()?.name)
     }
 
-    /// Makes a session the one for transfers with a peer. Of two, the same one stays as for gossip.
+    /// Makes `id` the transfer session with a peer. Returns false if that is not allowed, or if another session is
+    /// kept.
     pub(super) fn attach_transfers(&mut self, cx: &mut Context, id: SessionId, daemon: Incarnation) -> bool {
+        // Both ends must keep the same of two sessions. If each daemon dialed, the lower incarnation keeps the session
+        // that it dialed. If one daemon dialed twice, the newer session is kept.
         let other = self.sessions.get(&daemon).copied().filter(|other| *other != id);
         let role = |id| cx.sessions.get(id).map(|state| state.protocol.role());
         let kept_role = if cx.hello.incarnation < daemon { Role::Dialer } else { Role::Acceptor };
         let stays = other.is_none_or(|other| role(id) == role(other) || role(id) == Some(kept_role));
+
+        // A transfer session belongs to a single connected peer, and is not a gossip session itself.
         let is_free = self.daemon(id).is_none_or(|attached| attached == daemon);
         let may_attach = stays && is_free && self.gossip_session(cx, id, daemon).is_some();
-        let Some(state) = cx.sessions.get_mut(id).filter(|state| may_attach && state.peer().is_none()) else {
+        let Some(state) = cx.sessions.get_mut(id) else { return false };
+        if !may_attach || state.peer().is_some() {
             return false;
-        };
+        }
+
         state.kind = SessionKind::Transfers;
         state.protocol.expect_pongs();
         cx.sessions.schedule(id);
-        other.into_iter().for_each(|other| cx.sessions.close(other, None));
+        if let Some(other) = other {
+            cx.sessions.close(other, None);
+        }
         self.sessions.insert(daemon, id);
         self.check_soon();
         true
     }
 
-    /// A peer opens the link of a tenant.
+    /// Accepts a peer's link for a tenant. The first link turns an accepted session into a transfer session.
     pub(super) fn accept_link(
         &mut self,
         cx: &mut Context,
@@ -127,23 +160,30 @@ impl TransferSessions {
         cx.sessions.get(id).iter().flat_map(|state| state.protocol.streams()).map(|(_, stream)| stream.tenant).collect()
     }
 
-    /// As the dialer, keeps a link for each tenant that the peer's own token allows, as its gossip shows.
+    /// Opens the missing links of a transfer session that this daemon dialed.
     fn open_links(&mut self, cx: &mut Context, id: SessionId, gossip: SessionId, token: &Bytes) {
         let linked = self.linked_tenants(cx, id);
+
+        // The peer presents no token on this session. Its gossip streams show which tenants its token allows.
         let mut allowed = cx.config.overlay.tenants.clone();
         allowed.retain(|tenant| cx.accepts_gossip(gossip, *tenant));
         let Some(state) = cx.sessions.open_mut(id).filter(|state| state.protocol.role() == Role::Dialer) else {
             return;
         };
+
+        // The peer has lost its permission for a tenant. The next session will have only the allowed links.
         if linked.iter().any(|tenant| !allowed.contains(tenant)) {
             return cx.sessions.close(id, None);
         }
         let payload = json(&Operation::Transfer { incarnation: cx.hello.incarnation });
-        let open = |tenant| {
-            state.protocol.open_stream(AppProto::OBJECTS, tenant, token.clone(), payload.clone(), StreamKind::Objects)
-        };
-        let starts: Vec<Frame> =
-            allowed.into_iter().filter(|tenant| !linked.contains(tenant)).filter_map(open).collect();
-        starts.into_iter().for_each(|start| cx.sessions.push_last(id, start));
+        let mut starts: Vec<Frame> = Vec::new();
+        for tenant in allowed.into_iter().filter(|tenant| !linked.contains(tenant)) {
+            let kind = StreamKind::Objects;
+            let start = state.protocol.open_stream(AppProto::OBJECTS, tenant, token.clone(), payload.clone(), kind);
+            starts.extend(start);
+        }
+        for start in starts {
+            cx.sessions.push_last(id, start);
+        }
     }
 }

@@ -1,10 +1,14 @@
-//! Admits a message, and keeps track of one that a publisher sends in chunks.
+//! Admits published messages, and begins and aborts uploads.
+//!
+//! An *upload* is a message of over 64 KiB, which arrives as a `Begin` record followed by chunks. It is admitted by its
+//! announced size, and that memory is reserved at once. If it is rejected, its chunks may be on their way already. The
+//! stream then remembers the message's hash and drops those chunks, so that the client gets only one answer.
 
 use super::context::Context;
 use super::events::{Arrival, SessionId};
 use super::request::Request;
 use super::request_kind::RequestKind;
-use super::session_state::{Announcement, StreamKind, Upload};
+use super::session_state::{Announcement, OpenUpload, StreamKind, Upload};
 use super::{admission, answers};
 use crate::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use crate::status::{Rejection, Status};
@@ -37,7 +41,7 @@ pub(super) fn begin_message(
     Ok(request)
 }
 
-/// Checks that the stream's token is valid, and that it is this number's turn.
+/// Checks that the stream's token is valid, and that `number` is the next in the publisher's sequence.
 fn check_stream(cx: &mut Context, id: SessionId, corr_id: u64, number: u64, time: Time) -> Result<(), Rejection> {
     match cx.sessions.stream_kind_mut(id, corr_id) {
         Some(StreamKind::Publish { validity, publisher, .. }) => {
@@ -48,7 +52,7 @@ fn check_stream(cx: &mut Context, id: SessionId, corr_id: u64, number: u64, time
     }
 }
 
-/// Begins and ends the request of a malformed message. The result is always an error.
+/// Begins and ends the request of a malformed message, so that it shows in the metrics. Always returns an error.
 pub(super) fn refuse_malformed<T>(
     cx: &mut Context,
     id: SessionId,
@@ -60,7 +64,7 @@ pub(super) fn refuse_malformed<T>(
     Err(rejection)
 }
 
-/// Decides on an upload by its announced size, before any chunk (G-6). It replaces the stream's unfinished upload.
+/// Admits or rejects an upload by its announced size, before any chunk arrives (G-6).
 pub(super) fn begin_upload(
     cx: &mut Context,
     id: SessionId,
@@ -76,42 +80,43 @@ pub(super) fn begin_upload(
     } else {
         begin_message(cx, id, corr_id, announcement.number, size, arrival)
     };
+
+    // In either case, the stream's unfinished upload ends. The new upload stays `Rejected` unless it was admitted.
     if let Some(unfinished) = replace_upload(cx, id, corr_id, Upload::Rejected { hash: announcement.hash }) {
         cx.sessions.abandon_upload(id, unfinished);
     }
     let mut request = admitted?;
     cx.sessions.take_slot(id, &mut request);
     cx.sessions.start_upload(id, size);
-    let progress_at = arrival.time.now;
-    let upload =
-        Upload::Open { request, announcement, chunks: Vec::new(), received: 0, hasher: Box::default(), progress_at };
-    replace_upload(cx, id, corr_id, upload);
+    let upload = OpenUpload::new(request, announcement, arrival.time.now);
+    replace_upload(cx, id, corr_id, Upload::Open(upload));
     Ok(())
 }
 
+/// Sets a stream's upload, and returns the previous upload. Returns None if there is no such publish stream.
 pub(super) fn replace_upload(cx: &mut Context, id: SessionId, corr_id: u64, upload: Upload) -> Option<Upload> {
     let current = cx.sessions.get_mut(id)?.upload_mut(corr_id)?;
     Some(std::mem::replace(current, upload))
 }
 
-/// A frame of a stream could not be read: the upload there lacks a chunk.
+/// Aborts a stream's open upload, because a chunk is corrupt or late. The caller sends the rejection.
 pub(super) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(upload) = cx.sessions.get_mut(id).and_then(|state| state.upload_mut(corr_id)) else { return };
-    if let Upload::Open { announcement, .. } = upload {
-        let hash = announcement.hash;
+    if let Upload::Open(open) = upload {
+        let hash = open.announcement.hash;
         let unfinished = std::mem::replace(upload, Upload::Rejected { hash });
         cx.sessions.abandon_upload(id, unfinished);
     }
 }
 
-/// Rejects uploads whose next chunk doesn't come: they take memory and a request in flight.
+/// Rejects uploads whose next chunk is overdue, because each holds memory and counts as a request in flight.
 pub(super) fn reject_stalled_uploads(cx: &mut Context, now: Millis) {
     let mut stalled = Vec::new();
     for (id, state) in cx.sessions.iter().filter(|(_, state)| state.quota.inflight() > 0) {
         let timeout_ms = cx.config.read_timeout_ms(state.transport);
         for (corr_id, stream) in state.protocol.streams() {
-            if let StreamKind::Publish { upload: Upload::Open { progress_at, .. }, .. } = &stream.kind
-                && now.since(*progress_at) >= timeout_ms
+            if let StreamKind::Publish { upload: Upload::Open(upload), .. } = &stream.kind
+                && now.since(upload.progress_at) >= timeout_ms
             {
                 stalled.push((id, corr_id));
             }

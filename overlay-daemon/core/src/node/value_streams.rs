@@ -1,4 +1,10 @@
-//! Connects the engine of [`crate::values`] with streams and sessions.
+//! Connects streams to the value engine, [`crate::values`].
+//!
+//! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
+//! its START alone. On two kinds of streams, the client sends further frames:
+//!
+//! - A *write* sends batches of entries, and then a frame that commits them.
+//! - A *copy* keeps values up to date in the client's memory. Each frame adds keys to the copy or removes keys.
 
 use super::Node;
 use super::admission;
@@ -17,7 +23,7 @@ use crate::values::{BatchContents, Caller, ClientVersion, KeyChange, Request};
 const NO_KEY_CHANGE: Rejection =
     Rejection::new(Status::BadRequest, "a frame of a copy has a position, and up to 250 lines with +KEY or -KEY");
 
-/// To resume may take a walk through the whole table, so it counts as this many frames for the limit of a session.
+/// Resuming a copy may scan the whole table, so it counts as this many [useless frames](crate::flood).
 const RESUME_FRAMES: u32 = 20;
 
 impl Node {
@@ -48,7 +54,7 @@ impl Node {
         Ok(if has_more_frames { Turn::Client } else { Turn::Daemon })
     }
 
-    /// A further frame of a copy or a write.
+    /// Handles a frame after the START of a copy or a write.
     pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) {
         let result = if self.cx.values.is_copy(stream_id(id, frame.corr_id), frame.tenant) {
             self.change_copied_keys(id, frame, arrival)
@@ -62,11 +68,15 @@ impl Node {
         self.carry_out_value_commands();
     }
 
+    /// Admits the next frame of a write, and passes it to the engine.
     fn continue_write(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
-        // The empty frame ends a write of version 0.3, whose entries are stored, so it is too late to refuse that.
+        // A client of version 0.3 ends a write with an empty frame. Its entries are stored by then, so it is too late
+        // to refuse the write.
         if self.cx.is_draining && !frame.payload.is_empty() {
             return Err(STOPPING);
         }
+
+        // The rules for admission depend on the batch: for example, deletions are allowed while memory is short.
         let contents = BatchContents::of(&frame.payload);
         let is_first = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
         if contents.is_some() || is_first {
@@ -84,6 +94,7 @@ impl Node {
         Ok(())
     }
 
+    /// Adds keys to a copy or removes keys. Only additions count as a request.
     fn change_copied_keys(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
         let change = KeyChange::decode(&frame.payload).ok_or(NO_KEY_CHANGE)?;
         self.cx.sessions.count_useless(id, if change.after.is_some() { RESUME_FRAMES } else { 1 });
@@ -94,12 +105,13 @@ impl Node {
         self.cx.values.handle_key_change(stream_id(id, frame.corr_id), frame.tenant, &change)
     }
 
+    /// Lets the engine queue its pending output for peers and clients.
     pub(super) fn flush_values(&mut self, now: Millis) {
-        self.cx.values.flush(&mut self.cx.engine, now, &mut self.cx.sessions);
+        self.cx.values.flush(&mut self.cx.gossip, now, &mut self.cx.sessions);
         self.carry_out_value_commands();
     }
 
-    /// The simulator has no objects, so it says itself that those of all large values are lost.
+    /// Treats the object of every large value as lost. The simulator needs this, because it runs no object engine.
     #[cfg(test)]
     pub(crate) fn lose_all_contents(&mut self, time: Time) {
         let values: Vec<_> = self.cx.values.large_values().map(|(tenant, entry)| (tenant, entry.clone())).collect();

@@ -1,4 +1,10 @@
-//! What sessions use of the memory budget.
+//! Accounts for the memory that sessions use.
+//!
+//! Each session has one reservation in the [budget](crate::memory), for its transport, outbox, current batch, uploads
+//! and streams. The reservation is recomputed after every change. Reserving never fails, so callers first ask
+//! [`SessionTable::has_memory_for`].
+//!
+//! The limit is the *working memory*: the part of the budget that stored objects and values leave.
 
 use super::{Entry, SessionTable, Usage};
 use crate::frame::Frame;
@@ -26,9 +32,9 @@ impl SessionTable {
 
     /// Releases the size of an upload that will not be completed, and ends its request.
     pub(in crate::node) fn abandon_upload(&mut self, id: SessionId, upload: Upload) {
-        if let Upload::Open { request, announcement, .. } = upload {
-            self.finish_upload(id, announcement.size);
-            self.end_request(id, request);
+        if let Upload::Open(upload) = upload {
+            self.finish_upload(id, upload.announcement.size);
+            self.end_request(id, upload.request);
         }
     }
 
@@ -41,7 +47,7 @@ impl SessionTable {
         self.update_memory_usage(id);
     }
 
-    /// Closes a stream.
+    /// Removes a stream from its session, and releases its memory. Only inbound streams are accounted for.
     pub(in crate::node) fn remove_stream(&mut self, id: SessionId, corr_id: u64) -> Option<Stream<StreamKind>> {
         let entry = self.entries.get_mut(&id)?;
         let stream = entry.state.protocol.close_stream(corr_id)?;
@@ -58,7 +64,8 @@ impl SessionTable {
         }
     }
 
-    /// Sets the working memory, and the bytes of it that messages and read buffers use.
+    /// Sets the size of the working memory. `others` is the part in use outside sessions, as by messages and read
+    /// buffers.
     pub(in crate::node) fn set_memory(&mut self, limit: u64, others: u64) {
         self.memory.resize(limit);
         self.other_memory = others;
@@ -99,10 +106,12 @@ impl SessionTable {
 }
 
 impl Entry {
+    /// Replaces the session's reservation with its current usage.
     pub(super) fn update_memory_usage(&mut self, memory: &mut MemoryBudget) {
         let Usage { transport, writing, uploads, streams, reserved } = &mut self.usage;
         let used = SESSION_BYTES + *transport + self.outbox.cost() + *writing + *uploads + *streams;
-        memory.release(std::mem::replace(reserved, used));
+        memory.release(*reserved);
+        *reserved = used;
         memory.reserve(used);
     }
 }

@@ -1,5 +1,14 @@
-//! All sessions of a daemon, with what each has to send, when each is due, and the memory that all of
-//! them use. Every frame that leaves the daemon is queued here.
+//! The table of all sessions, with their outboxes, deadlines, quotas and memory.
+//!
+//! Every frame that leaves the daemon is queued here, so the accounting can't be bypassed. This file adds, finds,
+//! schedules and closes sessions. The other methods of [`SessionTable`] are grouped by topic:
+//!
+//! | Module | Topic |
+//! | --- | --- |
+//! | `sending` | queueing frames, and handing batches to each session's writer task |
+//! | `rejections` | sending and counting rejections |
+//! | `requests` | quotas, and the requests that wait for an answer |
+//! | `memory` | the memory budget |
 
 mod sending;
 mod rejections;
@@ -17,33 +26,35 @@ use crate::config::DaemonConfig;
 use crate::gossip::LinkId;
 use crate::memory::MemoryBudget;
 use crate::outbox::Outbox;
+use crate::session::Stream;
 use crate::status::Reason;
 use crate::time::Millis;
+use crate::transport::Transport;
 
 pub use sending::BATCH_BYTES;
 pub(super) use sending::PARTIAL;
 
-/// A session with what it has to send.
+/// A session with its outbox and its accounting.
 #[derive(Debug)]
 struct Entry {
     state: SessionState,
     outbox: Outbox,
     writer: Writer,
-    /// It is in [`SessionTable::sendable`].
+    /// Whether the session is in [`SessionTable::sendable`].
     is_sendable: bool,
-    /// Nothing more is queued, and it closes when its outbox is empty.
+    /// Whether the session is closing. It takes no more messages, and closes at the latest when its outbox is empty.
     closing: bool,
     usage: Usage,
-    /// Its entry in [`SessionTable::deadlines`].
+    /// The session's key in [`SessionTable::deadlines`].
     deadline: Option<Millis>,
 }
 
-/// What a session's writer is doing.
+/// The state of the task that writes to a session's socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Writer {
     Idle,
     Busy {
-        /// Its batch has messages.
+        /// Whether the batch contains events for a subscriber.
         delivering: bool,
     },
 }
@@ -51,19 +62,28 @@ enum Writer {
 /// Bytes that a session uses besides its outbox.
 #[derive(Debug, Default)]
 struct Usage {
-    /// Buffers of its transport in this process.
+    /// The transport's buffers in this process.
     transport: u64,
-    /// The batch that its writer has.
+    /// The batch that the writer is sending.
     writing: u64,
-    /// The announced sizes of its uploads.
+    /// The announced sizes of open uploads.
     uploads: u64,
     /// The streams that the other side opened.
     streams: u64,
-    /// What the memory budget has reserved for all of it.
+    /// The session's total reservation in the memory budget, including its outbox.
     reserved: u64,
 }
 
-/// The sessions, by number.
+/// A client that may be evicted: see [`SessionTable::idle_clients`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IdleClient {
+    pub(super) id: SessionId,
+    pub(super) transport: Option<Transport>,
+    /// The memory that closing the session would free.
+    pub(super) memory_bytes: u64,
+}
+
+/// All sessions of a daemon.
 ///
 /// After a change to a session's streams or uploads call the method that accounts for it
 /// ([`Self::add_stream`], [`Self::start_upload`] and so on). The memory budget then always agrees with
@@ -72,6 +92,7 @@ struct Usage {
 pub(super) struct SessionTable {
     /// Boxed, because the nodes of a B-tree with rising keys are half empty.
     entries: BTreeMap<SessionId, Box<Entry>>,
+    /// The gossip sessions with peers, by the id that the gossip engine uses for them.
     links: BTreeMap<LinkId, SessionId>,
     /// Sessions that are only kept open until their rejection is sent.
     rejected: usize,
@@ -82,11 +103,11 @@ pub(super) struct SessionTable {
     quota: SharedQuota,
     /// The requests that wait for an engine, by session and stream.
     pending: BTreeMap<(SessionId, u64), PendingRequest>,
-    /// The bytes of objects that peers had been sent at the last tick.
+    /// The total bytes of objects sent to peers, as of the last tick.
     object_bytes_sent: u64,
     max_sessions: u32,
     memory: MemoryBudget,
-    /// Bytes of the budget that others use: messages and read buffers.
+    /// Bytes of the budget that are used outside sessions, as by messages and read buffers.
     other_memory: u64,
     outputs: VecDeque<Output>,
     pub(super) gossip_frames: GossipFrames,
@@ -128,8 +149,12 @@ impl SessionTable {
                 state.limits.limit_gossip(gossip.burst_frames, now);
             }
         }
+
+        // A new idle timeout moves the deadlines.
         let ids: Vec<SessionId> = self.entries.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.schedule(id));
+        for id in ids {
+            self.schedule(id);
+        }
     }
 
     // The sessions themselves.
@@ -178,16 +203,20 @@ impl SessionTable {
         self.entries.get_mut(&id).map(|entry| &mut entry.state)
     }
 
-    /// What a stream is for.
+    pub(super) fn stream(&self, id: SessionId, corr_id: u64) -> Option<&Stream<StreamKind>> {
+        self.get(id)?.protocol.stream(corr_id)
+    }
+
     pub(super) fn stream_kind_mut(&mut self, id: SessionId, corr_id: u64) -> Option<&mut StreamKind> {
         Some(&mut self.get_mut(id)?.protocol.stream_mut(corr_id)?.kind)
     }
 
-    /// A session that isn't closing.
+    /// Like [`Self::get_mut`], but returns None for a session that is closing.
     pub(super) fn open_mut(&mut self, id: SessionId) -> Option<&mut SessionState> {
         self.entries.get_mut(&id).filter(|entry| !entry.closing).map(|entry| &mut entry.state)
     }
 
+    /// Whether a session is closing, or is gone already.
     pub(super) fn is_closing(&self, id: SessionId) -> bool {
         self.entries.get(&id).is_none_or(|entry| entry.closing)
     }
@@ -219,13 +248,9 @@ impl SessionTable {
         self.entries.get(&id).map_or((0, 0), |entry| (entry.outbox.len(), entry.outbox.bytes()))
     }
 
-    /// Clients without a stream that are at least `min_age_ms` old and have no messages to receive,
-    /// the oldest first, each with its memory.
-    pub(super) fn idle_clients(
-        &self,
-        min_age_ms: u64,
-        now: Millis,
-    ) -> impl Iterator<Item = (SessionId, &SessionState, u64)> {
+    /// The clients that have no stream, have no messages to receive, and are at least `min_age_ms` old. The oldest is
+    /// first.
+    pub(super) fn idle_clients(&self, min_age_ms: u64, now: Millis) -> impl Iterator<Item = IdleClient> {
         let is_idle = move |entry: &Entry| {
             let delivering = entry.outbox.has_messages() || entry.writer == Writer::Busy { delivering: true };
             entry.state.is_client()
@@ -236,12 +261,16 @@ impl SessionTable {
                 && entry.state.protocol.streams().next().is_none()
         };
         let idle = self.entries.iter().filter(move |(_, entry)| is_idle(entry));
-        idle.map(|(id, entry)| (*id, &entry.state, entry.usage.reserved))
+        idle.map(|(id, entry)| IdleClient {
+            id: *id,
+            transport: entry.state.transport,
+            memory_bytes: entry.usage.reserved,
+        })
     }
 
     // Links: sessions with peers.
 
-    /// Makes a session the one of a link, and limits what is sent to it.
+    /// Registers a session as a link, and limits the rate of gossip in both directions.
     pub(super) fn add_link(&mut self, link: LinkId, id: SessionId, burst: u32, now: Millis) {
         self.links.insert(link, id);
         if let Some(entry) = self.entries.get_mut(&id) {
@@ -254,11 +283,12 @@ impl SessionTable {
         self.links.len()
     }
 
+    /// The ids of the sessions with peers, copied so that the caller can change the table while it iterates.
     pub(super) fn linked(&self) -> Vec<SessionId> {
         self.links.values().copied().collect()
     }
 
-    /// The sessions with peers. Clients are thousands, so they aren't looked through for these.
+    /// The sessions with peers. This uses `links`, to avoid a scan of thousands of clients.
     pub(super) fn peers(&self) -> impl Iterator<Item = (SessionId, &SessionState, &PeerSession)> {
         self.links.values().filter_map(|id| {
             let state = self.get(*id)?;
@@ -266,7 +296,9 @@ impl SessionTable {
         })
     }
 
-    /// Closes a session without sending what it has queued.
+    // Closing and deadlines.
+
+    /// Closes a session without sending its queued frames. With a `reason`, this counts as a rejection.
     pub(super) fn close(&mut self, id: SessionId, reason: Option<Reason>) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.closing = true;
@@ -296,20 +328,24 @@ impl SessionTable {
     /// Closes every session.
     pub(super) fn close_all(&mut self) {
         self.outputs.extend(self.entries.keys().map(|id| Output::Close(*id)));
-        self.entries.values_mut().for_each(|entry| entry.closing = true);
+        for entry in self.entries.values_mut() {
+            entry.closing = true;
+        }
     }
 
-    /// Notes when a session's state machine next has something to do.
+    /// Updates a session's deadline. Call it after a change to the timers of its protocol state machine.
     pub(super) fn schedule(&mut self, id: SessionId) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if let Some(old) = entry.deadline.take() {
             self.deadlines.remove(&(old, id));
         }
         entry.deadline = entry.state.protocol.poll_timeout();
-        self.deadlines.extend(entry.deadline.map(|at| (at, id)));
+        if let Some(at) = entry.deadline {
+            self.deadlines.insert((at, id));
+        }
     }
 
-    /// A session whose deadline has passed.
+    /// Removes the earliest deadline if it has passed, and returns its session.
     pub(super) fn pop_due(&mut self, now: Millis) -> Option<SessionId> {
         let (_, id) = self.deadlines.first().copied().filter(|(at, _)| *at <= now)?;
         self.deadlines.pop_first();
@@ -332,15 +368,15 @@ impl SessionTable {
         self.memory.reserved()
     }
 
-    /// Bytes that the sessions use, counted anew from what they have.
+    /// Recomputes the memory of all sessions from scratch, to check [`Self::reserved`].
     pub(super) fn count_memory(&self) -> u64 {
         use super::session_state::Upload;
         use crate::memory::SESSION_BYTES;
         let of_streams = |state: &SessionState| {
             let streams = state.protocol.streams().filter(|(_, stream)| !stream.opened_here);
             let of_stream = |kind: &StreamKind| match kind {
-                StreamKind::Publish { upload: Upload::Open { announcement, .. }, .. } => {
-                    kind.memory() + u64::from(announcement.size)
+                StreamKind::Publish { upload: Upload::Open(upload), .. } => {
+                    kind.memory() + u64::from(upload.announcement.size)
                 }
                 _ => kind.memory(),
             };

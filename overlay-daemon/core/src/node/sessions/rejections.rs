@@ -1,5 +1,7 @@
-//! The only way to send a rejection, so that each one counts in `overlay_rejected_total` (I-5). The other methods that
-//! queue a response assert that it is no rejection.
+//! Sends and counts rejections.
+//!
+//! `overlay_rejected_total` must not miss a rejection (I-5), so this module is the only way to send one. The other
+//! methods that queue a response assert that the response is not a rejection.
 
 use bytes::Bytes;
 
@@ -14,8 +16,10 @@ use crate::session::Stream;
 use crate::status::{Reason, Refusal, Rejection};
 
 impl SessionTable {
-    /// Answers a frame with a rejection. `end` closes the stream. A rejected START counts as several useless frames,
-    /// since its signature was verified before (F6).
+    /// Answers a frame with a rejection. `end` sets the flag END, which closes the stream.
+    ///
+    /// The frame counts as [useless](crate::flood). A START counts several times, because verifying its token's
+    /// signature was expensive (F6).
     pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
         let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
         self.count_useless(id, useless);
@@ -33,6 +37,8 @@ impl SessionTable {
     ) {
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         let response = self.counted_response(id, &request, refusal, true);
+
+        // Use the same lane as the stream's other frames, so that the rejection can't overtake them.
         match stream.kind {
             StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::Values { .. } => self.queue_last(id, response),
             StreamKind::Publish { .. } | StreamKind::GossipIn | StreamKind::GossipOut { .. } => {
@@ -62,7 +68,7 @@ impl SessionTable {
         }
     }
 
-    /// Counts a rejection for a session's application too.
+    /// Counts a rejection both for the daemon and for the session's application.
     pub(super) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
         self.quota.count_rejection(self.share(id), reason);
         self.count_rejection(reason);

@@ -1,9 +1,10 @@
-//! The quotas that requests use, the requests that wait for the engines of values and objects, and the end of every
-//! request.
+//! Charges requests to the quotas, and tracks them until they end.
 //!
-//! A write takes a slot of the limits on requests in flight when it starts, since it must not be refused later. But an
-//! upload can take minutes, and must not keep other requests out meanwhile. So a write whose client is still sending
-//! after a second or two gives its slot back. It takes one again when it is complete, even beyond the limit.
+//! A *slot* is one unit of the limits on requests in flight. A *pending* request waits for the value or object engine.
+//!
+//! A write takes a slot when it starts, because it must not be refused halfway. But an upload can take minutes, and a
+//! few slow uploads must not block all other requests. So a write whose client is still sending after a second or two
+//! gives its slot back. When the write is complete, it takes a slot again, even beyond the limit.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::node::{Output, SessionId};
 use crate::status::Rejection;
 use crate::time::Millis;
 
-/// From this tick after its start on, a write has a slot only while it waits for its answer.
+/// After this many ticks of one second, a write holds a slot only while it waits for the daemon.
 const LONG_WRITE_TICKS: u8 = 2;
 
 /// A request that the engine of values or of objects will answer.
@@ -49,7 +50,7 @@ impl SessionTable {
         self.quota.check_slot(state.share, self.shared_utilization())
     }
 
-    /// Takes one request from the limits on requests a second. For the application, it counts `cost` times.
+    /// Charges a request to the rate limits that `rule` selects. In the application's share, it counts `cost` times.
     pub(in crate::node) fn take_rate(
         &mut self,
         id: SessionId,
@@ -94,8 +95,8 @@ impl SessionTable {
         self.quota.total().inflight()
     }
 
-    /// How full the queues that writers wait for are, in percent: the requests in flight if they are stalled, or the
-    /// outboxes of peers.
+    /// The utilization of the queues that delay writes, in percent: the higher of the stalled requests in flight and
+    /// the outboxes of peers.
     pub(in crate::node) fn queue_utilization(&self) -> u8 {
         self.quota.stalled_utilization().max(self.outbox_utilization())
     }
@@ -141,8 +142,10 @@ impl SessionTable {
 
 /// Requests that wait for an engine. A stream has at most one.
 impl SessionTable {
-    /// Keeps a request until [`Self::end_pending`]. It replaces the stream's earlier request, since one update answers
-    /// both the START of a copy and its first keys.
+    /// Keeps a request until [`Self::end_pending`].
+    ///
+    /// This ends the stream's earlier request. When a client opens a copy of values and adds keys at once, a single
+    /// update answers both requests.
     pub(in crate::node) fn add_pending(&mut self, id: SessionId, corr_id: u64, request: Request, turn: Turn) {
         self.end_pending(id, corr_id);
         self.store_pending(id, corr_id, PendingRequest { request, turn, ticks: 0 });
@@ -152,21 +155,21 @@ impl SessionTable {
         self.pending.get(&(id, corr_id)).map(|pending| pending.request.kind)
     }
 
-    /// Changes the kind of a write whose batch has shown what it does.
+    /// Reclassifies a write of values, after a batch has shown whether it stores, deletes or reports.
     pub(in crate::node) fn set_pending_kind(&mut self, id: SessionId, corr_id: u64, kind: RequestKind) {
         if let Some(pending) = self.pending.get_mut(&(id, corr_id)) {
             pending.request.kind = kind;
         }
     }
 
-    /// A further frame of a request was admitted. `turn` is whose turn it is afterwards.
+    /// Records a further frame of a pending request. `turn` says which side acts next.
     pub(in crate::node) fn continue_pending(&mut self, id: SessionId, corr_id: u64, turn: Turn, received_at: Duration) {
         let Some(mut pending) = self.pending.remove(&(id, corr_id)) else { return };
         pending.request.received_at = received_at;
         self.store_pending(id, corr_id, PendingRequest { turn, ..pending });
     }
 
-    /// The daemon has offered a clock to a write, which now waits for its client again.
+    /// Marks a write as waiting for its client again, after the value engine has sent an interim answer with a clock.
     pub(in crate::node) fn return_turn(&mut self, id: SessionId, corr_id: u64) {
         let Some(pending) = self.pending.remove(&(id, corr_id)) else { return };
         self.store_pending(id, corr_id, PendingRequest { turn: Turn::Client, ..pending });
@@ -178,13 +181,14 @@ impl SessionTable {
         }
     }
 
-    /// A second has passed. `object_bytes_sent` is the total that peers have been sent of objects.
+    /// Ages the pending requests, once a second. `object_bytes_sent` is the total of object bytes sent to peers.
     pub(in crate::node) fn handle_tick(&mut self, object_bytes_sent: u64) {
         for ((id, corr_id), mut pending) in std::mem::take(&mut self.pending) {
             pending.ticks = pending.ticks.saturating_add(1);
             self.store_pending(id, corr_id, pending);
         }
-        // A large object waits for as long as its second copy takes. That is no stall while pieces reach the peers.
+        // The write of a large object waits until a peer has a copy. It is not stalled as long as pieces are being
+        // sent.
         let mut replicating = 0;
         if object_bytes_sent > self.object_bytes_sent {
             for PendingRequest { request, .. } in self.pending.values() {
@@ -195,6 +199,7 @@ impl SessionTable {
         self.quota.handle_tick(replicating);
     }
 
+    /// Stores a pending request, and takes or releases its slot as its state requires.
     fn store_pending(&mut self, id: SessionId, corr_id: u64, mut pending: PendingRequest) {
         if pending.needs_slot() {
             self.take_slot(id, &mut pending.request);

@@ -1,4 +1,14 @@
-//! What sessions have to send: outboxes, and batches for idle writers.
+//! Queues outgoing frames, and hands them to the sessions' writer tasks in batches.
+//!
+//! A session's [outbox](crate::outbox) has several queues, called *lanes*. Frames keep their order only within a lane.
+//! A writer gets one batch at a time, so the backlog of a slow connection stays in the outbox, where it is bounded:
+//!
+//! | Method | Used for | If the lane is full |
+//! | --- | --- | --- |
+//! | `push` | responses and other control frames | The session is closed. |
+//! | `serve` | messages for subscribers | The subscription catches up from the log later. |
+//! | `push_message` | gossip for peers | The frame is refused, and the engine is notified. |
+//! | `push_last` | objects, values, and frames that must follow messages | The frame is queued anyway. The caller enforces a bound. |
 
 use std::collections::VecDeque;
 
@@ -22,16 +32,20 @@ use crate::transfer::StreamId;
 use crate::transport::Transport;
 use crate::values;
 
-/// The lane of everything that subscribers get: the same for all, so that no message overtakes another.
+/// The lane for all frames to subscribers. With a single lane, no message overtakes another.
 const EVENTS: TrafficClass = TrafficClass::Bulk;
-/// The code of an acknowledgement: the stream goes on.
+/// The status code of a response after which the stream continues, such as an acknowledgement.
 pub(in crate::node) const PARTIAL: u16 = 206;
-/// Bytes of one batch for a writer, at most.
+/// The maximum size of a batch for a writer.
 pub const BATCH_BYTES: usize = 256 * 1024;
-/// The same while the memory budget is used up: what is queued leaves in small pieces.
+/// The maximum size of a batch while the memory budget is used up. Sending a batch takes additional memory.
 const LEAN_BATCH_BYTES: usize = 4 * 1024;
 /// Bytes of responses that a client may always leave unread.
 const MIN_UNREAD_BYTES: u64 = 64 * FRAME_BYTES;
+/// A session with this many queued frames gets no further updates of values.
+const MAX_QUEUED_UPDATES: usize = 64;
+/// Above this utilization of the working memory, a watcher gets an update only when its outbox is empty.
+const QUEUE_UPDATES_BELOW_PERCENT: u8 = 60;
 
 impl SessionTable {
     /// Queues a control frame. A session that doesn't read its responses is closed.
@@ -44,7 +58,8 @@ impl SessionTable {
         let fits = self.may_leave_unread(id, FRAME_BYTES + frame.payload.len() as u64);
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let in_flight = counts_as_in_flight(&frame);
-        if !fits || entry.outbox.push(TrafficClass::Control, frame).is_err() {
+        let is_queued = fits && entry.outbox.push(TrafficClass::Control, frame).is_ok();
+        if !is_queued {
             if !entry.closing {
                 self.close(id, Some(Reason::Overflow));
             }
@@ -84,8 +99,10 @@ impl SessionTable {
         self.outputs.push_back(output);
     }
 
-    /// Queues what `next` has for a subscription whose lane has capacity for so many frames, and returns it. This is what a
-    /// daemon does most, so it looks the session up once.
+    /// Advances a subscription by one step, queues the step's events, and returns the step.
+    ///
+    /// `next` gets the subscription's cursor and the number of frames that fit into the outbox. It is a callback so
+    /// that the session is looked up only once: this is the daemon's hottest path.
     pub(in crate::node) fn serve(
         &mut self,
         (id, corr_id): (SessionId, u64),
@@ -97,7 +114,8 @@ impl SessionTable {
         else {
             return Step::Done;
         };
-        let step = next(cursor, if has_memory { entry.outbox.room(EVENTS) } else { 0 });
+        let capacity = if has_memory { entry.outbox.room(EVENTS) } else { 0 };
+        let step = next(cursor, capacity);
         if let Step::Send(events) | Step::Overflow(events) = &step {
             for (attributes, payload) in events.frames() {
                 let _has_capacity = entry.outbox.push(EVENTS, event(*tenant, corr_id, attributes, payload));
@@ -119,8 +137,7 @@ impl SessionTable {
         queued
     }
 
-    /// Queues a frame behind the messages, however many there are: the last one of a subscription, or one of objects,
-    /// whose caller bounds them.
+    /// Queues a frame behind all messages, even if their lane is full. The caller must bound the number of such frames.
     pub(in crate::node) fn push_last(&mut self, id: SessionId, frame: Frame) {
         debug_assert!(!is_rejection(&frame), "a rejection must be counted");
         self.queue_last(id, frame);
@@ -142,7 +159,8 @@ impl SessionTable {
         has_capacity
     }
 
-    /// Moves what is queued for stream `from` to the stream of `start`, and queues that first.
+    /// Queues the START of a renewal ahead of other frames, and moves the queued frames of stream `from` to the new
+    /// stream.
     pub(in crate::node) fn push_renewal(&mut self, id: SessionId, from: u64, start: Frame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.outbox.move_stream(from, start.corr_id);
@@ -151,7 +169,7 @@ impl SessionTable {
         entry.mark_sendable(id, &mut self.sendable);
     }
 
-    /// Moves what is queued for stream `from` to stream `to`.
+    /// Changes the `corr_id` of the queued frames of stream `from` to `to`.
     pub(in crate::node) fn relabel(&mut self, id: SessionId, from: u64, to: u64) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.outbox.move_stream(from, to);
@@ -171,18 +189,20 @@ impl SessionTable {
             entry.is_sendable = false;
             let mut batch = entry.outbox.take(if has_memory { BATCH_BYTES } else { LEAN_BATCH_BYTES }, now);
             if batch.is_empty() {
-                // Its rate limit holds the messages back.
+                // The outbox's rate limit holds the frames back. Try again when the limit allows more.
                 self.deadlines.extend(entry.outbox.poll_timeout(now).map(|at| (at, id)));
                 continue;
             }
             if let Some(node) = entry.state.version1() {
-                // Not before: what is queued shares its memory with the log.
+                // Translate as late as possible: a queued payload shares its memory with the log, but a translation is
+                // a copy.
                 for frame in batch.iter_mut().filter(|frame| frame.flags.has(Flags::EVENT)) {
                     frame.payload = to_version1_event(&frame.payload, node);
                 }
             }
             entry.start_writing(&batch);
             entry.update_memory_usage(&mut self.memory);
+            // A request stops being in flight when the writer gets its response.
             let responses = batch.iter().filter(|frame| counts_as_in_flight(frame)).count();
             let responses = u32::try_from(responses).unwrap_or(u32::MAX);
             entry.state.quota.leave(responses);
@@ -192,7 +212,7 @@ impl SessionTable {
         None
     }
 
-    /// A writer has sent its batch.
+    /// Marks a session's writer as idle, and releases the memory of its batch.
     pub(in crate::node) fn handle_sent(&mut self, id: SessionId, now: Millis) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.writer = Writer::Idle;
@@ -201,8 +221,7 @@ impl SessionTable {
         self.update_memory_usage(id);
     }
 
-    /// Sends what was queued after [`Self::handle_sent`], or closes the session if it only waited for
-    /// that.
+    /// Schedules a session's next batch after [`Self::handle_sent`]. Closes a closing session that has sent everything.
     pub(in crate::node) fn resume_sending(&mut self, id: SessionId) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.mark_sendable(id, &mut self.sendable);
@@ -212,8 +231,9 @@ impl SessionTable {
 
     /// Whether every frame of every session was sent.
     pub(in crate::node) fn all_sent(&self) -> bool {
-        let sent =
-            |entry: &Entry| entry.outbox.is_empty() && entry.writer == Writer::Idle && entry.state.ending.is_empty();
+        let sent = |entry: &Entry| {
+            entry.outbox.is_empty() && entry.writer == Writer::Idle && entry.state.draining_subscriptions.is_empty()
+        };
         self.entries.values().all(|entry| sent(entry))
     }
 
@@ -221,6 +241,7 @@ impl SessionTable {
         self.outputs.pop_front()
     }
 
+    /// Finds a link's session, and the `corr_id` of its outbound gossip stream for a tenant.
     fn link_stream(&self, link: LinkId, tenant: TenantId) -> Option<(SessionId, &Entry, u64)> {
         let id = *self.links.get(&link)?;
         let entry = self.entries.get(&id)?.as_ref();
@@ -237,13 +258,20 @@ impl Entry {
         }
     }
 
+    /// Marks the writer as busy, and estimates the memory that it needs for this batch.
     pub(super) fn start_writing(&mut self, batch: &[Frame]) {
-        let lengths = batch.iter().map(Frame::wire_len);
-        let (sum, largest) = lengths.fold((0, 0), |(sum, largest), len| (sum + len, len.max(largest)));
-        let encoded = sum.min(WRITE_BYTES.max(largest)) as u64;
+        let mut total_len = 0;
+        let mut largest_len = 0;
+        for len in batch.iter().map(Frame::wire_len) {
+            total_len += len;
+            largest_len = len.max(largest_len);
+        }
+        // The writer encodes up to `WRITE_BYTES` at a time, but always a whole frame.
+        let encoded = total_len.min(WRITE_BYTES.max(largest_len)) as u64;
         // TLS has a second, encrypted copy. QUIC's is part of the transport's buffers.
         let encrypted = if matches!(self.state.transport, Some(Transport::Tcp | Transport::Tor)) { encoded } else { 0 };
-        // The log accounts for the payloads of messages. Nothing else does for those of values and objects.
+        // The payloads of messages are accounted for in the log. The payloads of values and objects must be counted
+        // here.
         let unshared = batch.iter().filter(|frame| matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES));
         let payloads: u64 = unshared.map(|frame| frame.payload.len() as u64).sum();
         self.usage.writing = encoded.max(payloads) + encrypted + batch.len() as u64 * FRAME_BYTES;
@@ -258,10 +286,8 @@ impl LinkOutboxes for SessionTable {
     }
 
     fn is_exchanging(&self, link: LinkId, tenant: TenantId) -> bool {
-        let is_theirs =
-            |stream: &Stream<StreamKind>| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn);
-        let own = self.link_stream(link, tenant).filter(|(_, entry, _)| !entry.closing);
-        own.is_some_and(|(_, entry, _)| entry.state.protocol.streams().any(|(_, stream)| is_theirs(stream)))
+        let Some((_, entry, _)) = self.link_stream(link, tenant) else { return false };
+        !entry.closing && entry.state.has_inbound_gossip(tenant)
     }
 
     fn capacity(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize {
@@ -275,11 +301,13 @@ impl LinkOutboxes for SessionTable {
 
     fn send(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source, payload: Bytes) -> bool {
         let Some((id, entry, corr_id)) = self.link_stream(link, tenant) else { return false };
-        let old_peer = entry.state.peer().filter(|peer| peer.records < ENVELOPES_SINCE);
-        let payload = match old_peer.map(|peer| to_version1(&payload, &peer.identity.without_pod())) {
-            None => payload,
-            Some(Some(translated)) => translated,
-            Some(None) => return true, // it needs no such record
+        let payload = match entry.state.peer() {
+            Some(peer) if peer.records < ENVELOPES_SINCE => {
+                // A peer of version 1 doesn't need a record that has no translation, so the record counts as sent.
+                let Some(translated) = to_version1(&payload, &peer.identity.without_pod()) else { return true };
+                translated
+            }
+            _ => payload,
         };
         let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload);
         let is_queued = self.push_message(id, class, source, frame);
@@ -292,27 +320,28 @@ impl LinkOutboxes for SessionTable {
     }
 }
 
-/// How the engine of values reaches its watchers. While memory is short, each gets one update at a time.
+/// How the value engine reaches its watchers. While memory is short, each watcher gets one update at a time.
 impl values::Outboxes for SessionTable {
     fn has_room(&self, stream: StreamId) -> bool {
         let (frames, bytes) = self.queued(SessionId(stream.session));
         let is_open = !self.is_closing(SessionId(stream.session));
-        let has_memory =
-            if frames == 0 { self.has_memory_to_send() } else { self.has_memory_for(BATCH_BYTES as u64, 60) };
-        is_open && bytes < BATCH_BYTES && frames < 64 && has_memory
+        let has_memory = if frames == 0 {
+            self.has_memory_to_send()
+        } else {
+            self.has_memory_for(BATCH_BYTES as u64, QUEUE_UPDATES_BELOW_PERCENT)
+        };
+        is_open && bytes < BATCH_BYTES && frames < MAX_QUEUED_UPDATES && has_memory
     }
 
     fn send_update(&mut self, StreamId { session, corr_id }: StreamId, payload: Bytes) {
-        let Some(stream) = self.get(SessionId(session)).and_then(|state| state.protocol.stream(corr_id)) else {
-            return;
-        };
+        let Some(stream) = self.stream(SessionId(session), corr_id) else { return };
         let request = Frame::new(Flags::REQ, AppProto::VALUES, stream.tenant, corr_id, Bytes::new());
         self.push_last(SessionId(session), Frame::response(&request, PARTIAL, false, payload));
         self.end_pending(SessionId(session), corr_id);
     }
 }
 
-/// An event of a subscription.
+/// Builds an event of a subscription. The lowest bit of `attributes` is the publisher's flag APP_E2E.
 fn event(tenant: TenantId, corr_id: u64, attributes: u8, payload: Bytes) -> Frame {
     let e2e = if attributes & 1 == 1 { Flags::APP_E2E } else { Flags::default() };
     Frame::new(Flags::EVENT | e2e, AppProto::PUBSUB, tenant, corr_id, payload)
@@ -322,8 +351,8 @@ fn is_rejection(frame: &Frame) -> bool {
     frame.code >= Status::BadRequest.code()
 }
 
-/// Whether a frame answers a request that was admitted. The request is in flight until the writer has
-/// this frame. Rejections, ENDs and acknowledgements answer none.
+/// Whether a queued frame counts as a request in flight, until the writer takes it. This holds for the answer to an
+/// admitted request, but not for rejections, ENDs and acknowledgements, nor for control, object and value frames.
 fn counts_as_in_flight(frame: &Frame) -> bool {
     let accepted = !is_rejection(frame) && frame.code != PARTIAL;
     frame.flags.has(Flags::RESP)

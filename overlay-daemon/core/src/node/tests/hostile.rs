@@ -20,7 +20,7 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.subscribe = vec![TopicFilter::all()]);
     sim.run(1_000);
     let mut codes = Vec::new();
-    let unused = sim.nodes[0].cx.engine.memory();
+    let unused = sim.nodes[0].cx.gossip.memory();
     let clients: Vec<SessionId> = (0..8).map(|_| sim.client(0)).collect();
     for client in &clients {
         for n in 0..200 {

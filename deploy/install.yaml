@@ -6398,7 +6398,7 @@ spec:
 ---
 # Adds the sidecar and the files to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what
 # to add in the status of the OverlayNode NAME, so pods get it also while no operator runs.
-# operator/src/inject does the same: change both.
+# operator/src/commands/inject does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata:

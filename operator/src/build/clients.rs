@@ -64,7 +64,10 @@ impl<'a> SidecarUser<'a> {
 
     /// What the spec allows, and what the follower of [`Self::files`] needs.
     fn permissions(self) -> Result<Cow<'a, Permissions>, NameError> {
-        let Some(name) = self.name().filter(|_| !self.files().is_empty()) else {
+        if self.files().is_empty() {
+            return Ok(Cow::Borrowed(self.permissions));
+        }
+        let Some(name) = self.name() else {
             return Ok(Cow::Borrowed(self.permissions));
         };
         let mut permissions = self.permissions.clone();

@@ -1,9 +1,13 @@
-//! What `files` adds to the pods of an application: a volume for each entry, and one container that runs
-//! `overlay-daemon value follow` for all of them.
+//! Builds the container and the volumes that `files` adds to the pods of an application.
 //!
-//! The follower is not a part of the sidecar, so that the sidecar needs no token, and the files don't count as its memory.
+//! Each item of `files` gets an `emptyDir`. One container, the *follower*, runs `overlay-daemon value follow` to fill
+//! all of them. For example, the follower writes the first item to `/files/0/live/`, and the application mounts only
+//! that folder. The follower keeps its state beside the folder, out of view.
 //!
-//! The application mounts only one folder of each volume. The follower keeps its state beside that folder, out of view.
+//! The follower is not a part of the sidecar, so that the sidecar needs no token, and the files don't count as its
+//! memory.
+//!
+//! The result goes into the status of the OverlayNode, from which the admission policy and `inject` copy it into pods.
 
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, ExecAction, ObjectFieldSelector, Probe,
@@ -23,34 +27,36 @@ use crate::api::{
 
 /// The names of the volumes begin with this.
 pub const FILES_VOLUME_PREFIX: &str = "overlay-files-";
-/// The follower's variable with the name of its pod. The host's name may be another one.
+/// The follower's variable with the name of its pod. The host name may differ from the pod's name.
 const POD_NAME: &str = "OVERLAY_POD_NAME";
-/// The follower's variable that describes the pod's own volumes.
+/// The follower's variable that describes the user's volumes which the follower replaces.
 pub const TAKEOVERS: &str = "OVERLAY_TAKEOVERS";
 /// The folder of a volume that the application sees.
 pub const LIVE: &str = "live";
-/// A volume holds the present version, the next, and the previous or last good one.
+/// A volume holds the current version, the next version, and the previous or last good version.
 const VERSIONS: u64 = 3;
-/// Each file in memory takes whole pages of 4 KiB. This is room for the last page of 1,024 files in each version. Few pods
+/// Each file in memory takes whole pages of 4 KiB. This is space for the last page of 1,024 files in each version. Few pods
 /// use it, so it is not requested.
 const PADDING_MIB: u64 = VERSIONS * 4;
-/// What the kubelet adds to the mode of a volume with `fsGroup`. The follower owns the files, and the program is in their group.
+/// The mode bits that the kubelet adds in a volume with `fsGroup`. The follower owns the files, and the program is in
+/// their group.
 const OWNER_AND_GROUP_READ: u32 = 0o440;
 const OTHERS_READ: u32 = 0o004;
-/// What a follower of ConfigMaps requests beside the memory of its volumes, and a sidecar that serves only such a follower.
+/// The memory request of a follower of small files, without its volumes. A sidecar that serves only such a follower
+/// requests the same.
 const SMALL_MEMORY_MIB: u64 = 8;
-/// What a follower of larger files requests beside them. Its request may also be its limit.
+/// The memory request of a follower of larger files, without its volumes. The request may also be the limit.
 const LARGE_MEMORY_MIB: u64 = 32;
-/// The application waits for its files for this long, and then the kubelet restarts the follower, and it waits again.
+/// How long the application waits for its files before the kubelet restarts the follower. The wait then begins again.
 const STARTUP_SECONDS: i32 = 24 * 3_600;
 
-/// The entries of `spec.values.configMaps`.
+/// The items of `spec.values.configMaps`.
 #[must_use]
 pub fn config_maps(node: &OverlayNode) -> &[ConfigMapSource] {
     node.spec.values.as_ref().map_or(&[], |values| &values.config_maps)
 }
 
-/// The entries of `files` of all applications.
+/// The items of `files` of all applications.
 pub fn file_mounts(node: &OverlayNode) -> impl Iterator<Item = &FileMount> {
     let applications = node.spec.sidecar.iter().flat_map(|sidecar| &sidecar.applications);
     applications.flat_map(|application| &application.files)
@@ -62,7 +68,7 @@ pub fn has_files(node: &OverlayNode) -> bool {
     !config_maps(node).is_empty() || file_mounts(node).next().is_some()
 }
 
-/// The tenant of ConfigMaps and files: 0, or the first one of a mesh that does not have it.
+/// The tenant of ConfigMaps and files: 0, or the first tenant if the mesh has no tenant 0.
 #[must_use]
 pub fn files_tenant(node: &OverlayNode) -> TenantId {
     let tenants = &node.spec.auth.tenants;
@@ -70,31 +76,34 @@ pub fn files_tenant(node: &OverlayNode) -> TenantId {
     if tenants.contains(&default) { default } else { tenants.first().copied().unwrap_or(default) }
 }
 
-/// The follower's volume for the entry with this index.
+/// The name of the volume into which the follower writes the item of `files` with this index.
 #[must_use]
 pub fn files_volume(index: usize) -> String {
     format!("{FILES_VOLUME_PREFIX}{index}")
 }
 
-/// The kubelet's volume from which that entry starts.
+/// The name of the ConfigMap volume from which the follower takes the item's first version.
 #[must_use]
-pub fn original_volume(index: usize) -> String {
+pub fn kubelet_volume(index: usize) -> String {
     format!("{}-original", files_volume(index))
 }
 
-/// With `newTemplates: Latest`, the kubelet's volume of the user's ConfigMap for that entry.
+/// The name of the follower's volume of the user's ConfigMap, which exists only with `newTemplates: Latest`.
 #[must_use]
 pub fn latest_volume(index: usize) -> String {
     format!("{}-latest", files_volume(index))
 }
 
-/// The entry of `configMaps` that has the key of `file` as one folder.
+/// The item of `configMaps` that writes a whole ConfigMap, as one folder, to the key of `file`.
 #[must_use]
 pub fn source_of<'a>(node: &'a OverlayNode, file: &FileMount) -> Option<&'a ConfigMapSource> {
     config_maps(node).iter().find(|source| source.key.as_ref() == Some(&file.key))
 }
 
-/// The entries whose ConfigMap the pods may mount themselves. In another namespace, its name would mean another ConfigMap.
+/// Lists the items of `files` that may *take over* a volume: if a pod mounts the item's ConfigMap, it gets the
+/// follower's files there instead.
+///
+/// An application outside the mesh's namespace has none, since the same name means another ConfigMap there.
 pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {
     let mut takeovers: Vec<Takeover> = Vec::new();
     if application.namespace.as_ref().is_some_and(|namespace| namespace != names::namespace(node)) {
@@ -102,10 +111,11 @@ pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Ta
     }
     for (entry, file) in application.files.iter().enumerate() {
         let Some(ConfigMapSource { name, rollout, .. }) = source_of(node, file) else { continue };
+        // A pod's volume can be replaced only once, so the first item for a ConfigMap wins.
         if takeovers.iter().any(|earlier| earlier.config_map == *name) {
             continue;
         }
-        let original = match rollout {
+        let start_config_map = match rollout {
             Some(_) => names::stable_copy(names::name(node), name, file.key.as_str()),
             None => name.clone(),
         };
@@ -115,7 +125,7 @@ pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Ta
         takeovers.push(Takeover {
             entry,
             config_map: name.clone(),
-            original,
+            original: start_config_map,
             template_list,
             mount_path: file.mount_path.clone(),
         });
@@ -123,7 +133,7 @@ pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Ta
     takeovers
 }
 
-/// What a pod with `sidecar` gets for the files of `application`. The caller sets `hash`, `spec` and each `notify`.
+/// Builds the follower, volumes and mounts of `application`. The caller sets `hash`, `spec` and each `notify`.
 pub(super) fn application_files(
     node: &OverlayNode,
     application: &Application,
@@ -132,13 +142,15 @@ pub(super) fn application_files(
     let image = sidecar.container.image.as_deref().unwrap_or_default();
     let files = &supported_by(image, &application.files);
     let takeovers = supported_takeovers(image, takeovers(node, application));
-    let chosen = application.follower_resources.clone().unwrap_or_default();
-    let has_chosen_resources = chosen.has_cpu_or_memory();
+    let configured = application.follower_resources.clone().unwrap_or_default();
+    let has_chosen_resources = configured.has_cpu_or_memory();
     let mut container = follower(node, files, sidecar);
-    container.resources = Some(with_requests(chosen, memory_mib(node, files)));
+    container.resources = Some(with_requests(configured, memory_mib(node, files)));
+    // The startup probe makes the application wait for its files. Here it has no files to wait for.
     if takeovers.is_empty() && files.iter().all(|file| file.optional) {
         container.startup_probe = None;
     }
+    // An item without `mountPath` gets no mount here: the injection reuses the mounts that the pod has.
     let mut volumes = Vec::new();
     let mut volume_mounts = Vec::new();
     for (index, file) in files.iter().enumerate() {
@@ -166,23 +178,27 @@ pub(super) fn application_files(
     }
 }
 
-/// The schema makes sure that the entries agree on the user.
+/// Returns None if no item has a `signal`. The schema makes sure that the items agree on the user.
 fn signal_sender(files: &[FileMount]) -> Option<SignalSender> {
     let user = files.iter().flat_map(|file| &file.signal).map(|signal| signal.user).max()?;
     Some(SignalSender { user })
 }
 
+/// The reduced resources of a sidecar whose only client is a follower of small files. None for other sidecars, and if
+/// the spec sets the resources.
 fn sidecar_resources(node: &OverlayNode, application: &Application) -> Option<ResourceRequirements> {
-    let are_chosen = node.spec.sidecar.as_ref()?.resources.is_some();
+    let are_configured = node.spec.sidecar.as_ref()?.resources.is_some();
     let has_only_small_files = application.permissions.is_empty() && are_small(&application.files);
-    (has_only_small_files && !are_chosen).then(|| with_requests(Resources::default(), SMALL_MEMORY_MIB))
+    (has_only_small_files && !are_configured).then(|| with_requests(Resources::default(), SMALL_MEMORY_MIB))
 }
 
+/// Whether each item has at most 1 MiB, as a ConfigMap does.
 fn are_small(files: &[FileMount]) -> bool {
     files.iter().all(|file| file.max_bytes() <= 1 << 20)
 }
 
-/// The entries without the fields that the follower of `image` would refuse to start with.
+/// Returns the items without the fields that the follower of `image` is too old for. It would refuse to start with
+/// them.
 fn supported_by(image: &str, files: &[FileMount]) -> Vec<FileMount> {
     let mut files = files.to_vec();
     for file in &mut files {
@@ -200,7 +216,8 @@ fn supported_by(image: &str, files: &[FileMount]) -> Vec<FileMount> {
     files
 }
 
-/// A follower of 0.4 takes over no volume, and one of 0.5 always starts with the stable version.
+/// Reduces the takeovers to those that `image` supports. Version 0.4 takes over no volume, and 0.5 always starts with
+/// the stable version.
 fn supported_takeovers(image: &str, mut takeovers: Vec<Takeover>) -> Vec<Takeover> {
     if is_tagged_before(image, 5) {
         return Vec::new();
@@ -213,7 +230,10 @@ fn supported_takeovers(image: &str, mut takeovers: Vec<Takeover>) -> Vec<Takeove
     takeovers
 }
 
-/// An entry without the fields of later versions keeps its hash. Otherwise running pods would need a restart after an upgrade.
+/// Describes an item for the status, with a hash of the settings that a pod gets only by a restart.
+///
+/// Fields of later releases are hashed only if they are set. Otherwise running pods would need a restart after an
+/// upgrade.
 fn file_entry(file: &FileMount) -> FileEntry {
     let mut effects = json!([file.key, file.mount_path, file.notify.as_ref().map(Notify::url), file.max_bytes()]);
     if file.keep_previous.is_some() || file.mode.is_some() {
@@ -226,12 +246,15 @@ fn file_entry(file: &FileMount) -> FileEntry {
     FileEntry { key: file.key.clone(), optional: file.optional, notify: false, hash }
 }
 
-/// Where the follower has the volume of an entry. Its `mountPath` might hide the follower's own program.
+/// Where the follower mounts the volume of an item. The item's `mountPath` might hide the follower's own program.
 fn follower_path(index: usize) -> String {
     format!("/files/{index}")
 }
 
-/// A volume on a disk has no limit: the kubelet would evict the pod for exceeding it, whereas one in memory refuses the write.
+/// The volume of an item, which is in memory with `spec.amnesia`.
+///
+/// Only a volume in memory has a size limit, since it refuses a write that is too large. With a limit on a disk, the
+/// kubelet would evict the pod instead.
 fn empty_dir(node: &OverlayNode, file: &FileMount) -> EmptyDirVolumeSource {
     if !node.spec.amnesia {
         return EmptyDirVolumeSource::default();
@@ -253,7 +276,7 @@ fn mebibytes(amount: u64) -> Quantity {
 
 /// The follower has the image and the security context of the sidecar, and the token of the application.
 fn follower(node: &OverlayNode, files: &[FileMount], sidecar: &SidecarStatus) -> Container {
-    let follow = [names::CONTAINER, "value", "follow", "--entries", &entries(files)].map(str::to_owned);
+    let follow = [names::CONTAINER, "value", "follow", "--entries", &entries_argument(files)].map(str::to_owned);
     let mut command = follow.to_vec();
     command.extend(["--name".to_owned(), format!("$({POD_NAME})")]);
     command.extend(["--tenant".to_owned(), files_tenant(node).to_string()]);
@@ -278,7 +301,7 @@ fn follower(node: &OverlayNode, files: &[FileMount], sidecar: &SidecarStatus) ->
 }
 
 /// The argument of `--entries`. Kubernetes expands `$(NAME)` in commands, so a `$` of a key is written as an escape of JSON.
-fn entries(files: &[FileMount]) -> String {
+fn entries_argument(files: &[FileMount]) -> String {
     let mut entries = Vec::new();
     for (index, file) in files.iter().enumerate() {
         let path = format!("{}/{LIVE}/", follower_path(index));
@@ -310,7 +333,7 @@ fn pod_name() -> EnvVar {
     EnvVar { name: POD_NAME.to_owned(), value: None, value_from: Some(source) }
 }
 
-/// It asks only whether the files exist, since the application can't be notified before it has started.
+/// The probe checks only that the files exist, since the application can't be notified before it has started.
 fn startup_probe(command: Vec<String>) -> Probe {
     Probe {
         exec: Some(ExecAction { command: Some(command) }),
@@ -321,16 +344,17 @@ fn startup_probe(command: Vec<String>) -> Probe {
     }
 }
 
-/// The kernel charges the files of a volume in memory to the container that has written them.
+/// The follower's memory request. The kernel charges the files of a volume in memory to the container that wrote them.
 fn memory_mib(node: &OverlayNode, files: &[FileMount]) -> u64 {
     let volumes_mib: u64 = if node.spec.amnesia { files.iter().map(requested_mib).sum() } else { 0 };
     volumes_mib + if are_small(files) { SMALL_MEMORY_MIB } else { LARGE_MEMORY_MIB }
 }
 
-fn with_requests(mut chosen: Resources, memory_mib: u64) -> ResourceRequirements {
-    chosen.request_by_default("cpu", Quantity("10m".to_owned()));
-    chosen.request_by_default("memory", mebibytes(memory_mib));
-    chosen.to_container()
+/// Completes the `configured` resources with default requests.
+fn with_requests(mut configured: Resources, memory_mib: u64) -> ResourceRequirements {
+    configured.request_by_default("cpu", Quantity("10m".to_owned()));
+    configured.request_by_default("memory", mebibytes(memory_mib));
+    configured.to_container()
 }
 
 #[cfg(test)]
@@ -340,7 +364,7 @@ mod tests {
     #[test]
     fn kubernetes_expands_nothing_in_a_key() {
         let file: FileMount = serde_json::from_value(json!({ "key": "$(OVERLAY_URL)$$", "mountPath": "/a" })).unwrap();
-        let argument = entries(&[file]);
+        let argument = entries_argument(&[file]);
         assert!(!argument.contains('$'), "{argument}");
         assert_eq!(serde_json::from_str::<Value>(&argument).unwrap()[0]["key"], "$(OVERLAY_URL)$$");
     }
@@ -359,7 +383,7 @@ mod tests {
         let signal = json!({ "name": "HUP", "process": "named", "assumeHandler": true });
         let files = [serde_json::from_value(json!({ "key": "a", "signal": signal })).unwrap()];
         for (image, expected) in [("daemon:0.5.0", false), ("daemon:0.6.0", true)] {
-            assert_eq!(entries(&supported_by(image, &files)).contains("assumeHandler"), expected, "{image}");
+            assert_eq!(entries_argument(&supported_by(image, &files)).contains("assumeHandler"), expected, "{image}");
         }
     }
 }

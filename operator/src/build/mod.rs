@@ -31,7 +31,7 @@ pub use clients::{
 pub use config::{daemon_config, effective, has_room_for_newcomers, min_peers, peers_configs};
 pub use files::{
     FILES_VOLUME_PREFIX, LIVE, TAKEOVERS, config_maps, file_mounts, files_tenant, files_volume, has_files,
-    latest_volume, original_volume, source_of,
+    kubelet_volume, latest_volume, source_of,
 };
 pub use image::{image, pull_policy};
 pub use inputs::{ClientCredentials, Credentials, Inputs, TlsSecret};

@@ -40,12 +40,14 @@ pub(super) fn network_policy(inputs: &Inputs<'_>) -> Option<NetworkPolicy> {
             ports: Some(ports.collect()),
         })
     };
-    let rules = [
+    let mut rules = vec![
         rule(&members(node), &[names::SESSION_PORT, names::QUIC_PORT]),
         rule(&spec.clients, &[names::SESSION_PORT, names::QUIC_PORT, names::TOR_PORT]),
         rule(&observers, &[names::ADMIN_PORT]),
-        rule(&[operator], &[names::SESSION_PORT]).filter(|_| files::has_files(node)),
     ];
+    if files::has_files(node) {
+        rules.push(rule(&[operator], &[names::SESSION_PORT]));
+    }
     Some(NetworkPolicy {
         metadata: labels::metadata(node, name.to_owned()),
         spec: Some(NetworkPolicySpec {

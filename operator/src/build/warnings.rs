@@ -140,7 +140,7 @@ fn ignored_assume_handler(node: &OverlayNode) -> Option<String> {
     is_too_old.then(|| "signal.assumeHandler needs version 0.6: change spec.image".to_owned())
 }
 
-/// Only followers can try a candidate.
+/// Only followers can try a new version.
 fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
     let keys = config_maps(node).iter().filter(|source| source.rollout.is_some()).flat_map(|source| &source.key);
     keys.filter(|key| file_mounts(node).all(|file| file.key != **key)).map(|key| {

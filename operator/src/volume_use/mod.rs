@@ -1,7 +1,14 @@
-//! Finds out whether a pod's program sees the files of an entry, and what in the pod a change does not reach. Performs no I/O.
+//! Finds out whether a change of a file reaches a pod's program, and warns where it doesn't. Performs no I/O.
 //!
-//! It reads a pod that already has its follower, so `inject` and the status say the same. Each text is the rest of a sentence
-//! about the pod.
+//! The *follower* is the container that writes each item of an application's `files` into a volume. In a *takeover*,
+//! that volume replaces the user's volume of a ConfigMap. But a pod may also read the ConfigMap in ways that the
+//! follower can't update. For example, a mount with `subPath` and an environment variable change only with a restart.
+//!
+//! The input is a pod that already has its follower, so that `inject` and the status give the same warnings. Each
+//! warning is a sentence without a subject, such as "has no readinessProbe". The caller puts the pod or its workload in
+//! front.
+//!
+//! `safeguards` checks whether a broken version would be noticed, and `nested_mounts` finds mounts within the files.
 
 mod nested_mounts;
 mod safeguards;
@@ -9,9 +16,9 @@ mod safeguards;
 use serde_json::Value;
 
 pub(crate) use self::safeguards::{Safeguards, rollout_warnings};
-use self::safeguards::{checksum, is_confirmed};
+use self::safeguards::{checksum_annotation, is_confirmed};
 use crate::api::Takeover;
-use crate::build::{FILES_VOLUME_PREFIX, files_volume, labels, latest_volume, original_volume};
+use crate::build::{FILES_VOLUME_PREFIX, files_volume, kubelet_volume, labels, latest_volume};
 use crate::k8s::pod_json::{
     ConfigMapVolume, containers, has_sub_path, lasting_containers, list, mounts, program_mounts, sources, text,
 };
@@ -19,66 +26,73 @@ use crate::k8s::pod_json::{
 /// Kustomize adds ten of these characters to the name of a ConfigMap that it generates.
 const KUSTOMIZE_HASH: &str = "bcdfghkmt2456789";
 
-/// How one pod uses one entry of `files`.
+/// How one pod uses one item of `files`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VolumeUse {
     /// Whether no program sees the follower's files.
     pub(crate) is_unmounted: bool,
-    /// Whether a program keeps files of the pod's start, by a mount with `subPath`.
+    /// Whether a program mounts the ConfigMap with `subPath`, and so keeps the version of the pod's start.
     pub(crate) has_sub_path: bool,
     /// Whether only init containers that run to completion see the follower's files.
     pub(crate) is_read_only_at_start: bool,
-    /// Why neither the follower nor a restart gives it a content that we know.
+    /// Why the program never gets a version that the operator can track, not even by a restart.
     pub(crate) obstacle: Option<String>,
     pub(crate) warnings: Vec<String>,
 }
 
 impl VolumeUse {
-    /// `index` is that of the entry in this pod.
+    /// Examines `pod`. `index` is the position that the item had in `files` when this pod got its follower.
     pub(crate) fn of(pod: &Value, index: usize, takeover: Option<&Takeover>, safeguards: Safeguards) -> Self {
         let sees_files = |container: &Value| program_mounts(container, &files_volume(index)).next().is_some();
         let is_unmounted = !containers(pod).any(sees_files);
         let is_read_only_at_start = !is_unmounted && !lasting_containers(pod).any(sees_files);
-        let mut found = Self { is_unmounted, is_read_only_at_start, ..Self::default() };
+        let mut usage = Self { is_unmounted, is_read_only_at_start, ..Self::default() };
         if let Some(takeover) = takeover {
-            found.note_kubelet_mounts(pod, index, takeover);
-            found.note_restarts(pod, index, takeover, safeguards);
+            usage.check_kubelet_mounts(pod, index, takeover);
+            usage.check_restarts(pod, index, takeover, safeguards);
         } else if is_unmounted {
-            found.obstacle = Some("has no folder for it: set mountPath in files".to_owned());
+            usage.obstacle = Some("has no folder for it: set mountPath in files".to_owned());
         }
-        found.warnings.extend(nested_mounts::warnings(pod, index));
-        found
+        usage.warnings.extend(nested_mounts::warnings(pod, index));
+        usage
     }
 
-    /// Notes the mounts of the ConfigMap that the follower has not taken over.
-    fn note_kubelet_mounts(&mut self, pod: &Value, index: usize, takeover: &Takeover) {
+    /// Warns of the mounts of the ConfigMap that the follower has not taken over.
+    fn check_kubelet_mounts(&mut self, pod: &Value, index: usize, takeover: &Takeover) {
         let name = takeover.config_map.as_str();
         let volumes = list(&pod["spec"]["volumes"]);
-        let original = config_map_of(pod, &original_volume(index));
-        let names = [Some(name), Some(takeover.original.as_str()), original, config_map_of(pod, &latest_volume(index))];
-        let users_volumes = volumes.iter().filter(|volume| !text(&volume["name"]).starts_with(FILES_VOLUME_PREFIX));
-        for volume in users_volumes.filter(|volume| config_maps(volume).any(|own| names.contains(&Some(own)))) {
+        let start_config_map = config_map_of(pod, &kubelet_volume(index));
+        let latest_config_map = config_map_of(pod, &latest_volume(index));
+        // A volume may name the user's ConfigMap or the operator's stable copy, by today's spec or by the pod's older one.
+        let aliases = [Some(name), Some(takeover.original.as_str()), start_config_map, latest_config_map];
+        for volume in volumes {
+            let is_injected = text(&volume["name"]).starts_with(FILES_VOLUME_PREFIX);
+            let has_config_map = config_maps(volume).any(|config_map| aliases.contains(&Some(config_map)));
+            if is_injected || !has_config_map {
+                continue;
+            }
             for mount in mounts(pod).filter(|mount| mount["name"] == volume["name"]) {
                 let path = text(&mount["mountPath"]);
-                if has_sub_path(mount) && original.is_some() {
+                if has_sub_path(mount) && start_config_map.is_some() {
                     self.has_sub_path = true;
                     self.warnings
                         .push(format!("mounts {path} with subPath, so each change needs a restart: mount the folder"));
                 } else {
-                    let advice = advice(pod, volume, takeover, original);
+                    let advice = takeover_advice(pod, volume, takeover, start_config_map);
                     self.warnings.push(format!("gets {path} from the kubelet, late and untracked: {advice}"));
                 }
             }
         }
-        self.warnings.extend(hashed_name(volumes, name));
+        self.warnings.extend(kustomize_warning(volumes, name));
+        // If no known version reaches the program, then the last warning is the reason, and becomes the obstacle.
         if self.is_unmounted && !self.has_sub_path {
             let missing = format!("does not mount ConfigMap {name}: give it that volume, or set mountPath in files");
             self.obstacle = Some(self.warnings.pop().unwrap_or(missing));
         }
     }
 
-    /// Notes what else needs a restart, and what causes one.
-    fn note_restarts(&mut self, pod: &Value, index: usize, takeover: &Takeover, safeguards: Safeguards) {
+    /// Warns of the other reasons why the pod needs a restart, and of an annotation that causes restarts.
+    fn check_restarts(&mut self, pod: &Value, index: usize, takeover: &Takeover, safeguards: Safeguards) {
         let name = &takeover.config_map;
         self.warnings.extend(outdated_volumes(pod, index, takeover, safeguards));
         if self.is_read_only_at_start {
@@ -86,14 +100,15 @@ impl VolumeUse {
                 "mounts the folder of ConfigMap {name} only in init containers, so each change needs a restart"
             ));
         }
-        let variables = variables(pod, name);
+        let variables_warning = variables_warning(pod, name);
         let needs_restarts =
-            self.is_unmounted || self.has_sub_path || self.is_read_only_at_start || variables.is_some();
-        self.warnings.extend(variables);
+            self.is_unmounted || self.has_sub_path || self.is_read_only_at_start || variables_warning.is_some();
+        self.warnings.extend(variables_warning);
 
-        // With `newTemplates: Latest`, the restart tries the change as it would without a rollout.
+        // Helm charts restart their pods by an annotation with a checksum of the ConfigMap. With `newTemplates:
+        // Latest`, that needs no warning: the new pods try the change, as they would without a rollout.
         if takeover.template_list.is_none()
-            && let Some(annotation) = checksum(pod)
+            && let Some(annotation) = checksum_annotation(pod)
         {
             let advice = if !needs_restarts && is_confirmed(pod, index, safeguards) {
                 "turn it off, as operator/docs/helm-charts.md#the-checksum-annotation describes"
@@ -111,11 +126,11 @@ impl VolumeUse {
     }
 }
 
-/// The warning for a pod whose follower has other volumes than that of a new pod.
+/// Returns a warning if this pod's follower mounts other ConfigMaps than the follower of a new pod would.
 fn outdated_volumes(pod: &Value, index: usize, takeover: &Takeover, safeguards: Safeguards) -> Option<String> {
-    let original = config_map_of(pod, &original_volume(index))?;
+    let start_config_map = config_map_of(pod, &kubelet_volume(index))?;
     let has_latest = config_map_of(pod, &latest_volume(index)).is_some();
-    let problem = if original != takeover.original && !safeguards.lacks_stable_copy(takeover) {
+    let problem = if start_config_map != takeover.original && !safeguards.lacks_stable_copy(takeover) {
         "started before rollout or the ConfigMap's name was changed, or before the stable copy existed, and gets no changes in an outage"
     } else if has_latest != takeover.template_list.is_some() {
         "started before rollout.newTemplates was changed, and needs a restart to follow it"
@@ -143,20 +158,21 @@ fn config_maps(volume: &Value) -> impl Iterator<Item = &str> {
     sources(volume).filter_map(|source| source["configMap"]["name"].as_str())
 }
 
-/// What it takes to have this volume taken over.
-fn advice(pod: &Value, volume: &Value, takeover: &Takeover, original: Option<&str>) -> &'static str {
+/// Tells the user how to get `volume` taken over. `start_config_map` is the ConfigMap that the follower mounts, if any.
+fn takeover_advice(pod: &Value, volume: &Value, takeover: &Takeover, start_config_map: Option<&str>) -> &'static str {
     match ConfigMapVolume::of(volume) {
         None => "give the ConfigMap a volume without other sources",
         Some(volume) if !volume.stays_readable(pod) => "set securityContext.fsGroup, or a mode such as 0644 or 0755",
-        Some(_) if original.is_some() => "use one volume for all mounts of the ConfigMap",
+        Some(_) if start_config_map.is_some() => "use one volume for all mounts of the ConfigMap",
         Some(_) if takeover.mount_path.is_some() => "remove mountPath from the entry in files",
         Some(_) => "restart the pod",
     }
 }
 
-fn hashed_name(volumes: &[Value], name: &str) -> Option<String> {
+/// Returns a warning if a volume has the ConfigMap `name` with a suffix of kustomize, as in `app-5f8k2m9b7c`.
+fn kustomize_warning(volumes: &[Value], name: &str) -> Option<String> {
     let base = without_hash(name).unwrap_or(name);
-    let hashed = volumes.iter().flat_map(config_maps).find(|own| without_hash(own) == Some(base))?;
+    let hashed = volumes.iter().flat_map(config_maps).find(|mounted| without_hash(mounted) == Some(base))?;
     Some(format!(
         "mounts ConfigMap {hashed}, which kustomize renames at each change: set generatorOptions.disableNameSuffixHash"
     ))
@@ -167,7 +183,8 @@ fn without_hash(name: &str) -> Option<&str> {
     (hash.len() == 10 && hash.chars().all(|c| KUSTOMIZE_HASH.contains(c))).then_some(base)
 }
 
-fn variables(pod: &Value, name: &str) -> Option<String> {
+/// Returns a warning if a container reads the ConfigMap `name` in environment variables.
+fn variables_warning(pod: &Value, name: &str) -> Option<String> {
     let reads = |container: &Value| {
         list(&container["envFrom"]).iter().any(|source| source["configMapRef"]["name"] == name)
             || list(&container["env"]).iter().any(|variable| variable["valueFrom"]["configMapKeyRef"]["name"] == name)

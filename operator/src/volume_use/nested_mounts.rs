@@ -1,5 +1,8 @@
-//! Finds the mounts within a pod's files for which the follower creates no mount point. The container runtime can't create
-//! one either, since the folder is read-only. Such a mount was added after the injection, usually by a webhook.
+//! Finds the mounts within the follower's files that have no mount point, and so keep a container from starting.
+//!
+//! Say the files are at `/etc/app`, and a Secret is mounted at `/etc/app/tls`. The container runtime can't create
+//! `tls`, since the folder is read-only. The follower creates the mount points that were known at the injection. A
+//! mount that was added later, usually by a webhook, has none.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +11,7 @@ use serde_json::Value;
 use crate::build::{TAKEOVERS, files_volume, names};
 use crate::k8s::pod_json::{containers, folder, list, program_mounts, text};
 
-/// A warning for each such mount. `index` is that of the entry in this pod.
+/// Returns a warning for each mount without a mount point. `index` is the position of the key in this pod's `files`.
 pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {
     let created = created_mount_points(pod, index);
     let fix = match created {
@@ -19,12 +22,12 @@ pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for container in containers(pod) {
         for outer in program_mounts(container, &volume).map(folder) {
-            let is_missing = |relative: &str| {
-                // A mount within another volume has its mount point there.
+            let lacks_mount_point = |relative: &str| {
+                // A path below a created mount point is in another volume, and gets its mount point there.
                 !relative.is_empty() && !created.iter().flatten().any(|point| relative.starts_with(point))
             };
             for inner in list(&container["volumeMounts"]) {
-                if folder(inner).strip_prefix(&outer).is_some_and(is_missing) {
+                if folder(inner).strip_prefix(&outer).is_some_and(lacks_mount_point) {
                     let path = text(&inner["mountPath"]);
                     warnings.insert(format!(
                         "mounts {path} within the read-only folder {outer}, and can't start unless the files have that path: {fix}"
@@ -40,6 +43,7 @@ pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {
 fn created_mount_points(pod: &Value, index: usize) -> Option<Vec<String>> {
     let follower = containers(pod).find(|container| container["name"] == names::FILES_CONTAINER)?;
     let variable = list(&follower["env"]).iter().find(|variable| variable["name"] == TAKEOVERS)?;
+    // The injection doubles each `$`, since Kubernetes expands `$(NAME)` in variables.
     let settings: Value = serde_json::from_str(&text(&variable["value"]).replace("$$", "$")).ok()?;
     let entry = list(&settings).iter().find(|entry| entry["entry"] == index)?;
     serde_json::from_value(entry["volume"]["mountPoints"].clone()).ok()

@@ -1,4 +1,10 @@
 //! Finds out whether anything would notice that a version of a pod's files is broken.
+//!
+//! A rollout gives a new version to a few pods, the canaries, and goes on if they stay healthy. But many programs
+//! ignore a broken file, and keep running with their previous configuration. The version then passes the rollout, and
+//! breaks each pod at its next start.
+//!
+//! So a pod should *confirm* each version: its program answers the request of `notify`, or a probe checks the files.
 
 use std::path::Path;
 
@@ -8,22 +14,23 @@ use crate::api::Takeover;
 use crate::build::{files_volume, latest_volume};
 use crate::k8s::pod_json::{containers, lasting_containers, list, program_mounts, text};
 
-/// What the OverlayNode does to protect the pods from a broken version of one key.
+/// The settings of the OverlayNode that protect pods from a broken version of one key.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Safeguards {
     pub(crate) has_rollout: bool,
-    /// Whether the program is asked by `notify`.
+    /// Whether the item of `files` has `notify`, so that the program can refuse a version.
     pub(crate) can_refuse: bool,
 }
 
 impl Safeguards {
-    /// Whether new pods start with the user's ConfigMap only because its stable copy does not exist.
+    /// Whether new pods start with the user's ConfigMap only because the operator's copy of the stable version does not
+    /// exist.
     pub(crate) fn lacks_stable_copy(self, takeover: &Takeover) -> bool {
         self.has_rollout && takeover.original == takeover.config_map
     }
 }
 
-/// The warnings for a pod that may become a canary. `index` is that of the entry in this pod.
+/// The warnings for a pod that may become a canary. `index` is the position of the key in this pod's `files`.
 pub(crate) fn rollout_warnings(pod: &Value, index: usize, safeguards: Safeguards) -> Vec<String> {
     let mut warnings = Vec::new();
     if containers(pod).all(|container| container["readinessProbe"].is_null()) {
@@ -31,10 +38,11 @@ pub(crate) fn rollout_warnings(pod: &Value, index: usize, safeguards: Safeguards
     }
     let volume = files_volume(index);
     let sees_changes = lasting_containers(pod).any(|container| program_mounts(container, &volume).next().is_some());
-    // Each version then has to start a new pod, which a program can't do with a file that it would ignore.
+    // With `newTemplates: Latest` and a checksum annotation, each version starts new pods. A starting program has no
+    // previous configuration to keep, so a broken version shows.
     let mounts_latest = list(&pod["spec"]["volumes"]).iter().any(|volume| volume["name"] == latest_volume(index));
-    let starts_with_changes = mounts_latest && checksum(pod).is_some();
-    if sees_changes && !starts_with_changes && !is_confirmed(pod, index, safeguards) {
+    let restarts_with_each_version = mounts_latest && checksum_annotation(pod).is_some();
+    if sees_changes && !restarts_with_each_version && !is_confirmed(pod, index, safeguards) {
         let warning = "has a program that does not confirm a version, so a broken one that it ignores can pass the rollout: \
                        use notify in files, or check the files by their path in the command of its readinessProbe";
         warnings.push(warning.to_owned());
@@ -53,13 +61,13 @@ fn probes_volume(container: &Value, volume: &str) -> bool {
     let arguments =
         ["readinessProbe", "livenessProbe"].into_iter().flat_map(|probe| list(&container[probe]["exec"]["command"]));
     let words = arguments.flat_map(|argument| text(argument).split(is_separator));
-    // Charts keep the scripts of their probes beside the configuration. Running one does not check the other files.
+    // Charts keep the scripts of their probes beside the configuration. Running such a script does not check the other files.
     let mut paths = words.filter(|word| !word.ends_with(".sh")).map(Path::new);
     paths.any(|path| program_mounts(container, volume).any(|mount| path.starts_with(text(&mount["mountPath"]))))
 }
 
 /// The name of an annotation that probably changes with the ConfigMap, and so restarts the pods.
-pub(super) fn checksum(pod: &Value) -> Option<&str> {
+pub(super) fn checksum_annotation(pod: &Value) -> Option<&str> {
     let mut annotations = pod["metadata"]["annotations"].as_object()?.iter();
     let is_hash = |value: &str| value.len() >= 8 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
     let (name, _) = annotations

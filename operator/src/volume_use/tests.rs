@@ -22,7 +22,7 @@ fn latest() -> Takeover {
 fn pod(takeover: &Takeover) -> Value {
     let mut volumes = vec![
         json!({ "name": files_volume(0) }),
-        json!({ "name": original_volume(0), "configMap": { "name": takeover.original } }),
+        json!({ "name": kubelet_volume(0), "configMap": { "name": takeover.original } }),
     ];
     if takeover.template_list.is_some() {
         volumes.push(json!({ "name": latest_volume(0), "configMap": { "name": "app" } }));

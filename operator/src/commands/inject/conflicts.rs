@@ -1,4 +1,7 @@
-//! What in a pod conflicts with its sidecar, or suggests that another one was meant.
+//! Warns of likely mistakes in a pod that is about to get a sidecar.
+//!
+//! The sidecar shares the pod's ports, and its variables, mounts and volumes replace those of the same name or path.
+//! For example, a container that sets its own `OVERLAY_URL` loses that value. None of this stops the injection.
 
 use serde_json::Value;
 
@@ -6,64 +9,103 @@ use super::pod::service_account;
 use crate::api::SidecarStatus;
 use crate::k8s::pod_json::{containers, list};
 
-/// Warnings about adding `sidecar` to `pod`. `had_one` says that the pod still has the traces of an earlier sidecar.
-pub(super) fn conflicts(pod: &Value, sidecar: &SidecarStatus, had_one: bool) -> Vec<String> {
+/// Whether a pod has had a sidecar before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum History {
+    FirstInjection,
+    /// The pod still has the variables and volumes of its previous sidecar, so replacing them is no conflict.
+    InjectedBefore,
+}
+
+/// Returns a warning for each conflict between `pod` and `sidecar`.
+pub(super) fn warnings(pod: &Value, sidecar: &SidecarStatus, history: History) -> Vec<String> {
     let mut warnings = Vec::new();
     if pod["spec"]["os"]["name"] == "windows" || pod["spec"]["nodeSelector"]["kubernetes.io/os"] == "windows" {
         warnings.push("the sidecar does not run on Windows: remove the label".to_owned());
     }
     for container in containers(pod) {
-        let name = container["name"].as_str().unwrap_or_default();
-        for (port, field) in ports(sidecar) {
-            let is_same =
-                |own: &Value| own["containerPort"] == port && own["protocol"].as_str().is_none_or(|p| p == "TCP");
-            if list(&container["ports"]).iter().any(is_same) {
-                warnings.push(format!(
-                    "container {name} and the sidecar both use port {port}: change spec.sidecar.{field}"
-                ));
-            }
-        }
-        for variable in sidecar.env.iter().filter(|_| !had_one) {
-            let differs =
-                |own: &Value| own["name"] == variable.name && own["value"].as_str() != variable.value.as_deref();
-            if list(&container["env"]).iter().any(differs) {
-                warnings
-                    .push(format!("the sidecar's {} replaces that of container {name}: rename yours", variable.name));
-            }
-        }
-        for mount in &sidecar.volume_mounts {
-            let differs = |own: &Value| own["mountPath"] == mount.mount_path && own["name"] != mount.name;
-            if list(&container["volumeMounts"]).iter().any(differs) {
-                let path = &mount.mount_path;
-                warnings.push(format!("the sidecar's token replaces the mount {path} of container {name}: move yours"));
-            }
-        }
+        warnings.extend(container_warnings(container, sidecar, history));
     }
-    for volume in sidecar.volumes.iter().filter(|_| !had_one) {
-        if list(&pod["spec"]["volumes"]).iter().any(|own| own["name"] == volume.name) {
-            warnings.push(format!("the sidecar's volume {} replaces that of the pod: rename yours", volume.name));
+    if history == History::FirstInjection {
+        for volume in &sidecar.volumes {
+            if list(&pod["spec"]["volumes"]).iter().any(|existing| existing["name"] == volume.name) {
+                warnings.push(format!("the sidecar's volume {} replaces that of the pod: rename yours", volume.name));
+            }
         }
     }
     warnings
 }
 
-/// A warning if the pod of the object `owner` gets the shared credentials, although it looks like an application.
-pub(super) fn missed_application(pod: &Value, owner: &str, sidecar: &SidecarStatus) -> Option<String> {
+fn container_warnings(container: &Value, sidecar: &SidecarStatus, history: History) -> Vec<String> {
+    let name = container["name"].as_str().unwrap_or_default();
+    let mut warnings = Vec::new();
+    for SidecarPort { port, field } in sidecar_ports(sidecar) {
+        let is_tcp = |existing: &Value| existing["protocol"].as_str().is_none_or(|protocol| protocol == "TCP");
+        if list(&container["ports"]).iter().any(|existing| existing["containerPort"] == port && is_tcp(existing)) {
+            warnings
+                .push(format!("container {name} and the sidecar both use port {port}: change spec.sidecar.{field}"));
+        }
+    }
+    if history == History::FirstInjection {
+        for variable in &sidecar.env {
+            let conflicts = |existing: &Value| {
+                existing["name"] == variable.name && existing["value"].as_str() != variable.value.as_deref()
+            };
+            if list(&container["env"]).iter().any(conflicts) {
+                warnings
+                    .push(format!("the sidecar's {} replaces that of container {name}: rename yours", variable.name));
+            }
+        }
+    }
+    for mount in &sidecar.volume_mounts {
+        let conflicts = |existing: &Value| existing["mountPath"] == mount.mount_path && existing["name"] != mount.name;
+        if list(&container["volumeMounts"]).iter().any(conflicts) {
+            let path = &mount.mount_path;
+            warnings.push(format!("the sidecar's token replaces the mount {path} of container {name}: move yours"));
+        }
+    }
+    warnings
+}
+
+/// Returns a warning if the pod gets the shared credentials, but was probably meant to be a listed application.
+///
+/// The signs are a `workload` that has the application's name, or a ServiceAccount that differs from it by one typo.
+pub(super) fn missed_application(pod: &Value, workload: &str, sidecar: &SidecarStatus) -> Option<String> {
     let account = service_account(pod);
-    let names = || sidecar.applications.iter().map(|application| application.name.as_str());
-    let is_similar = |name: &&str| {
-        *name == owner || name.len().abs_diff(account.len()) <= 1 && strsim::osa_distance(name, account) == 1
-    };
-    let meant = names().find(is_similar).filter(|_| names().all(|name| name != account))?;
+    let applications: Vec<&str> = sidecar.applications.iter().map(|application| application.name.as_str()).collect();
+    if applications.contains(&account) {
+        return None;
+    }
+    let is_mistyped = |name: &str| name.len().abs_diff(account.len()) <= 1 && strsim::osa_distance(name, account) == 1;
+    let meant = applications.into_iter().find(|name| *name == workload || is_mistyped(name))?;
     Some(format!(
         "it runs as ServiceAccount {account}, and gets the shared credentials: for those of the application {meant}, set \
          serviceAccountName: {meant}"
     ))
 }
 
-/// The ports that the sidecar listens on, with their fields in `spec.sidecar`.
-fn ports(sidecar: &SidecarStatus) -> impl Iterator<Item = (i32, &'static str)> {
-    let urls = sidecar.env.iter().filter_map(|variable| variable.value.as_ref()?.strip_prefix("http://"));
-    let own = urls.filter_map(|address| Some((address.rsplit_once(':')?.1.parse().ok()?, "port")));
-    own.chain(sidecar.container.ports.iter().flatten().map(|port| (port.container_port, "metricsPort")))
+/// A port that the sidecar listens on.
+struct SidecarPort {
+    port: i32,
+    /// The field of `spec.sidecar` that sets the port.
+    field: &'static str,
+}
+
+/// The container declares only its port for metrics. The main port is taken from the URL that applications get.
+fn sidecar_ports(sidecar: &SidecarStatus) -> Vec<SidecarPort> {
+    let mut ports = Vec::new();
+    for variable in &sidecar.env {
+        if let Some(port) = variable.value.as_deref().and_then(port_of_url) {
+            ports.push(SidecarPort { port, field: "port" });
+        }
+    }
+    for declared in sidecar.container.ports.iter().flatten() {
+        ports.push(SidecarPort { port: declared.container_port, field: "metricsPort" });
+    }
+    ports
+}
+
+fn port_of_url(url: &str) -> Option<i32> {
+    let (_host, port) = url.strip_prefix("http://")?.rsplit_once(':')?;
+    port.parse().ok()
 }

@@ -1,12 +1,17 @@
-//! Adds the files of an application to a pod, or removes them. `charts/overlay-operator/templates/injection.yaml` adds the
-//! same: change both.
+//! Adds the follower and its volumes to a pod, or removes them, and checks that the pod can use the files.
+//!
+//! The *follower* is the container that writes an application's `files` into one volume for each item of that list. It
+//! becomes the second init container, because it reads the mesh through the sidecar. The user's containers mount the
+//! volumes read-only.
+//!
+//! `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
 use k8s_openapi::api::core::v1::VolumeMount;
 use overlay_core::identity::TopicFilter;
 use serde_json::Value;
 
-use super::pod::{Position, for_each_container, put, remove};
-use super::takeover::programs_user;
+use super::pod::{Position, for_each_container, remove, upsert};
+use super::takeover::program_user;
 use crate::api::ApplicationFiles;
 use crate::build::{FILES_VOLUME_PREFIX, names};
 use crate::k8s::pod_json::{containers, list};
@@ -16,24 +21,31 @@ fn is_follower(container: &Value) -> bool {
     container["name"] == names::FILES_CONTAINER
 }
 
-/// Takes out what was injected before, and returns the follower.
-pub(super) fn take(pod: &mut Value) -> Option<Value> {
+/// Removes the follower of an earlier injection with its volumes and their mounts, and returns the follower.
+pub(super) fn take_follower(pod: &mut Value) -> Option<Value> {
     let follower = list(&pod["spec"]["initContainers"]).iter().find(|container| is_follower(container))?.clone();
-    let is_volume = |item: &Value| item["name"].as_str().is_some_and(|name| name.starts_with(FILES_VOLUME_PREFIX));
+    let names_files_volume =
+        |item: &Value| item["name"].as_str().is_some_and(|name| name.starts_with(FILES_VOLUME_PREFIX));
     remove(&mut pod["spec"], "initContainers", is_follower);
-    remove(&mut pod["spec"], "volumes", is_volume);
-    for_each_container(pod, |container| remove(container, "volumeMounts", is_volume));
+    remove(&mut pod["spec"], "volumes", names_files_volume);
+    for_each_container(pod, |container| remove(container, "volumeMounts", names_files_volume));
     Some(follower)
 }
 
-/// Why the pod can't have these files.
+/// Returns the reason why the pod can't have these files, if there is one.
 pub(super) fn refusal(pod: &Value, files: &ApplicationFiles) -> Option<String> {
-    let sees_node = files.signal.is_some() && pod["spec"]["hostPID"] == true;
-    let reason = "with hostPID, a signal could reach any process of the node: remove that, or use notify in files";
-    used_mount_path(pod, files).or_else(|| sees_node.then(|| reason.to_owned()))
+    if let Some(conflict) = mount_conflict(pod, files) {
+        return Some(conflict);
+    }
+    if files.signal.is_some() && pod["spec"]["hostPID"] == true {
+        let reason = "with hostPID, a signal could reach any process of the node: remove that, or use notify in files";
+        return Some(reason.to_owned());
+    }
+    None
 }
 
-/// What the status would say about a pod that has got these files. `rollouts` are the keys that have a rollout.
+/// Returns the warnings that `status.files` would have for this pod, which must already have its follower. `rollouts`
+/// are the keys that have a rollout.
 pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicFilter]) -> Vec<String> {
     let mut found = Vec::new();
     for (index, entry) in files.entries.iter().enumerate() {
@@ -45,7 +57,8 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
         let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
         let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
         found.extend(obstacle.into_iter().chain(warnings));
-        // Unlike admission, a manifest does not notice when the copy appears.
+        // The stable copy is the operator's ConfigMap with the last version that passed a rollout. The admission policy
+        // uses the copy as soon as it exists, but an injected manifest stays as it is.
         if safeguards.lacks_stable_copy(takeover) {
             found.push(format!(
                 "starts with ConfigMap {} even after a rollback, since that has no stable copy yet: apply the ConfigMap and \
@@ -54,7 +67,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
             ));
         }
     }
-    if files.signal.as_ref().is_some_and(|sender| programs_user(pod, sender).is_none()) {
+    if files.signal.as_ref().is_some_and(|sender| program_user(pod, sender).is_none()) {
         found.push(
             "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),
         );
@@ -62,16 +75,20 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
     found.extend(overridden_isolation(pod));
     found.sort();
     found.dedup();
+    // Each text is a sentence without its subject, which is the pod.
     found.iter().map(|rest| format!("it {rest}")).collect()
 }
 
-/// Names a mount of the pod that is at or below one of `files`. These are read-only, so nothing can be mounted in them.
-fn used_mount_path(pod: &Value, files: &ApplicationFiles) -> Option<String> {
+/// Describes a mount of the pod that is at or below a folder of `files`. These folders are read-only, so nothing can be
+/// mounted in them.
+fn mount_conflict(pod: &Value, files: &ApplicationFiles) -> Option<String> {
     for container in containers(pod) {
         for mount in list(&container["volumeMounts"]) {
             let used = mount["mountPath"].as_str().unwrap_or_default();
-            let is_around = |own: &VolumeMount| format!("{used}/").starts_with(&format!("{}/", own.mount_path));
-            if files.volume_mounts.iter().any(|own| mount["name"] != own.name && is_around(own)) {
+            let contains_mount =
+                |new_mount: &VolumeMount| format!("{used}/").starts_with(&format!("{}/", new_mount.mount_path));
+            if files.volume_mounts.iter().any(|new_mount| mount["name"] != new_mount.name && contains_mount(new_mount))
+            {
                 let name = container["name"].as_str().unwrap_or_default();
                 return Some(format!(
                     "container {name} mounts {used}, where the OverlayNode puts files: remove that mount. If it is the \
@@ -83,13 +100,15 @@ fn used_mount_path(pod: &Value, files: &ApplicationFiles) -> Option<String> {
     None
 }
 
-/// A warning if the pod's containers share no group with the follower. Unlike admission, this refuses nothing, since a cluster
-/// such as OpenShift sets `fsGroup` later.
+/// Returns a warning if only a group may read the files, and the pod's containers share no group with the follower.
+///
+/// The admission policy refuses such a pod. `inject` only warns, since a cluster such as OpenShift sets `fsGroup`
+/// later.
 pub(super) fn missing_group(pod: &Value, files: &ApplicationFiles) -> Option<String> {
     let context = &pod["spec"]["securityContext"];
-    let mut own_groups = containers(pod).map(|container| &container["securityContext"]["runAsGroup"]);
-    let runs_as_one_group =
-        !context["runAsGroup"].is_null() && own_groups.all(|own| own.is_null() || *own == context["runAsGroup"]);
+    let mut container_groups = containers(pod).map(|container| &container["securityContext"]["runAsGroup"]);
+    let runs_as_one_group = !context["runAsGroup"].is_null()
+        && container_groups.all(|group| group.is_null() || *group == context["runAsGroup"]);
     let has_group = !context["fsGroup"].is_null() || runs_as_one_group;
     let warning = "only a group may read the files of the OverlayNode: set securityContext.fsGroup of the pod, or change mode \
                    in spec.sidecar.applications";
@@ -104,12 +123,12 @@ pub(super) fn add(pod: &mut Value, files: &ApplicationFiles) -> Result<(), serde
     let mounts = serde_json::to_value(&files.volume_mounts)?;
     for_each_container(pod, |container| {
         if container["name"] != names::SIDECAR_CONTAINER {
-            put(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
+            upsert(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
         }
     });
     let spec = &mut pod["spec"];
-    put(spec, "volumes", "name", list(&serde_json::to_value(&files.volumes)?), Position::Last);
-    put(spec, "initContainers", "name", &[serde_json::to_value(&files.container)?], Position::Second);
+    upsert(spec, "volumes", "name", list(&serde_json::to_value(&files.volumes)?), Position::Last);
+    upsert(spec, "initContainers", "name", &[serde_json::to_value(&files.container)?], Position::Second);
     Ok(())
 }
 

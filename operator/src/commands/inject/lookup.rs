@@ -1,4 +1,5 @@
-//! What `inject` reads from the cluster. Each object is read once.
+//! Reads the objects that `inject` needs from the cluster. The results are cached, since many pods need the same
+//! objects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,14 +10,14 @@ use kube::{Api, Client};
 use overlay_core::identity::TopicFilter;
 use overlay_service::stderr::print_line;
 
-use crate::api::{OverlayNode, Resources, SidecarStatus};
+use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus};
 use crate::build::{config_maps, labels};
 use crate::k8s::cluster::ClusterArgs;
 
-/// How often a mesh that starts is asked for its sidecar, once a second.
+/// How many times an OverlayNode without `status.sidecar` is read, once a second.
 const ATTEMPTS: u32 = 120;
 
-/// The cluster has no sidecar for a label.
+/// Why the sidecar for a label cannot be found.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LookupError {
     #[error("cannot connect to a cluster: {0}")]
@@ -34,17 +35,45 @@ pub(super) enum LookupError {
     NoSidecar { namespace: String, mesh: String },
 }
 
-/// What an OverlayNode offers to applications.
+/// The sidecar that an OverlayNode offers to applications, and the parts of its spec that affect an injection.
 #[derive(Clone, Debug)]
 pub(super) struct Offer {
     pub(super) sidecar: SidecarStatus,
     /// Whether `spec.sidecar.resources` has cpu or memory.
-    pub(super) has_chosen_resources: bool,
+    pub(super) has_configured_resources: bool,
     /// The keys that have a rollout.
     pub(super) rollouts: Vec<TopicFilter>,
 }
 
-/// A cluster, and its answers so far.
+impl Offer {
+    /// The sidecar with the credentials and settings of one application. None if the OverlayNode doesn't list `name`.
+    pub(super) fn sidecar_of(&self, name: &str) -> Option<SidecarStatus> {
+        let application = self.sidecar.applications.iter().find(|application| application.name == name)?;
+        let mut sidecar = self.sidecar.clone();
+        sidecar.hash = application.latest_hash().to_owned();
+        sidecar.volumes = application.volumes.clone();
+        if let Some(settings) = &application.sidecar {
+            sidecar.container.env = Some(settings.env.clone());
+        }
+        if let Some(resources) = application.files.as_ref().and_then(|files| files.sidecar_resources.clone()) {
+            sidecar.container.resources = Some(resources);
+        }
+        Some(sidecar)
+    }
+
+    /// The follower and the volumes of one application, if it has `files`.
+    pub(super) fn files_of(&self, name: &str) -> Option<ApplicationFiles> {
+        let application = self.sidecar.applications.iter().find(|application| application.name == name)?;
+        application.files.clone()
+    }
+
+    /// Whether there are credentials for the pods of the mesh's namespace that belong to no listed application.
+    pub(super) fn has_shared_credentials(&self) -> bool {
+        !self.sidecar.volumes.is_empty()
+    }
+}
+
+/// A client with a cache. Keys are a namespace, or a namespace and a name.
 pub(super) struct Lookup {
     client: Client,
     offers: BTreeMap<(String, String), Offer>,
@@ -67,11 +96,12 @@ impl Lookup {
         if let Some(offer) = self.offers.get(&key) {
             return Ok(offer.clone());
         }
-        let offer = self.wait_for_offer(key.clone()).await?;
+        let offer = self.wait_for_offer(namespace.to_owned(), mesh.to_owned()).await?;
         Ok(self.offers.entry(key).or_insert(offer).clone())
     }
 
-    async fn wait_for_offer(&self, (namespace, mesh): (String, String)) -> Result<Offer, LookupError> {
+    /// Polls the OverlayNode, since a new mesh gets `status.sidecar` only when its first daemon is ready.
+    async fn wait_for_offer(&self, namespace: String, mesh: String) -> Result<Offer, LookupError> {
         for attempt in 0..ATTEMPTS {
             let node = match Api::<OverlayNode>::namespaced(self.client.clone(), &namespace).get_opt(&mesh).await {
                 Err(source) => return Err(LookupError::Request { namespace, mesh, source }),
@@ -80,9 +110,8 @@ impl Lookup {
             };
             let with_rollout = config_maps(&node).iter().filter(|source| source.rollout.is_some());
             let rollouts = with_rollout.filter_map(|source| source.key.clone()).collect();
-            let status = node.status.unwrap_or_default();
-            let is_applied = status.last_applied() == node.metadata.generation;
-            match status.sidecar {
+            let is_applied = node.is_spec_applied();
+            match node.status.and_then(|status| status.sidecar) {
                 Some(sidecar) => {
                     if !is_applied {
                         print_line(format_args!(
@@ -90,13 +119,14 @@ impl Lookup {
                              outdated: run inject again when the OverlayNode is ready"
                         ));
                     }
-                    let chosen = node.spec.sidecar.and_then(|sidecar| sidecar.resources);
+                    let configured = node.spec.sidecar.and_then(|sidecar| sidecar.resources);
                     return Ok(Offer {
                         sidecar,
-                        has_chosen_resources: chosen.as_ref().is_some_and(Resources::has_cpu_or_memory),
+                        has_configured_resources: configured.as_ref().is_some_and(Resources::has_cpu_or_memory),
                         rollouts,
                     });
                 }
+                // Without `spec.sidecar`, waiting would not help.
                 None if node.spec.sidecar.is_none() => break,
                 None if attempt == 0 => print_line(format_args!("waiting for a ready daemon of OverlayNode {mesh}")),
                 None => {}
@@ -106,7 +136,7 @@ impl Lookup {
         Err(LookupError::NoSidecar { namespace, mesh })
     }
 
-    /// What the LimitRanges of a namespace say about containers and pods. Who may not list them gets a warning, and none.
+    /// The rules of all LimitRanges of a namespace. If they cannot be listed, prints a warning and returns no rules.
     pub(super) async fn limit_ranges(&mut self, namespace: &str) -> &[LimitRangeItem] {
         if !self.ranges.contains_key(namespace) {
             let listed =
@@ -128,8 +158,8 @@ impl Lookup {
         let key = (namespace.to_owned(), account.to_owned());
         if !self.pull_secrets.contains_key(&key) {
             let account = Api::<ServiceAccount>::namespaced(self.client.clone(), namespace).get(account).await;
-            self.pull_secrets
-                .insert(key.clone(), account.ok().map(|account| account.image_pull_secrets.unwrap_or_default()));
+            let secrets = account.ok().map(|account| account.image_pull_secrets.unwrap_or_default());
+            self.pull_secrets.insert(key.clone(), secrets);
         }
         self.pull_secrets.get(&key)?.clone()
     }

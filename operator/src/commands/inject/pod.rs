@@ -1,5 +1,9 @@
-//! Adds a sidecar to a pod or pod template, or removes it. `charts/overlay-operator/templates/injection.yaml` adds the
-//! same: change both.
+//! Adds a sidecar to a pod, or removes it.
+//!
+//! The sidecar becomes the first init container. Every other container gets the variables and the token with which a
+//! program uses the sidecar. The pod is edited as JSON, so that unknown and invalid fields pass through unchanged.
+//!
+//! `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
 use serde_json::{Map, Value};
 
@@ -13,28 +17,12 @@ pub(super) fn service_account(pod: &Value) -> &str {
     named("serviceAccountName").or_else(|| named("serviceAccount")).unwrap_or("default")
 }
 
-/// The sidecar of the application `name`, or else the one that the mesh's own namespace shares, if any.
-pub(super) fn sidecar_of(sidecar: &SidecarStatus, name: &str, is_beside_mesh: bool) -> Option<SidecarStatus> {
-    let Some(application) = sidecar.applications.iter().find(|application| application.name == name) else {
-        return (is_beside_mesh && !sidecar.volumes.is_empty()).then(|| sidecar.clone());
-    };
-    let mut own = sidecar.clone();
-    own.hash = application.latest_hash().to_owned();
-    own.volumes = application.volumes.clone();
-    if let Some(settings) = &application.sidecar {
-        own.container.env = Some(settings.env.clone());
-    }
-    if let Some(resources) = application.files.as_ref().and_then(|files| files.sidecar_resources.clone()) {
-        own.container.resources = Some(resources);
-    }
-    Some(own)
-}
-
 pub(super) fn is_sidecar(container: &Value) -> bool {
     container["name"] == names::SIDECAR_CONTAINER
 }
 
-/// Takes out the container that was injected before. One without the annotation was written by hand, and stays.
+/// Removes and returns the sidecar of an earlier injection. If the pod lacks our annotation, then the user wrote the
+/// container, and it stays.
 pub(super) fn take_sidecar(pod: &mut Value) -> Option<Value> {
     let annotations = pod.pointer_mut("/metadata/annotations")?.as_object_mut()?;
     annotations.remove(labels::SIDECAR_STATUS)?;
@@ -46,17 +34,18 @@ pub(super) fn take_sidecar(pod: &mut Value) -> Option<Value> {
     Some(sidecar)
 }
 
-/// Removes what came with a sidecar. Pull secrets stay, since other images may need them.
-pub(super) fn remove_traces(pod: &mut Value) {
-    let is_volume = |item: &Value| SIDECAR_VOLUMES.iter().any(|name| item["name"] == *name);
+/// Removes the variables, mounts and volumes that came with a sidecar. Pull secrets stay, since other images may need
+/// them.
+pub(super) fn remove_variables_and_volumes(pod: &mut Value) {
+    let names_sidecar_volume = |item: &Value| SIDECAR_VOLUMES.iter().any(|name| item["name"] == *name);
     for_each_container(pod, |container| {
         remove(container, "env", |variable| APPLICATION_VARIABLES.iter().any(|name| variable["name"] == *name));
-        remove(container, "volumeMounts", is_volume);
+        remove(container, "volumeMounts", names_sidecar_volume);
     });
-    remove(&mut pod["spec"], "volumes", is_volume);
+    remove(&mut pod["spec"], "volumes", names_sidecar_volume);
 }
 
-/// Adds the sidecar to a pod that has none. Its variables, mounts and volumes replace those that are in their way.
+/// Adds the sidecar to a pod that has none. Its variables, mounts and volumes replace any with the same name or path.
 ///
 /// # Errors
 /// None in practice: every field can be written as JSON.
@@ -66,21 +55,21 @@ pub(super) fn add(pod: &mut Value, sidecar: &SidecarStatus) -> Result<(), serde_
     let mounts = serde_json::to_value(&sidecar.volume_mounts)?;
     for_each_container(pod, |container| {
         // Kubernetes expands $(OVERLAY_URL) only in later variables.
-        put(container, "env", "name", list(&env), Position::First);
-        put(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
+        upsert(container, "env", "name", list(&env), Position::First);
+        upsert(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
     });
     let spec = &mut pod["spec"];
-    put(spec, "volumes", "name", list(&serde_json::to_value(&sidecar.volumes)?), Position::Last);
+    upsert(spec, "volumes", "name", list(&serde_json::to_value(&sidecar.volumes)?), Position::Last);
     for secret in list(&serde_json::to_value(&sidecar.image_pull_secrets)?) {
         if !list(&spec["imagePullSecrets"]).contains(secret) {
-            put(spec, "imagePullSecrets", "name", std::slice::from_ref(secret), Position::Last);
+            upsert(spec, "imagePullSecrets", "name", std::slice::from_ref(secret), Position::Last);
         }
     }
-    put(spec, "initContainers", "name", &[serde_json::to_value(&sidecar.container)?], Position::First);
+    upsert(spec, "initContainers", "name", &[serde_json::to_value(&sidecar.container)?], Position::First);
     Ok(())
 }
 
-/// Records which sidecar a pod with the label has, or why it has none.
+/// Sets the annotation that has the hash of the pod's sidecar, or the reason why the pod has no sidecar.
 pub(super) fn annotate(pod: &mut Value, text: &str) {
     let annotations = &mut pod["metadata"]["annotations"];
     if !annotations.is_object() {
@@ -89,9 +78,12 @@ pub(super) fn annotate(pod: &mut Value, text: &str) {
     annotations[labels::SIDECAR_STATUS] = text.into();
 }
 
+/// Calls `change` for all containers, including init containers.
 pub(super) fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Value)) {
     for kind in ["containers", "initContainers"] {
-        pod["spec"].get_mut(kind).and_then(Value::as_array_mut).into_iter().flatten().for_each(&mut change);
+        for container in list_mut(pod["spec"].get_mut(kind)) {
+            change(container);
+        }
     }
 }
 
@@ -102,9 +94,19 @@ pub(super) fn replace_config_map(pod: &mut Value, from: &str, to: &str) {
             *name = to.into();
         }
     };
-    for volume in pod.pointer_mut("/spec/volumes").and_then(Value::as_array_mut).into_iter().flatten() {
+    for volume in list_mut(pod.pointer_mut("/spec/volumes")) {
         replace(volume);
-        volume.pointer_mut("/projected/sources").and_then(Value::as_array_mut).into_iter().flatten().for_each(replace);
+        for source in list_mut(volume.pointer_mut("/projected/sources")) {
+            replace(source);
+        }
+    }
+}
+
+/// The items of a list. A missing list, or a value of another type, has none.
+pub(super) fn list_mut(value: Option<&mut Value>) -> &mut [Value] {
+    match value {
+        Some(Value::Array(items)) => items,
+        _ => &mut [],
     }
 }
 
@@ -116,10 +118,14 @@ pub(super) enum Position {
     Last,
 }
 
-/// Adds `items` to the list `field`, and removes the earlier items with the same `key`. What is no list stays, for the
-/// API server to refuse.
-pub(super) fn put(object: &mut Value, field: &str, key: &str, items: &[Value], position: Position) {
-    let Some(object) = object.as_object_mut().filter(|_| !items.is_empty()) else { return };
+/// Adds `items` to the list `object[field]`, and removes existing items that have the same value of `key`.
+///
+/// A missing list is created. A field of another type stays, for the API server to refuse.
+pub(super) fn upsert(object: &mut Value, field: &str, key: &str, items: &[Value], position: Position) {
+    if items.is_empty() {
+        return;
+    }
+    let Some(object) = object.as_object_mut() else { return };
     match object.entry(field).or_insert(Value::Null) {
         missing @ Value::Null => *missing = items.into(),
         Value::Array(list) => {
@@ -135,7 +141,7 @@ pub(super) fn put(object: &mut Value, field: &str, key: &str, items: &[Value], p
     }
 }
 
-/// Removes items from the list `field`, and the list with its last item.
+/// Removes items from the list `object[field]`. If that empties the list, the field is removed too.
 pub(super) fn remove(object: &mut Value, field: &str, is_unwanted: impl Fn(&Value) -> bool) {
     let Some(object) = object.as_object_mut() else { return };
     let Some(Value::Array(list)) = object.get_mut(field) else { return };

@@ -1,4 +1,12 @@
-//! Chooses the cpu and memory of the sidecar and of the follower of files, so that their pod stays valid and in its QoS class.
+//! Chooses the cpu and memory of the injected containers, so that the pod stays valid and in its QoS class.
+//!
+//! Fixed amounts would not suit every pod. For example, a sidecar without limits turns a Guaranteed pod into a
+//! Burstable pod, and a LimitRange may refuse the sidecar's small request. So each amount goes through three steps:
+//!
+//! 1. Follow the user's containers: [`Amounts::match_pod`].
+//! 2. Obey the LimitRanges for pods: [`Amounts::fit_pod_range`].
+//! 3. Obey the LimitRanges for containers: [`Amounts::fit_container_range`].
+//!
 //! `charts/overlay-operator/templates/injection.yaml` does the same: change both.
 
 use std::collections::BTreeMap;
@@ -8,18 +16,20 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
 use crate::api::quantity_nanos;
+use crate::k8s::pod_json::list;
 
-/// A resource that decides a pod's class, with the sidecar's amounts if it needs them and has none.
+/// A resource that decides a pod's QoS class. The defaults are for an injected container that needs an amount and has
+/// none.
 #[derive(Clone, Copy, Debug)]
 struct Resource {
     name: &'static str,
-    request: &'static str,
-    limit: &'static str,
+    default_request: &'static str,
+    default_limit: &'static str,
 }
 
 const RESOURCES: [Resource; 2] = [
-    Resource { name: "cpu", request: "10m", limit: "200m" },
-    Resource { name: "memory", request: "32Mi", limit: "128Mi" },
+    Resource { name: "cpu", default_request: "10m", default_limit: "200m" },
+    Resource { name: "memory", default_request: "32Mi", default_limit: "128Mi" },
 ];
 const ZERO: &str = "0";
 
@@ -30,91 +40,103 @@ struct Amounts {
     limit: Option<String>,
 }
 
-/// How the sidecar fits into a pod.
+/// The QoS class that the injected containers must preserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
-    /// It adds nothing: the pod is BestEffort, or its containers share pod-level resources.
-    Neutral,
+enum PodClass {
+    /// The injected containers reserve nothing: the pod is BestEffort, or its containers share pod-level resources.
+    Unreserved,
     Burstable,
     Guaranteed,
 }
 
-/// What the injected containers do for a pod.
+/// How much work the injected containers have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Load {
-    /// They only keep small files, and the pod starts from its own volume.
+    /// Only small files, which the follower first copies from a volume of their ConfigMap.
     SmallFilesFromVolume,
-    /// They only keep small files, and the pod also waits for the sidecar's startup probe.
+    /// Only small files, which come from the mesh. So the pod also waits for the sidecar's startup probe.
     SmallFilesFromMesh,
+    /// Anything else, such as large files, or a program that uses the sidecar itself.
     Any,
 }
 
 impl Load {
-    /// A Guaranteed pod requests its limits, and an autoscaler counts these requests, so they should be low. But the container
-    /// runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these amounts, that
+    /// The limit of a container that needs a limit and has none.
+    ///
+    /// A Guaranteed pod requests its limits, and an autoscaler counts these requests, so limits should be low. But the
+    /// container runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these amounts, that
     /// delays the pod by more than a second: see `docs/sizing.md`.
-    fn default_limit(self, resource: Resource, shape: Shape) -> &'static str {
-        match (resource.name, shape, self) {
-            ("cpu", Shape::Guaranteed, Self::SmallFilesFromVolume) => "70m",
-            ("cpu", Shape::Guaranteed, Self::SmallFilesFromMesh) => "100m",
-            _ => resource.limit,
+    fn default_limit(self, resource: Resource, class: PodClass) -> &'static str {
+        match (resource.name, class, self) {
+            ("cpu", PodClass::Guaranteed, Self::SmallFilesFromVolume) => "70m",
+            ("cpu", PodClass::Guaranteed, Self::SmallFilesFromMesh) => "100m",
+            _ => resource.default_limit,
         }
     }
 }
 
 /// The containers that a pod is about to get.
 pub(super) struct Injected<'a> {
-    /// The resources of each of them. The same rules apply to all.
+    /// The resources of the sidecar and, if there is one, of the follower. The same rules apply to both.
     pub(super) resources: Vec<&'a mut ResourceRequirements>,
-    /// Whether an administrator has chosen their cpu or memory. The choice holds in BestEffort pods too.
-    pub(super) is_chosen: bool,
+    /// Whether the OverlayNode sets cpu or memory for either container. These amounts apply in BestEffort pods too.
+    pub(super) is_configured: bool,
     pub(super) load: Load,
 }
 
-/// Adapts the `injected` containers to the pod `spec`, which does not have them yet. `ranges` are what the LimitRanges of its
-/// namespace say.
-pub(super) fn fit(injected: Injected<'_>, spec: &Value, ranges: &[LimitRangeItem]) {
-    let Injected { mut resources, is_chosen, load } = injected;
-    let containers = || ["containers", "initContainers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
-    let of_type = |kind| ranges.iter().filter(|range| range.type_ == kind).collect::<Vec<_>>();
-    let pod_ranges = of_type("Pod");
-    let ranges = of_type("Container");
-    let others = RESOURCES
-        .map(|resource| containers().map(|other| Amounts::of(other, resource.name, &ranges)).collect::<Vec<_>>());
-    let has_pod_level = ["requests", "limits"]
-        .iter()
-        .any(|kind| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty()));
-    let shape = if has_pod_level || !is_chosen && others.iter().flatten().all(Amounts::is_best_effort) {
-        Shape::Neutral
-    } else if others.iter().flatten().all(Amounts::is_guaranteed) {
-        Shape::Guaranteed
-    } else {
-        Shape::Burstable
-    };
-    for (resource, others) in RESOURCES.into_iter().zip(others) {
-        let name = resource.name;
-        let wanted = |own: &ResourceRequirements| {
-            let stated = Amounts { request: get(&own.requests, name), limit: get(&own.limits, name) };
-            stated.beside(&others, shape, load.default_limit(resource, shape))
-        };
-        let added: Vec<Amounts> = resources.iter().map(|own| wanted(own)).collect();
-        let limits = others.iter().chain(&added).filter_map(|amounts| amounts.limit.as_deref());
-        let pod_limit = limits.map(nanos).fold(0, i128::saturating_add);
-        for (own, mut amounts) in resources.iter_mut().zip(added) {
+/// Adapts the `injected` containers to the pod `spec`, which does not have them yet. `ranges` are the rules of the
+/// namespace's LimitRanges.
+pub(super) fn fit(mut injected: Injected<'_>, spec: &Value, ranges: &[LimitRangeItem]) {
+    let pod_ranges: Vec<_> = ranges.iter().filter(|range| range.type_ == "Pod").collect();
+    let container_ranges: Vec<_> = ranges.iter().filter(|range| range.type_ == "Container").collect();
+    let class = pod_class(&injected, spec, &container_ranges);
+    for resource in RESOURCES {
+        let existing = existing_amounts(spec, resource, &container_ranges);
+        let default_limit = injected.load.default_limit(resource, class);
+        let mut added = Vec::new();
+        for container in &injected.resources {
+            let request = get(&container.requests, resource.name);
+            let limit = get(&container.limits, resource.name);
+            added.push(Amounts { request, limit }.match_pod(&existing, class, default_limit));
+        }
+
+        // A LimitRange for pods bounds the sum, so it applies only once all containers have their amounts.
+        let limits = existing.iter().chain(&added).filter_map(|amounts| amounts.limit.as_deref());
+        let sum_of_limits = limits.map(nanos).fold(0, i128::saturating_add);
+        for (container, mut amounts) in injected.resources.iter_mut().zip(added) {
             for range in &pod_ranges {
-                amounts = amounts.within_pod(range, pod_limit, resource);
+                amounts = amounts.fit_pod_range(range, sum_of_limits, resource);
             }
-            for range in &ranges {
-                amounts = amounts.within(range, resource);
+            for range in &container_ranges {
+                amounts = amounts.fit_container_range(range, resource);
             }
-            set(&mut own.requests, name, amounts.request);
-            set(&mut own.limits, name, amounts.limit);
+            set(&mut container.requests, resource.name, amounts.request);
+            set(&mut container.limits, resource.name, amounts.limit);
         }
     }
 }
 
+fn pod_class(injected: &Injected<'_>, spec: &Value, ranges: &[&LimitRangeItem]) -> PodClass {
+    let existing = RESOURCES.map(|resource| existing_amounts(spec, resource, ranges)).concat();
+    let has_pod_level = |kind: &str| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty());
+    let stays_best_effort = !injected.is_configured && existing.iter().all(Amounts::is_best_effort);
+    if has_pod_level("requests") || has_pod_level("limits") || stays_best_effort {
+        PodClass::Unreserved
+    } else if existing.iter().all(Amounts::is_guaranteed) {
+        PodClass::Guaranteed
+    } else {
+        PodClass::Burstable
+    }
+}
+
+/// The amounts of each of the user's containers.
+fn existing_amounts(spec: &Value, resource: Resource, ranges: &[&LimitRangeItem]) -> Vec<Amounts> {
+    let containers = list(&spec["containers"]).iter().chain(list(&spec["initContainers"]));
+    containers.map(|container| Amounts::of(container, resource.name, ranges)).collect()
+}
+
 impl Amounts {
-    /// Those of `container`, with the defaults that the API server fills in.
+    /// The amounts of `container`, with the defaults that the API server fills in.
     fn of(container: &Value, name: &str, ranges: &[&LimitRangeItem]) -> Self {
         let stated = |kind: &str| match &container["resources"][kind][name] {
             Value::Number(number) => Some(number.to_string()),
@@ -132,56 +154,83 @@ impl Amounts {
     }
 
     fn is_guaranteed(&self) -> bool {
-        matches!((&self.request, &self.limit), (Some(request), Some(limit)) if nanos(limit) > 0 && nanos(request) == nanos(limit))
+        let (Some(request), Some(limit)) = (&self.request, &self.limit) else { return false };
+        nanos(limit) > 0 && nanos(request) == nanos(limit)
     }
 
-    /// The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each.
-    fn beside(self, others: &[Self], shape: Shape, default: &str) -> Self {
-        let all_have_limits = others.iter().all(|other| other.limit.is_some());
-        if shape == Shape::Neutral {
+    /// Adapts the amounts to the pod's class. If all `existing` containers have a request or a limit, then this
+    /// container gets one too, since a ResourceQuota may demand it of each.
+    fn match_pod(self, existing: &[Self], class: PodClass, default_limit: &str) -> Self {
+        let all_have_limits = existing.iter().all(|amounts| amounts.limit.is_some());
+        if class == PodClass::Unreserved {
             // Unlike a missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults.
-            let all_have_requests = others.iter().all(|other| other.request.is_some());
+            let all_have_requests = existing.iter().all(|amounts| amounts.request.is_some());
             return Self {
                 request: all_have_requests.then(|| ZERO.into()),
                 limit: all_have_limits.then(|| ZERO.into()),
             };
         }
-        let larger = self.request.as_deref().filter(|request| nanos(request) > nanos(default)).unwrap_or(default);
-        let limit = self.limit.or_else(|| all_have_limits.then(|| larger.to_owned()));
-        Self { request: if shape == Shape::Guaranteed { limit.clone() } else { self.request }, limit }
+        let Self { mut request, mut limit } = self;
+        if limit.is_none() && all_have_limits {
+            // A limit must not be below the request.
+            let larger_request = request.as_deref().filter(|request| nanos(request) > nanos(default_limit));
+            limit = Some(larger_request.unwrap_or(default_limit).to_owned());
+        }
+        if class == PodClass::Guaranteed {
+            request.clone_from(&limit);
+        }
+        Self { request, limit }
     }
 
-    /// Gives up the default limit of a Burstable sidecar if the `sum` of all limits exceeds what `range` allows a pod.
-    fn within_pod(self, range: &LimitRangeItem, sum: i128, resource: Resource) -> Self {
-        let is_default = self.limit.as_deref() == Some(resource.limit) && self.request != self.limit;
-        let is_above = get(&range.max, resource.name).is_some_and(|max| sum > nanos(&max));
-        Self { limit: self.limit.filter(|_| !(is_default && is_above)), ..self }
+    /// Drops the default limit of a Burstable container if the pod's limits add up to more than `range` allows.
+    fn fit_pod_range(mut self, range: &LimitRangeItem, sum_of_limits: i128, resource: Resource) -> Self {
+        let has_default_limit = self.limit.as_deref() == Some(resource.default_limit);
+        let is_burstable = self.request != self.limit;
+        let exceeds_max = get(&range.max, resource.name).is_some_and(|max| sum_of_limits > nanos(&max));
+        if has_default_limit && is_burstable && exceeds_max {
+            self.limit = None;
+        }
+        self
     }
 
-    /// The nearest amounts that `range` allows a container. Equal amounts stay equal.
-    fn within(self, range: &LimitRangeItem, resource: Resource) -> Self {
-        let name = resource.name;
-        let [min, max, ratio] = [&range.min, &range.max, &range.max_limit_request_ratio].map(|map| get(map, name));
+    /// Returns the nearest amounts that `range` allows a container. Equal amounts stay equal, unless they are zero.
+    fn fit_container_range(self, range: &LimitRangeItem, resource: Resource) -> Self {
+        let min = get(&range.min, resource.name);
+        let max = get(&range.max, resource.name);
+        let max_ratio = get(&range.max_limit_request_ratio, resource.name);
+        let mut request = self.request.or_else(|| self.limit.clone());
+        let mut limit = self.limit;
+
+        // A zero means "no amount", which neither a minimum nor a ratio allows.
+        if min.is_some() || max_ratio.is_some() {
+            if request.as_deref().map(nanos) == Some(0) {
+                request = Some(min.clone().unwrap_or(resource.default_request.into()));
+            }
+            if limit.as_deref().map(nanos) == Some(0) {
+                limit = Some(get(&range.default, resource.name).unwrap_or(resource.default_limit.into()));
+            }
+        }
+
         let clamp = |amount: String| match (&min, &max) {
             (Some(min), _) if nanos(&amount) < nanos(min) => min.clone(),
             (_, Some(max)) if nanos(&amount) > nanos(max) => max.clone(),
             _ => amount,
         };
-        // A zero means no amount, which these two don't allow.
-        let needs_amounts = min.is_some() || ratio.is_some();
-        let or = |amount: String, other: String| if needs_amounts && nanos(&amount) == 0 { other } else { amount };
-        let request = self.request.or_else(|| self.limit.clone());
-        let request = request.map(|request| clamp(or(request, min.clone().unwrap_or(resource.request.into()))));
-        let limit =
-            self.limit.map(|limit| clamp(or(limit, get(&range.default, name).unwrap_or(resource.limit.into()))));
-        let (Some(request), Some(limit)) = (request.clone(), limit.clone()) else { return Self { request, limit } };
-        let least =
-            ratio.and_then(|ratio| resource.divide(&limit, &ratio)).filter(|least| nanos(least) > nanos(&request));
-        let request = least.unwrap_or(request);
-        Self {
-            request: Some(if nanos(&request) > nanos(&limit) { limit.clone() } else { request }),
-            limit: Some(limit),
+        request = request.map(clamp);
+        limit = limit.map(clamp);
+
+        // The request must be between `limit / max_ratio` and the limit.
+        if let (Some(request), Some(limit)) = (&mut request, &limit) {
+            if let Some(least) = max_ratio.and_then(|ratio| resource.divide(limit, &ratio))
+                && nanos(&least) > nanos(request)
+            {
+                *request = least;
+            }
+            if nanos(request) > nanos(limit) {
+                request.clone_from(limit);
+            }
         }
+        Self { request, limit }
     }
 }
 
@@ -194,7 +243,7 @@ impl Resource {
     }
 }
 
-/// Text that is no quantity counts as zero. The API server refuses it.
+/// Parses a quantity into billionths. Invalid text counts as zero, since the API server refuses the pod anyway.
 fn nanos(text: &str) -> i128 {
     quantity_nanos(text).unwrap_or_default()
 }
@@ -203,6 +252,7 @@ fn get(map: &Option<BTreeMap<String, Quantity>>, name: &str) -> Option<String> {
     Some(map.as_ref()?.get(name)?.0.clone())
 }
 
+/// Sets or removes an amount. An empty map becomes None.
 fn set(map: &mut Option<BTreeMap<String, Quantity>>, name: &str, amount: Option<String>) {
     let mut entries = map.take().unwrap_or_default();
     entries.remove(name);

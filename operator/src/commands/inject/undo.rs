@@ -1,11 +1,15 @@
-//! Records what `inject` has changed of a pod's own fields, so that its next run can put that back.
+//! Records how `inject` has changed the user's own fields of a pod, so that the next run can restore them.
+//!
+//! Added containers and volumes are recognized by their names. But `takeover` also overwrites fields: a mount of the
+//! volume `config` becomes a mount of `overlay-files-0`, for example. The old values are saved as JSON in an annotation
+//! of the pod.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::pod::{for_each_container, remove, replace_config_map};
+use super::pod::{for_each_container, list_mut, remove, replace_config_map};
 use crate::build::{FILES_VOLUME_PREFIX, TAKEOVERS, labels, names};
 use crate::k8s::pod_json::text;
 
@@ -14,32 +18,33 @@ pub(super) const TEMPLATE_HASHES: [(&str, &str); 2] = [
     ("OVERLAY_POD_TEMPLATE_HASH", "pod-template-hash"),
     ("OVERLAY_CONTROLLER_REVISION_HASH", "controller-revision-hash"),
 ];
-/// The annotation with an [`Undo`]. Members may be added to it.
+/// The annotation with an [`Undo`]. Manifests of earlier releases have it too, so fields may be added, but not renamed.
 const ANNOTATION: &str = "overlay.rustyonions.io/undo";
 
+/// The old values of the fields that `takeover` has overwritten.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Undo {
-    /// The pod's volume for each of the follower's.
+    /// Maps each volume of the follower to the user's volume that it has replaced in mounts.
     volumes: BTreeMap<String, String>,
-    /// What mounts have said about `readOnly`, by `CONTAINER:PATH`.
+    /// The `readOnly` of each changed mount that had this field, by `CONTAINER:PATH`.
     read_only: BTreeMap<String, bool>,
-    /// The pod's ConfigMap for each of the operator's copies.
+    /// Maps each of the operator's stable copies to the user's ConfigMap that it has replaced in volumes.
     pub(super) config_maps: BTreeMap<String, String>,
     /// Whether `inject` has set `shareProcessNamespace`.
     pub(super) shares_processes: bool,
 }
 
 impl Undo {
-    /// Call it before the mount is pointed at `volume`.
-    pub(super) fn note_mount(&mut self, container: &str, mount: &Value, volume: &str) {
+    /// Records a mount that is about to be pointed at the follower's `volume`.
+    pub(super) fn record_mount(&mut self, container: &str, mount: &Value, volume: &str) {
         self.volumes.insert(volume.to_owned(), text(&mount["name"]).to_owned());
         if let Some(read_only) = mount["readOnly"].as_bool() {
             self.read_only.insert(mount_id(container, mount), read_only);
         }
     }
 
-    /// The pod has annotations, since it has its sidecar.
+    /// Writes the annotation, unless nothing was recorded. The pod must have its sidecar, and so a map of annotations.
     pub(super) fn save(&self, pod: &mut Value) {
         if *self != Self::default() {
             pod["metadata"]["annotations"][ANNOTATION] = json!(self).to_string().into();
@@ -48,19 +53,21 @@ impl Undo {
 
     fn restore_mounts(&self, container: &mut Value) {
         let name = text(&container["name"]).to_owned();
-        for mount in container.get_mut("volumeMounts").and_then(Value::as_array_mut).into_iter().flatten() {
-            let Some(own) = self.volumes.get(text(&mount["name"])) else { continue };
+        for mount in list_mut(container.get_mut("volumeMounts")) {
+            let Some(user_volume) = self.volumes.get(text(&mount["name"])) else { continue };
             let read_only = self.read_only.get(&mount_id(&name, mount));
             let Some(fields) = mount.as_object_mut() else { continue };
-            fields.insert("name".to_owned(), own.as_str().into());
+            fields.insert("name".to_owned(), user_volume.as_str().into());
             fields.remove("subPath");
             fields.remove("readOnly");
-            fields.extend(read_only.map(|value| ("readOnly".to_owned(), json!(value))));
+            if let Some(read_only) = read_only {
+                fields.insert("readOnly".to_owned(), json!(read_only));
+            }
         }
     }
 }
 
-/// Gives a pod its own mounts back, and takes from the follower what was about them.
+/// Restores the user's fields, and removes the variables and mounts that `takeover` has added to the follower.
 pub(super) fn restore(pod: &mut Value) {
     let saved = take_annotation(pod, ANNOTATION).unwrap_or_default();
     let undo: Undo = serde_json::from_str(text(&saved)).unwrap_or_default();
@@ -68,15 +75,19 @@ pub(super) fn restore(pod: &mut Value) {
         if container["name"] == names::FILES_CONTAINER {
             remove(container, "env", |variable| variable["name"] == TAKEOVERS);
             remove(container, "env", |variable| TEMPLATE_HASHES.iter().any(|(name, _)| variable["name"] == *name));
-            remove(container, "volumeMounts", is_from_kubelet);
+            remove(container, "volumeMounts", is_config_map_mount);
         } else {
             undo.restore_mounts(container);
         }
     });
-    for (copy, own) in &undo.config_maps {
-        replace_config_map(pod, copy, own);
+    for (stable_copy, user_config_map) in &undo.config_maps {
+        replace_config_map(pod, stable_copy, user_config_map);
     }
-    if let Some(spec) = pod["spec"].as_object_mut().filter(|_| undo.shares_processes) {
+
+    // `shareProcessNamespace` was either missing or false. A separate annotation marks the second case.
+    if undo.shares_processes
+        && let Some(spec) = pod["spec"].as_object_mut()
+    {
         spec.remove("shareProcessNamespace");
     }
     if take_annotation(pod, labels::PROCESS_SHARING).is_some()
@@ -90,8 +101,9 @@ fn take_annotation(pod: &mut Value, name: &str) -> Option<Value> {
     pod.pointer_mut("/metadata/annotations")?.as_object_mut()?.remove(name)
 }
 
-/// Whether the follower mounts a ConfigMap here. The name of such a volume has a suffix after the entry's index.
-fn is_from_kubelet(mount: &Value) -> bool {
+/// Whether this mount of the follower is of a ConfigMap. The name of such a volume has a suffix after the index, as in
+/// `overlay-files-0-latest`.
+fn is_config_map_mount(mount: &Value) -> bool {
     text(&mount["name"]).strip_prefix(FILES_VOLUME_PREFIX).is_some_and(|rest| rest.contains('-'))
 }
 

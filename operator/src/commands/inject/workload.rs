@@ -1,4 +1,10 @@
-//! Finds the pods and pod templates in manifests, and the labels that ask for a sidecar where that has no effect.
+//! Finds the pods and pod templates in manifests, and warns of sidecar labels that have no effect.
+//!
+//! Any JSON object with `spec.containers` counts as a pod, however deeply it is nested. So the search works for
+//! Deployments, CronJobs, Lists and custom resources without knowing their kinds.
+//!
+//! A common mistake is to label the Deployment instead of its pod template. On its way down, the search remembers such
+//! a misplaced or misspelt label. It warns unless the pod has the real label with the same value.
 
 use serde_json::Value;
 
@@ -9,18 +15,18 @@ use crate::manifest::Object;
 /// The Kubernetes object that a pod or pod template is part of.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Owner {
-    /// Its file, line, kind and name, with which messages begin.
+    /// The object's file, line, kind and name. Messages begin with this.
     pub(super) title: String,
     pub(super) name: String,
     pub(super) namespace: Option<String>,
-    /// The innermost one on the way to the pod.
-    misplaced: Option<Misplaced>,
+    /// The innermost misplaced label between the top of the document and the pod.
+    misplaced: Option<MisplacedLabel>,
 }
 
 /// A label or annotation that was meant to choose a sidecar, and doesn't.
 #[derive(Clone, Debug)]
-struct Misplaced {
-    /// Its key, and where it stands.
+struct MisplacedLabel {
+    /// The key and its position, such as "KEY in the labels of the Deployment".
     description: String,
     value: Value,
 }
@@ -32,7 +38,7 @@ pub(super) struct Pod<'a> {
     pub(super) value: &'a mut Value,
 }
 
-/// What the manifests contain.
+/// The result of searching the manifests.
 #[derive(Debug, Default)]
 pub(super) struct Contents<'a> {
     pub(super) pods: Vec<Pod<'a>>,
@@ -44,7 +50,7 @@ pub(super) struct Contents<'a> {
 }
 
 /// The value of the label that asks for a sidecar.
-pub(super) fn mesh(pod: &Value) -> Option<&str> {
+pub(super) fn mesh_label(pod: &Value) -> Option<&str> {
     pod["metadata"]["labels"][SIDECAR].as_str()
 }
 
@@ -59,13 +65,14 @@ impl<'a> Contents<'a> {
             }
             contents.search(value, location, &Owner { title: location.clone(), ..Owner::default() });
         }
-        let asking = contents.pods.iter().filter(|pod| mesh(pod.value).is_some()).count();
-        if asking == 0 || asking < contents.pods.len() {
+        // Other injectors obey a label on the Namespace. Such a label is harmless only if every pod has the label too.
+        let labelled_pods = contents.pods.iter().filter(|pod| mesh_label(pod.value).is_some()).count();
+        if labelled_pods == 0 || labelled_pods < contents.pods.len() {
             let advice = "has no effect on a Namespace: add it to the labels of each pod template that needs a sidecar";
             let titles = contents.labelled_namespaces.iter();
             contents.warnings.extend(titles.map(|title| format!("{title}: the label {SIDECAR} {advice}")));
         }
-        if asking == 0 && contents.warnings.is_empty() {
+        if labelled_pods == 0 && contents.warnings.is_empty() {
             contents
                 .warnings
                 .push(format!("no sidecar is added, since no pod or pod template has the label {SIDECAR}"));
@@ -73,28 +80,43 @@ impl<'a> Contents<'a> {
         contents
     }
 
+    /// Searches `value` recursively. `outer` is the owner of the JSON that contains `value`.
     fn search(&mut self, value: &'a mut Value, location: &str, outer: &Owner) {
         let is_pod = value["spec"]["containers"].is_array();
         let inner = (is_pod || value["metadata"].is_object()).then(|| outer.enter(value, location, is_pod));
         let owner = inner.as_ref().unwrap_or(outer);
         if value["kind"] == KIND && value["apiVersion"] == API_VERSION {
-            return self.meshes.push(owner.name.clone());
+            // Its `podOverrides` look like a pod, but must get no sidecar.
+            self.meshes.push(owner.name.clone());
+            return;
         }
         if is_pod {
-            self.warnings.extend(owner.label_mistake(value).map(|mistake| format!("{}: {mistake}", owner.title)));
-            return self.pods.push(Pod { owner: owner.clone(), value });
+            if let Some(mistake) = owner.label_mistake(value) {
+                self.warnings.push(format!("{}: {mistake}", owner.title));
+            }
+            self.pods.push(Pod { owner: owner.clone(), value });
+            return;
         }
-        if value["kind"] == "Namespace" && mesh(value).is_some() {
+        if value["kind"] == "Namespace" && mesh_label(value).is_some() {
             self.labelled_namespaces.push(owner.title.clone());
         }
+        // A patch or a custom resource may label its pods without having their containers.
         let labels_its_pods = is_resource(value) && contains_label(&value["spec"]);
-        let before = self.pods.len();
+        let pods_before = self.pods.len();
         match value {
-            Value::Object(fields) => fields.values_mut().for_each(|field| self.search(field, location, owner)),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.search(item, location, owner)),
+            Value::Object(fields) => {
+                for field in fields.values_mut() {
+                    self.search(field, location, owner);
+                }
+            }
+            Value::Array(items) => {
+                for item in items {
+                    self.search(item, location, owner);
+                }
+            }
             _ => {}
         }
-        if labels_its_pods && self.pods.len() == before {
+        if labels_its_pods && self.pods.len() == pods_before {
             self.warnings.push(format!(
                 "{}: it has the label {SIDECAR}, but no pod template with spec.containers to add a sidecar to: \
                  run inject on complete manifests, or let the cluster add the sidecar",
@@ -105,7 +127,7 @@ impl<'a> Contents<'a> {
 }
 
 impl Owner {
-    /// The owner of what is inside `value`.
+    /// Returns the owner of everything inside `value`: this owner, updated with the kind and metadata of `value`.
     fn enter(&self, value: &Value, location: &str, is_pod: bool) -> Self {
         let mut owner = self.clone();
         let metadata = &value["metadata"];
@@ -117,21 +139,25 @@ impl Owner {
         if let Some(namespace) = metadata["namespace"].as_str().filter(|namespace| !namespace.is_empty()) {
             owner.namespace = Some(namespace.to_owned());
         }
+        // Look for the label wherever a user may have put it by mistake.
         let holder = value["kind"].as_str().unwrap_or(if is_pod { "pod template" } else { "outer template" });
         for (field, entries) in
             [("metadata", metadata), ("annotations", &metadata["annotations"]), ("labels", &metadata["labels"])]
         {
-            let is_right = |key: &str| is_pod && field == "labels" && key == SIDECAR;
+            let is_effective = |key: &str| is_pod && field == "labels" && key == SIDECAR;
             let mut entries = entries.as_object().into_iter().flatten();
-            if let Some((key, value)) = entries.find(|(key, _)| resembles_label(key) && !is_right(key)) {
+            if let Some((key, value)) = entries.find(|(key, _)| resembles_label(key) && !is_effective(key)) {
                 let description = format!("{key} in the {field} of the {holder}");
-                owner.misplaced = Some(Misplaced { description, value: value.clone() });
+                owner.misplaced = Some(MisplacedLabel { description, value: value.clone() });
             }
         }
         owner
     }
 
-    /// A misplaced label is no mistake if the pod has the same: kustomize and helm put common labels everywhere.
+    /// Returns a warning if the pod's label is no string, or if a label is misplaced.
+    ///
+    /// A misplaced label is no mistake if the pod's label has the same value: kustomize and helm put common labels
+    /// everywhere.
     fn label_mistake(&self, pod: &Value) -> Option<String> {
         let label = pod["metadata"]["labels"].get(SIDECAR);
         if let Some(value) = label.filter(|value| !value.is_string()) {
@@ -152,14 +178,14 @@ fn is_resource(value: &Value) -> bool {
     value["apiVersion"].is_string() && value["kind"].is_string()
 }
 
-/// The label itself, a misspelling, or a key in the manner of other injectors.
+/// Whether `key` is the sidecar label, a misspelling of it, or a guess such as `overlay.rustyonions.io/inject`.
 fn resembles_label(key: &str) -> bool {
     const MAX_TYPOS: usize = 3;
     let key = key.to_lowercase();
     let is_misspelt =
         || key.len().abs_diff(SIDECAR.len()) <= MAX_TYPOS && strsim::osa_distance(&key, SIDECAR) <= MAX_TYPOS;
-    key != SIDECAR_STATUS
-        && (key.contains("rustyonions") && (key.contains("sidecar") || key.contains("inject")) || is_misspelt())
+    let is_guessed = key.contains("rustyonions") && (key.contains("sidecar") || key.contains("inject"));
+    key != SIDECAR_STATUS && (is_guessed || is_misspelt())
 }
 
 /// Whether the label is among any labels in `value`. Selectors don't count.

@@ -1,0 +1,221 @@
+//! Injects the sidecar and the follower of files into one pod.
+//!
+//! [`Injection::prepare`] removes the previous injection, if there is one, and needs no cluster. [`Injection::apply`]
+//! adds the containers that the OverlayNode offers now.
+//!
+//! Users may edit an injected container, for example to add a variable. Such an edit survives the next run unless the
+//! OverlayNode offers another sidecar by then. A hash in an annotation of the pod shows whether it does.
+
+use overlay_service::stderr::print_line;
+use serde_json::Value;
+
+use super::conflicts::{self, History};
+use super::error::InjectError;
+use super::lookup::{Lookup, Offer};
+use super::resources::{self, Injected, Load};
+use super::takeover::{self, TakeoverPlan};
+use super::workload::{self, Owner, Pod};
+use super::{files, pod, undo};
+use crate::api::{ApplicationFiles, SidecarStatus};
+use crate::build::{labels, names};
+use crate::k8s::pod_json::{containers, list};
+
+/// A pod that is about to get a sidecar.
+pub(super) struct Injection<'a> {
+    pub(super) pod: Pod<'a>,
+    /// The OverlayNode in the pod's label, as `NAME` or `NAME.NAMESPACE`.
+    pub(super) label: String,
+    previous: PreviousInjection,
+}
+
+impl<'a> Injection<'a> {
+    /// Removes the previous injection from `pod`. Returns None if the pod gets no new sidecar.
+    pub(super) fn prepare(pod: Pod<'a>) -> Option<Self> {
+        let previous = PreviousInjection::take_from(pod.value);
+        let had_sidecar = previous.sidecar.is_some();
+        let title = &pod.owner.title;
+        match workload::mesh_label(pod.value).map(str::to_owned) {
+            Some(_) if containers(pod.value).any(pod::is_sidecar) => {
+                let name = names::SIDECAR_CONTAINER;
+                let warning = format!(
+                    "its container {name} was not injected, and stays as it is: remove it to get the latest sidecar"
+                );
+                warn(&pod.owner, &warning);
+                return None;
+            }
+            Some(label) if pod.value["spec"]["hostNetwork"] == true => {
+                print_line(format_args!(
+                    "note: {title}: a pod for OverlayNode {label} gets no sidecar, because it uses hostNetwork"
+                ));
+                pod::annotate(pod.value, labels::NO_SIDECAR_ON_HOST_NETWORK);
+            }
+            Some(label) => return Some(Self { pod, label, previous }),
+            None if had_sidecar => {
+                print_line(format_args!(
+                    "note: {title}: its sidecar is removed, because it has no label {}",
+                    labels::SIDECAR
+                ));
+            }
+            None => {}
+        }
+        if had_sidecar {
+            pod::remove_variables_and_volumes(pod.value);
+        }
+        None
+    }
+
+    /// Changes the pod as the admission policy would, and prints the warnings about the pod.
+    pub(super) async fn apply(self, lookup: &mut Lookup, default_namespace: &str) -> Result<(), InjectError> {
+        let Self { pod: Pod { owner, value: pod }, label, previous } = self;
+
+        // The label selects the mesh, and the ServiceAccount selects an application of that mesh.
+        let namespace = owner.namespace.as_deref().unwrap_or(default_namespace);
+        let (mesh, mesh_namespace) = names::resolve(&label, namespace);
+        let is_in_mesh_namespace = mesh_namespace == namespace;
+        let application = names::application(mesh_namespace, namespace, pod::service_account(pod));
+        let offer = lookup.offer(mesh_namespace, mesh).await?;
+        let mut sidecar = match offer.sidecar_of(&application) {
+            Some(sidecar) => sidecar,
+            None if is_in_mesh_namespace && offer.has_shared_credentials() => offer.sidecar.clone(),
+            None => return Err(InjectError::NotListed { mesh: mesh.to_owned(), application }),
+        };
+        let mut files = offer.files_of(&application);
+
+        // Conflicts and takeovers depend on the user's own fields, so find them before the pod changes.
+        let mut warnings = conflicts::warnings(pod, &sidecar, previous.history());
+        if is_in_mesh_namespace {
+            warnings.extend(conflicts::missed_application(pod, &owner.name, &sidecar));
+        }
+        let unchanged_pod = pod.clone();
+        let takeovers = files.as_ref().map(|files| files.takeovers.clone()).unwrap_or_default();
+        let plans: Vec<_> =
+            takeovers.iter().filter_map(|takeover| TakeoverPlan::new(&unchanged_pod, takeover)).collect();
+        if let Some(files) = &mut files {
+            // A takeover reuses the pod's mounts, and needs no new mount.
+            files.volume_mounts.retain(|mount| plans.iter().all(|plan| plan.files_volume() != mount.name));
+            if let Some(conflict) = files::refusal(pod, files) {
+                return Err(InjectError::Files { title: owner.title, conflict });
+            }
+            warnings.extend(files::missing_group(pod, files));
+        }
+
+        // All pods of an application get the same offer, so adapt it to this pod.
+        let injected = injected_resources(&offer, &mut sidecar, files.as_mut(), &plans);
+        resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
+        warnings.extend(previous.resource_warning(&sidecar)?);
+        let pull_secret_warning = inherit_pull_secrets(&mut sidecar, pod, namespace, lookup).await;
+        warnings.extend(pull_secret_warning);
+
+        // Takeovers come last, since they change the containers that `restore_edits` replaces.
+        pod::add(pod, &sidecar)?;
+        if let Some(files) = &files {
+            files::add(pod, files)?;
+        }
+        if previous.hash == sidecar.hash {
+            previous.restore_edits(pod);
+        }
+        if let Some(files) = &files {
+            takeover::apply(pod, files, &plans)?;
+            warnings.extend(files::warnings(pod, files, &offer.rollouts));
+        }
+
+        for warning in &warnings {
+            warn(&owner, warning);
+        }
+        Ok(())
+    }
+}
+
+/// The containers that an earlier run added to a pod, with any edits of the user.
+struct PreviousInjection {
+    sidecar: Option<Value>,
+    follower: Option<Value>,
+    /// The pod's annotation [`labels::SIDECAR_STATUS`]. Null if there was no earlier run.
+    hash: Value,
+}
+
+impl PreviousInjection {
+    fn take_from(pod: &mut Value) -> Self {
+        let hash = pod["metadata"]["annotations"][labels::SIDECAR_STATUS].clone();
+        if !hash.is_null() {
+            undo::restore(pod);
+        }
+        let sidecar = pod::take_sidecar(pod);
+        let follower = if sidecar.is_some() { files::take_follower(pod) } else { None };
+        Self { sidecar, follower, hash }
+    }
+
+    fn history(&self) -> History {
+        if self.sidecar.is_some() { History::InjectedBefore } else { History::FirstInjection }
+    }
+
+    /// Returns a warning if `sidecar` has other resources than the previous sidecar, whose resources are never kept.
+    fn resource_warning(&self, sidecar: &SidecarStatus) -> Result<Option<String>, serde_json::Error> {
+        let fitted = serde_json::to_value(&sidecar.container.resources)?;
+        if self.sidecar.as_ref().is_none_or(|previous| previous["resources"] == fitted) {
+            return Ok(None);
+        }
+        Ok(Some(format!("the sidecar's resources change to {fitted}: set spec.sidecar.resources to choose them")))
+    }
+
+    /// Replaces the new containers with the previous ones. Only the new resources stay, since the pod may have changed.
+    fn restore_edits(self, pod: &mut Value) {
+        for mut previous in [self.sidecar, self.follower].into_iter().flatten() {
+            let mut containers = pod["spec"]["initContainers"].as_array_mut().into_iter().flatten();
+            if let Some(container) = containers.find(|container| container["name"] == previous["name"]) {
+                previous["resources"] = container["resources"].take();
+                *container = previous;
+            }
+        }
+    }
+}
+
+/// Collects the input of [`resources::fit`].
+fn injected_resources<'a>(
+    offer: &Offer,
+    sidecar: &'a mut SidecarStatus,
+    files: Option<&'a mut ApplicationFiles>,
+    plans: &[TakeoverPlan<'_>],
+) -> Injected<'a> {
+    let mut injected = Injected {
+        resources: vec![sidecar.container.resources.get_or_insert_default()],
+        is_configured: offer.has_configured_resources,
+        load: Load::Any,
+    };
+    if let Some(files) = files {
+        let serves_only_small_files = files.sidecar_resources.is_some();
+        if serves_only_small_files {
+            injected.load = if plans.is_empty() { Load::SmallFilesFromMesh } else { Load::SmallFilesFromVolume };
+        }
+        injected.is_configured |= files.has_chosen_resources;
+        injected.resources.push(files.container.resources.get_or_insert_default());
+    }
+    injected
+}
+
+/// Adds the pull secrets of the pod's ServiceAccount to those of the sidecar. Returns a warning if they are unknown.
+///
+/// Kubernetes adds a ServiceAccount's pull secrets only to pods that have none, so the sidecar's would displace them.
+async fn inherit_pull_secrets(
+    sidecar: &mut SidecarStatus,
+    pod: &Value,
+    namespace: &str,
+    lookup: &mut Lookup,
+) -> Option<String> {
+    if sidecar.image_pull_secrets.is_empty() || !list(&pod["spec"]["imagePullSecrets"]).is_empty() {
+        return None;
+    }
+    let account = pod::service_account(pod);
+    let Some(inherited) = lookup.pull_secrets(namespace, account).await else {
+        return Some(format!(
+            "cannot read ServiceAccount {account}: if it has imagePullSecrets, add them to the pod, since the \
+             sidecar's take their place"
+        ));
+    };
+    sidecar.image_pull_secrets.splice(..0, inherited);
+    None
+}
+
+fn warn(owner: &Owner, text: &str) {
+    print_line(format_args!("warning: {}: {text}", owner.title));
+}

@@ -1,7 +1,11 @@
 //! Finds the HorizontalPodAutoscalers that never scale out because of the injected containers.
 //!
-//! A metric of the type `Resource` divides what a pod uses by the requests of all its containers and native sidecars. Ours are
-//! nearly idle, so they lower the utilization that a program at its limits can reach.
+//! A metric of the type `Resource` divides a pod's usage by the requests of all its containers and native sidecars. The
+//! injected containers are nearly idle, so they lower the utilization that the pod can reach.
+//!
+//! For example, a program has a request and a limit of 500m, and the injected containers request 400m. At its limit,
+//! the pod counts as 55 %, and never reaches a target of 70 %. An autoscaler is reported only if the pod could reach
+//! the target without the injected containers.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -11,6 +15,7 @@ use kube::api::DynamicObject;
 use super::report::Report;
 use crate::api::quantity_nanos;
 use crate::build::names;
+use crate::k8s::owners;
 use crate::k8s::pod_json::{list, text};
 
 /// By default, Kubernetes ignores a utilization that is within this fraction of the target.
@@ -23,7 +28,7 @@ pub(super) struct Autoscaler {
     workload_kind: String,
     workload_name: String,
     tolerance: f64,
-    /// Only those for the utilization of whole pods.
+    /// The targets for the utilization of whole pods. Other metrics are left out.
     targets: Vec<Target>,
 }
 
@@ -50,7 +55,8 @@ impl Autoscaler {
         })
     }
 
-    /// Deployments and similar kinds own ReplicaSets, which have their name and a hash.
+    /// Whether `pod` belongs to the autoscaler's workload. A Deployment or a similar kind owns its pods through a
+    /// ReplicaSet with the name `WORKLOAD-HASH`.
     fn scales(&self, pod: &ScaledPod) -> bool {
         let is_owner = pod.owner_kind == self.workload_kind && pod.owner_name == self.workload_name;
         let owns_replica_set = pod.owner_kind == "ReplicaSet"
@@ -70,10 +76,13 @@ pub(super) struct ScaledPod {
 
 impl ScaledPod {
     pub(super) fn new(pod: &Pod) -> Option<Self> {
-        let owner = pod.owner_references().iter().find(|owner| owner.controller == Some(true))?;
+        let owner = owners::controller(pod)?;
         let spec = pod.spec.as_ref()?;
-        let sidecars =
-            spec.init_containers.iter().flatten().filter(|it| it.restart_policy.as_deref() == Some("Always"));
+        let sidecars = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .filter(|container| container.restart_policy.as_deref() == Some("Always"));
         let containers: Vec<&Container> = spec.containers.iter().chain(sidecars).collect();
         Some(Self {
             namespace: pod.namespace()?,
@@ -92,7 +101,7 @@ struct Ceiling {
 }
 
 impl Ceiling {
-    /// None if one of the user's containers has no limit.
+    /// Returns None if any container has no request, or if a container of the user has no limit.
     fn of(containers: &[&Container], resource: &'static str) -> Option<Self> {
         let mut limits = 0.0;
         let mut requests = 0.0;
@@ -122,6 +131,7 @@ fn amount(quantity: &str) -> Option<f64> {
     quantity_nanos(quantity).map(|nanos| nanos as f64 / 1e9)
 }
 
+/// Warns of each target that the injected containers put out of reach.
 pub(super) fn judge(autoscaler: &Autoscaler, pods: &[&ScaledPod], report: &mut Report) {
     let Autoscaler { namespace, name, tolerance, targets, .. } = autoscaler;
     for Target { resource, percent } in targets {

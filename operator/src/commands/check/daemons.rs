@@ -1,4 +1,9 @@
 //! Reads the metrics of a daemon through the API server, because a laptop reaches no pods.
+//!
+//! There are two ways. The API server's proxy needs the lesser permission, but a NetworkPolicy drops its connections
+//! unless the API server runs on the pod's node. No policy can allow them, since their source address depends on the
+//! network plugin. A forwarded port connects from inside the pod, so no policy applies. The proxy is tried first, and a
+//! forwarded port as soon as the proxy fails or is slow.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -17,9 +22,7 @@ const MAX_BYTES: usize = 256 * 1_024;
 /// How long the proxy may take before a forwarded port is tried too.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// The proxy of the API server needs the lesser permission, but a NetworkPolicy drops its connections unless it runs on
-/// the pod's node. No policy can name it, since its address as pods see it depends on the network plugin. A forwarded
-/// port begins inside the pod, so no policy applies to it. The caller must set a timeout.
+/// Returns the daemon's response to `/metrics`, or None if both ways fail. The caller must set a timeout.
 pub(super) async fn metrics(client: &Client, namespace: &str, pod: &str) -> Option<String> {
     let mut proxied = pin!(by_proxy(client, namespace, pod));
     let forwarded = by_port(client, namespace, pod);

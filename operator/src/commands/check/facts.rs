@@ -1,4 +1,7 @@
-//! What a check knows about a cluster. It holds no private keys.
+//! The facts that `check` has read from a cluster.
+//!
+//! A field of the type [`Known`] has either a fact or the reason why it could not be read. Pods are reduced to the few
+//! fields that the checks need, and no private key is kept.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::LeaseSpec;
@@ -13,20 +16,21 @@ use crate::api::OverlayNode;
 use crate::build::{labels, names};
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 use crate::daemon_admin::values::ValueReport;
+use crate::k8s::pods;
 
 pub(super) struct Facts {
     pub now: Timestamp,
     /// The version of the API server.
     pub kubernetes: String,
-    /// The schema of OverlayNode that it serves.
+    /// The schema of OverlayNode that the API server serves.
     pub schema: Known<Value>,
     /// The operator's namespace.
     pub namespace: String,
-    /// Whether installations in other namespaces were not looked for.
+    /// Whether `--operator-namespace` limited the search for operators to one namespace.
     pub ignores_other_installations: bool,
     pub operators: Known<Vec<Operator>>,
     pub lease: Known<LeaseSpec>,
-    /// None if the operator's service account is not known.
+    /// The permissions that the operator lacks. None if its ServiceAccount is not known.
     pub missing_permissions: Option<Known<Vec<String>>>,
     /// The namespaces that the operator is to manage, but that do not exist.
     pub deleted_namespaces: Vec<String>,
@@ -34,14 +38,16 @@ pub(super) struct Facts {
     pub injects: Known<bool>,
     /// When the CA expires, or why it cannot be used.
     pub ca: Known<Result<Timestamp, String>>,
+    /// Whether the key that signs tokens can be used, and if not, why.
     pub token_root: Known<Result<(), String>>,
     /// None if only the installation is checked.
     pub workloads: Option<Workloads>,
-    /// Without `workloads`, the meshes that depend on the installation. They are not judged themselves.
+    /// The meshes, if `workloads` is None. They only show which keys and features are in use, and are not checked.
     pub dependents: Known<Vec<OverlayNode>>,
 }
 
 impl Facts {
+    /// All readable OverlayNodes.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
         self.workloads.iter().flat_map(Workloads::nodes).chain(self.dependents.iter().flatten())
     }
@@ -55,9 +61,9 @@ pub(super) struct Operator {
     pub account: String,
     pub replicas: i32,
     pub ready: i32,
-    /// Empty for all namespaces.
+    /// The namespaces that the operator manages. Empty means all.
     pub managed: Vec<String>,
-    /// None without leader election.
+    /// The name of the Lease. None without leader election.
     pub lease: Option<String>,
 }
 
@@ -78,6 +84,10 @@ impl Operator {
             lease: (option(container, "leader-elect") != Some("false")).then(|| lease.to_owned()),
         })
     }
+
+    pub(super) fn manages(&self, namespace: &str) -> bool {
+        self.managed.is_empty() || self.managed.iter().any(|managed| managed == namespace)
+    }
 }
 
 /// An option of `overlay-operator run`, from the arguments or the environment.
@@ -91,14 +101,14 @@ fn option<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
 
 /// The meshes and their applications.
 pub(super) struct Workloads {
-    /// The only namespace that was looked at.
+    /// The namespace that was listed. None means all.
     pub namespace: Option<String>,
-    /// An OverlayNode that cannot be read is its name and the reason.
+    /// For an OverlayNode that cannot be parsed, the error has its name and the reason.
     pub meshes: Known<Vec<Result<OverlayNode, String>>>,
-    pub daemons: Known<Vec<Member>>,
-    pub applications: Known<Vec<Member>>,
+    pub daemons: Known<Vec<PodFacts>>,
+    pub applications: Known<Vec<PodFacts>>,
     /// The workloads whose new pods ask for a sidecar.
-    pub templates: Known<Vec<Member>>,
+    pub templates: Known<Vec<PodFacts>>,
     /// Empty if no pod asks for a sidecar.
     pub autoscalers: Known<Vec<Autoscaler>>,
     /// Namespace and name of the Secrets of meshes.
@@ -113,7 +123,7 @@ impl Workloads {
 
 /// A pod of a daemon or of an application, or the template of such pods.
 #[derive(Default)]
-pub(super) struct Member {
+pub(super) struct PodFacts {
     pub namespace: String,
     pub name: String,
     /// The OverlayNode in its label.
@@ -122,25 +132,30 @@ pub(super) struct Member {
     pub account: String,
     pub is_running: bool,
     pub is_ready: bool,
-    /// That of the container of the daemon or sidecar, or else of the pod.
+    /// The memory limit of the daemon's or sidecar's container, or else of the pod.
     pub memory_limit: Option<String>,
     /// Whether that container last ended for lack of memory.
     pub was_out_of_memory: bool,
-    /// Its annotation [`labels::SIDECAR_STATUS`].
+    /// The annotation [`labels::SIDECAR_STATUS`]: the hash of the injected sidecar, or why there is none.
     pub sidecar: Option<String>,
-    /// What a daemon serves at `/metrics`, if it was asked and has answered.
+    /// A daemon's response to `/metrics`, if it was asked and has answered.
     pub metrics: Option<String>,
-    /// None without a controller.
+    /// The pod as an autoscaler sees it. None without a controller.
     pub scaled: Option<ScaledPod>,
 }
 
-impl Member {
-    /// None for a pod that has ended or is ending. `container` is that of the daemon or sidecar.
+impl PodFacts {
+    /// Returns None for a pod that has ended or is terminating. `label` is the key of the label that names the mesh,
+    /// and `container` is the name of the daemon's or sidecar's container.
     pub(super) fn new(pod: &Pod, label: &str, container: &str) -> Option<Self> {
-        let status = pod.status.as_ref().filter(|_| pod.metadata.deletion_timestamp.is_none())?;
-        let phase = status.phase.as_deref().filter(|phase| !["Succeeded", "Failed"].contains(phase))?;
+        let has_ended = matches!(pods::phase(pod)?, "Succeeded" | "Failed");
+        if has_ended || pods::is_terminating(pod) {
+            return None;
+        }
+        let status = pod.status.as_ref()?;
         let spec = pod.spec.as_ref()?;
-        let own = spec.containers.iter().chain(spec.init_containers.iter().flatten()).find(|c| c.name == container);
+        let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let resources = containers.find(|other| other.name == container).and_then(|found| found.resources.as_ref());
         let limit = |resources: &ResourceRequirements| Some(resources.limits.as_ref()?.get("memory")?.0.clone());
         let mut states = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
         Some(Self {
@@ -148,10 +163,10 @@ impl Member {
             name: pod.name_any(),
             mesh: pod.labels().get(label)?.clone(),
             account: spec.service_account_name.clone().unwrap_or_default(),
-            memory_limit: own.iter().flat_map(|own| &own.resources).chain(&spec.resources).find_map(limit),
+            memory_limit: resources.and_then(limit).or_else(|| spec.resources.as_ref().and_then(limit)),
             was_out_of_memory: states.any(|state| state.name == container && was_out_of_memory(state)),
-            is_running: phase == "Running",
-            is_ready: status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True"),
+            is_running: pods::is_running(pod),
+            is_ready: pods::is_ready(pod),
             sidecar: pod.annotations().get(labels::SIDECAR_STATUS).cloned(),
             metrics: None,
             scaled: ScaledPod::new(pod),
@@ -166,13 +181,17 @@ impl Member {
         names::resolve(&self.mesh, &self.namespace) == (names::name(node), names::namespace(node))
     }
 
-    /// Daemons of version 0.2 go on counting removed peers as configured. But they have `overlay_inflight` only for each
-    /// real one, and once for all other sessions.
+    /// Whether the daemon's metrics show that it has no session with some of its peers.
     pub(super) fn lacks_peers(&self) -> bool {
         let Some(connected) = self.gauge("overlay_peers_connected") else { return false };
-        let listed = self.read_metrics().series("overlay_inflight").checked_sub(1);
-        Some(connected) < self.gauge("overlay_peers_configured")
-            && listed.is_none_or(|listed| usize::try_from(connected).is_ok_and(|connected| connected < listed))
+        let Some(configured) = self.gauge("overlay_peers_configured") else { return false };
+        if connected >= configured {
+            return false;
+        }
+        // Daemons of version 0.2 go on counting removed peers as configured. So confirm with `overlay_inflight`, which
+        // has a series for each current peer, and one more for all other sessions.
+        let current_peers = self.read_metrics().series("overlay_inflight").checked_sub(1);
+        current_peers.is_none_or(|peers| usize::try_from(connected).is_ok_and(|connected| connected < peers))
     }
 
     pub(super) fn gauge(&self, name: &str) -> Option<i64> {
@@ -195,6 +214,11 @@ impl Member {
 fn was_out_of_memory(container: &ContainerStatus) -> bool {
     let ended = container.state.iter().chain(&container.last_state).find_map(|state| state.terminated.as_ref());
     ended.is_some_and(|ended| ended.reason.as_deref() == Some("OOMKilled"))
+}
+
+/// `NAMESPACE/NAME`, for messages.
+pub(super) fn mesh_id(node: &OverlayNode) -> String {
+    format!("{}/{}", names::namespace(node), names::name(node))
 }
 
 /// Major and minor number of a version such as `v1.37.2-eks`.

@@ -1,14 +1,18 @@
-//! Judges ConfigMaps and files, by what the status of their mesh says.
+//! Checks that ConfigMaps reach the pods as files, by the status of their mesh.
+//!
+//! A change takes two steps. The operator writes the ConfigMap into the mesh (`status.configMaps`), and then the pods
+//! apply it (`status.files`). A step that is under way is at most a warning. A failure that needs a person is an error.
 
-use super::facts::Workloads;
+use super::facts::{Workloads, mesh_id};
 use super::report::Report;
+use super::status_warning::StatusWarning;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
-use crate::build::{self, names};
+use crate::build;
 
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
-        let mesh = format!("{}/{}", names::namespace(node), names::name(node));
+        let mesh = mesh_id(node);
         if !node.spec.paused && build::invalid_files(node).next().is_some() {
             report.error(format!("{mesh}: an entry of files is invalid"), "correct it as the mesh's warning says");
         }
@@ -16,30 +20,37 @@ pub(super) fn files(workloads: &Workloads, report: &mut Report) {
             judge_config_map(&mesh, config_map, report);
         }
         for file in &status.files {
-            let summary = format!("{mesh}: {}", file.summary());
-            for warning in &file.warnings {
-                let (problem, fix) = warning.rsplit_once(": ").unwrap_or((warning, "restart its pods after a change"));
-                report.warning(format!("{mesh}: {}: {problem}", file.key), fix);
-            }
             let source = status.config_maps.iter().find(|config_map| config_map.target == file.key);
-            let is_observed = source.and_then(ConfigMapStatus::trial_state) == Some(RolloutState::Observing);
-            match file.state {
-                FileState::Pending if is_observed && !has_lasting_failure(file) => report.ok(summary),
-                FileState::Applied if file.unasked > 0 => {
-                    report.ok(format!("{summary}; without notify, {} of them could not have refused it", file.unasked));
-                }
-                FileState::Applied => report.ok(summary),
-                FileState::Pending if !has_lasting_failure(file) => {
-                    report.warning(summary, "if that lasts, status.files of the OverlayNode names more pods")
-                }
-                FileState::Pending | FileState::Refused => {
-                    report.error(summary, "correct or revert the content, since new pods start with it")
-                }
-            }
+            judge_file(&mesh, file, source, report);
         }
     }
 }
 
+/// Reports whether the pods have applied one key. `source` is the ConfigMap that is written to this key, if any.
+fn judge_file(mesh: &str, file: &FileStatus, source: Option<&ConfigMapStatus>, report: &mut Report) {
+    for warning in &file.warnings {
+        let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
+        report.warning(format!("{mesh}: {}: {problem}", file.key), remedy.unwrap_or("restart its pods after a change"));
+    }
+    let summary = format!("{mesh}: {}", file.summary());
+    // While a rollout observes its canaries, a pending key is normal.
+    let is_observed = source.and_then(ConfigMapStatus::trial_state) == Some(RolloutState::Observing);
+    match file.state {
+        FileState::Pending if is_observed && !has_lasting_failure(file) => report.ok(summary),
+        FileState::Applied if file.unasked > 0 => {
+            report.ok(format!("{summary}; without notify, {} of them could not have refused it", file.unasked));
+        }
+        FileState::Applied => report.ok(summary),
+        FileState::Pending if !has_lasting_failure(file) => {
+            report.warning(summary, "if that lasts, status.files of the OverlayNode names more pods")
+        }
+        FileState::Pending | FileState::Refused => {
+            report.error(summary, "correct or revert the content, since new pods start with it")
+        }
+    }
+}
+
+/// Reports the state of an unfinished or failed rollout, or else whether the ConfigMap is written into the mesh.
 fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Report) {
     let ConfigMapStatus { name, target, .. } = config_map;
     let problem = format!("{mesh}: {}", config_map.problem());
@@ -50,10 +61,14 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
                 .warning(problem, format!("if that lasts, mend it, or give the annotation {SKIP_ROLLOUT} a new value"));
         }
         (Some(_), _) => report.ok(problem),
-        (None, ConfigMapState::Written) => match config_map.rollout.as_ref().and_then(|it| it.message.as_ref()) {
-            Some(warning) => report.warning(format!("{mesh}: ConfigMap {name}: {warning}"), "see whether it is good"),
-            None => report.ok(format!("{mesh}: ConfigMap {name} is written to {target}")),
-        },
+        (None, ConfigMapState::Written) => {
+            match config_map.rollout.as_ref().and_then(|rollout| rollout.message.as_ref()) {
+                Some(warning) => {
+                    report.warning(format!("{mesh}: ConfigMap {name}: {warning}"), "see whether it is good")
+                }
+                None => report.ok(format!("{mesh}: ConfigMap {name} is written to {target}")),
+            }
+        }
         (None, ConfigMapState::Pending) => report.warning(
             problem,
             "if that lasts while the mesh is ready, let the operator's pods reach the daemons' port for sessions",
@@ -64,8 +79,8 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
     }
 }
 
-/// Whether pods of a pending key are unhealthy, or have failed and left nobody who could do better. A release that is
-/// replacing the failed pods is no such case.
+/// Whether a pending key is unlikely to recover: pods are unhealthy, or pods have failed and `message` says why no
+/// other pod can try the version. Failed pods that a release is replacing don't count.
 fn has_lasting_failure(file: &FileStatus) -> bool {
     file.unhealthy > 0 || (file.has_failures() && file.message.is_some())
 }

@@ -1,4 +1,8 @@
-//! Reads the facts from a cluster.
+//! Reads the [`Facts`] from a cluster.
+//!
+//! The user may be an administrator, or may have permissions in one namespace only. So if operators or meshes can't be
+//! listed in all namespaces, the most likely namespace is tried. Any other failed request makes only its own fact
+//! unknown.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,8 +18,8 @@ use tokio::time::timeout;
 
 use super::autoscalers::Autoscaler;
 use super::daemons;
-use super::facts::{Facts, Member, Operator, Workloads};
-use super::permissions::{self, Subject};
+use super::facts::{Facts, Operator, PodFacts, Workloads};
+use super::permissions::{self, Account, Subject};
 use super::request::{Known, Unknown, get, list, send, untyped};
 use super::templates::templates;
 use crate::api::{API_VERSION, KIND, OverlayNode, TlsSource};
@@ -25,41 +29,45 @@ use crate::trust::{Ca, LeafInfo, TokenRoot, TrustError, try_ca};
 
 const DEFAULT_NAMESPACE: &str = "overlay-system";
 /// Labels of the chart's objects, whatever their names.
-const OF_CHART: &str = "app.kubernetes.io/part-of=overlay,app.kubernetes.io/component=operator";
-/// Daemons whose metrics are read, unready ones first. The report says how many were not.
+const CHART_LABELS: &str = "app.kubernetes.io/part-of=overlay,app.kubernetes.io/component=operator";
+/// The most daemons whose metrics are read. Unready daemons come first, and the report says how many were left out.
 const MAX_DAEMONS: usize = 256;
 const CONCURRENCY: usize = 32;
-/// Time for all of them: a network policy may drop the API server's requests.
+/// The timeout for the metrics of all daemons together. A NetworkPolicy may silently drop the API server's requests.
 const DAEMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What to look at. The fields are the options of the command.
+/// The options of the command that select what is checked.
 pub(super) struct Target {
     pub namespace: Option<String>,
     pub operator_namespace: Option<String>,
     pub as_operator: Option<Vec<String>>,
 }
 
-/// Fails only if the API server doesn't even tell its version.
+/// Reads all facts. Fails only if the API server doesn't even return its version.
 pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
     let kubernetes = send(client.apiserver_version()).await?.git_version;
-    let given = target.operator_namespace.as_deref();
-    let mut operators = list(api(client, given), OF_CHART, Operator::new).await;
-    if matches!((&operators, given), (Err(Unknown::Forbidden), None)) {
-        let guessed = list(api(client, Some(DEFAULT_NAMESPACE)), OF_CHART, Operator::new).await;
-        operators = guessed.ok().filter(|found| !found.is_empty()).ok_or(Unknown::Forbidden);
-    }
+    let given_namespace = target.operator_namespace.as_deref();
+    let operators = operators(client, given_namespace).await;
+
+    // If there are several installations, examine the one with the most ready pods.
     let operator = operators.iter().flatten().max_by_key(|operator| operator.ready);
-    let namespace = operator.map(|operator| operator.namespace.as_str()).or(given).unwrap_or(DEFAULT_NAMESPACE);
-    let lease = operator.and_then(|operator| operator.lease.as_deref()).unwrap_or(labels::OPERATOR);
+    let namespace =
+        operator.map(|operator| operator.namespace.as_str()).or(given_namespace).unwrap_or(DEFAULT_NAMESPACE);
+    let lease_name = operator.and_then(|operator| operator.lease.as_deref()).unwrap_or(labels::OPERATOR);
     let leases = api::<Lease>(client, Some(namespace));
     let secrets = api::<Secret>(client, Some(namespace));
     let now = Timestamp::now();
-    let lease = send(leases.get(lease)).await;
+    let lease = send(leases.get(lease_name)).await;
 
     let workloads = if target.as_operator.is_none() { Some(workloads(client, target.namespace).await) } else { None };
-    let of_deployment = operator.map(|operator| (Some(operator.account.as_str()), &operator.managed));
-    let subject = target.as_operator.as_ref().map(|managed| (None, managed)).or(of_deployment);
-    let deleted_namespaces = deleted(client, subject.map_or(&[], |(_, managed)| managed)).await;
+
+    // With `--as-operator`, the caller's own permissions are checked instead of those of the operator's Deployment.
+    let (account, managed) = match (&target.as_operator, operator) {
+        (Some(managed), _) => (Some(Account::Caller), managed.as_slice()),
+        (None, Some(operator)) => (Some(Account::Named(&operator.account)), operator.managed.as_slice()),
+        (None, None) => (None, [].as_slice()),
+    };
+    let deleted_namespaces = find_deleted(client, managed).await;
     let dependents = match &target.as_operator {
         Some(managed) => dependents(client, managed, &deleted_namespaces).await,
         None => Ok(Vec::new()),
@@ -67,8 +75,8 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
     let nodes = workloads.iter().flat_map(Workloads::nodes).chain(dependents.iter().flatten());
     let sources = nodes.filter_map(|node| node.status.as_ref()?.tls.as_ref());
     let signs = sources.map(|tls| tls.source).any(|source| source == TlsSource::PodCertificate);
-    let missing_permissions = match subject {
-        Some((account, managed)) => {
+    let missing_permissions = match account {
+        Some(account) => {
             let deleted = &deleted_namespaces;
             Some(permissions::missing(client, &Subject { namespace, account, managed, deleted, signs }).await)
         }
@@ -80,7 +88,7 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
         kubernetes,
         schema: schema(client).await,
         namespace: namespace.to_owned(),
-        ignores_other_installations: given.is_some(),
+        ignores_other_installations: given_namespace.is_some(),
         operators,
         lease: lease.map(|lease| lease.spec.unwrap_or_default()),
         missing_permissions,
@@ -93,6 +101,18 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
     })
 }
 
+/// Finds the Deployments of operators, in `namespace` or in all namespaces.
+async fn operators(client: &Client, namespace: Option<&str>) -> Known<Vec<Operator>> {
+    let listed = list(api(client, namespace), CHART_LABELS, Operator::new).await;
+    if namespace.is_none() && matches!(listed, Err(Unknown::Forbidden)) {
+        // An empty default namespace does not prove that no operator is installed.
+        let guessed = list(api(client, Some(DEFAULT_NAMESPACE)), CHART_LABELS, Operator::new).await;
+        return guessed.ok().filter(|found| !found.is_empty()).ok_or(Unknown::Forbidden);
+    }
+    listed
+}
+
+/// The API of a kind, in one namespace or in all.
 fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
     client: &Client,
     namespace: Option<&str>,
@@ -100,7 +120,7 @@ fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
     namespace.map_or_else(|| Api::all(client.clone()), |namespace| Api::namespaced(client.clone(), namespace))
 }
 
-/// From the OpenAPI document, which every user may read, unlike the CRD.
+/// Reads the schema of OverlayNode from the OpenAPI document, which every user may read, unlike the CRD.
 async fn schema(client: &Client) -> Known<Value> {
     send(client.list_api_group_resources(API_VERSION)).await?;
     let document: Value = send(client.request(get(&format!("/openapi/v3/apis/{API_VERSION}"))?)).await?;
@@ -108,14 +128,16 @@ async fn schema(client: &Client) -> Known<Value> {
     schemas.find(|(name, _)| name.ends_with(KIND)).map(|(_, schema)| schema.clone()).ok_or(Unknown::NotFound)
 }
 
+/// Whether the chart's admission policies exist, and each has a binding.
 async fn injects(client: &Client) -> Known<bool> {
     let api = |kind| untyped(client, None, &GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
-    let policies = list(api("MutatingAdmissionPolicy"), OF_CHART, |policy| policy.metadata.name).await?;
-    let bindings = list(api("MutatingAdmissionPolicyBinding"), OF_CHART, Some).await?;
+    let policies = list(api("MutatingAdmissionPolicy"), CHART_LABELS, |policy| policy.metadata.name).await?;
+    let bindings = list(api("MutatingAdmissionPolicyBinding"), CHART_LABELS, Some).await?;
     let is_bound = |policy: &String| bindings.iter().any(|binding| binding.data["spec"]["policyName"] == **policy);
     Ok(!policies.is_empty() && policies.iter().all(is_bound))
 }
 
+/// Returns when the CA expires. A CA that has not expired is also tried out.
 fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
     let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
     let expiry = LeafInfo::parse(ca.cert_pem())?.not_after;
@@ -126,8 +148,8 @@ fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
     Ok(Timestamp::try_from(expiry).unwrap_or(Timestamp::MAX))
 }
 
-/// Those of the `namespaces` that are known to be gone, or are being deleted.
-async fn deleted(client: &Client, namespaces: &[String]) -> Vec<String> {
+/// Returns the `namespaces` that are known to be gone, or are being deleted.
+async fn find_deleted(client: &Client, namespaces: &[String]) -> Vec<String> {
     let mut deleted = Vec::new();
     for name in namespaces {
         if send(crate::k8s::namespace::is_deleted(client, name)).await.unwrap_or(false) {
@@ -137,16 +159,20 @@ async fn deleted(client: &Client, namespaces: &[String]) -> Vec<String> {
     deleted
 }
 
-/// The readable OverlayNodes of the `managed` namespaces, or of all if there are none.
+/// The readable OverlayNodes of the `managed` namespaces. An empty `managed` means all namespaces.
 async fn dependents(client: &Client, managed: &[String], deleted: &[String]) -> Known<Vec<OverlayNode>> {
+    let readable = |node: DeserializeGuard<OverlayNode>| node.0.ok();
+    if managed.is_empty() {
+        return list(api(client, None), "", readable).await;
+    }
     let mut nodes = Vec::new();
-    let existing = managed.iter().filter(|name| !deleted.contains(name));
-    for namespace in existing.map(String::as_str).map(Some).chain(managed.is_empty().then_some(None)) {
-        nodes.extend(list(api(client, namespace), "", |node: DeserializeGuard<OverlayNode>| node.0.ok()).await?);
+    for namespace in managed.iter().filter(|name| !deleted.contains(name)) {
+        nodes.extend(list(api(client, Some(namespace)), "", readable).await?);
     }
     Ok(nodes)
 }
 
+/// Reads the meshes and their applications, in `namespace` or in all namespaces.
 async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads {
     let read = |DeserializeGuard(node): DeserializeGuard<OverlayNode>| {
         Some(node.map_err(|invalid| {
@@ -155,12 +181,12 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
         }))
     };
     let mut meshes = list(api(client, namespace.as_deref()), "", read).await;
-    if matches!((&meshes, &namespace), (Err(Unknown::Forbidden), None)) {
+    if namespace.is_none() && matches!(meshes, Err(Unknown::Forbidden)) {
         namespace = Some(client.default_namespace().to_owned());
         meshes = list(api(client, namespace.as_deref()), "", read).await;
     }
     let pods = |label, container| {
-        list(api(client, namespace.as_deref()), label, move |pod| Member::new(&pod, label, container))
+        list(api(client, namespace.as_deref()), label, move |pod| PodFacts::new(&pod, label, container))
     };
     let mut daemons = pods(labels::NAME, names::CONTAINER).await;
     let applications = pods(labels::SIDECAR, names::SIDECAR_CONTAINER).await;
@@ -171,14 +197,21 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     } else {
         Ok(Vec::new())
     };
-    let mut running: Vec<&mut Member> = daemons.iter_mut().flatten().filter(|pod| pod.is_running).collect();
+    if let Ok(daemons) = &mut daemons {
+        read_metrics(client, daemons).await;
+    }
+    let name = |secret: PartialObjectMeta<Secret>| secret.metadata.namespace.zip(secret.metadata.name);
+    let secrets = list(api(client, namespace.as_deref()), labels::NAME, name).await;
+    Workloads { namespace, meshes, daemons, applications, templates, autoscalers, secrets }
+}
+
+/// Fills in the metrics of the running daemons that answer in time.
+async fn read_metrics(client: &Client, pods: &mut [PodFacts]) {
+    let mut running: Vec<&mut PodFacts> = pods.iter_mut().filter(|pod| pod.is_running).collect();
     running.sort_by_key(|pod| pod.is_ready);
     let queries = stream::iter(running).take(MAX_DAEMONS);
     let queries = queries.for_each_concurrent(CONCURRENCY, async |pod| {
         pod.metrics = daemons::metrics(client, &pod.namespace, &pod.name).await
     });
     timeout(DAEMONS_TIMEOUT, queries).await.ok();
-    let name = |secret: PartialObjectMeta<Secret>| secret.metadata.namespace.zip(secret.metadata.name);
-    let secrets = list(api(client, namespace.as_deref()), labels::NAME, name).await;
-    Workloads { namespace, meshes, daemons, applications, templates, autoscalers, secrets }
 }

@@ -1,10 +1,14 @@
-//! Judges the cluster and the installation of the operator.
+//! Checks everything that all meshes depend on: the cluster, the CRD, the operator, its permissions, the admission
+//! policy and the keys.
+//!
+//! Each public function fills one section of the report.
 
-use k8s_openapi::jiff::SignedDuration;
+use k8s_openapi::api::coordination::v1::LeaseSpec;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::facts::{Facts, Operator, minor_version};
-use super::report::{Report, some_of};
+use super::report::{Report, short_list};
 use super::request::{Known, Unknown};
 use crate::api::crd_json;
 use crate::build::names;
@@ -13,7 +17,7 @@ const OLDEST_KUBERNETES: (u32, u32) = (1, 29);
 const FIRST_WITH_INJECTION: (u32, u32) = (1, 36);
 /// A Lease that wasn't renewed for so long has no holder. This allows for clocks that differ.
 const MAX_LEASE_AGE: SignedDuration = SignedDuration::from_secs(60);
-/// How long before its end a CA should be replaced. cert-manager does so 30 days before, by default.
+/// How long before its expiry a CA should be replaced. cert-manager does so 30 days before, by default.
 const CA_NOTICE: SignedDuration = SignedDuration::from_hours(21 * 24);
 const REINSTALL: &str = "run `helm upgrade --install` with your values, or apply install.yaml";
 
@@ -27,39 +31,47 @@ pub(super) fn cluster(facts: &Facts, report: &mut Report) {
     }
 }
 
+/// Checks that the cluster's CRD has every field of this version. The API server drops fields that the CRD lacks.
 pub(super) fn crd(facts: &Facts, report: &mut Report) {
     const APPLY: &str = "with crd.install=false, run `overlay-operator crd | kubectl apply -f -`";
     if let Err(Unknown::NotFound) = facts.schema {
         return report.error("the cluster does not know OverlayNodes", format!("{REINSTALL}; {APPLY}"));
     }
     let Some(served) = report.known("read the schema of OverlayNode", &facts.schema) else { return };
-    let own = crd_json().unwrap_or_default();
+    let expected = crd_json().unwrap_or_default();
     let version = env!("CARGO_PKG_VERSION");
-    let missing = missing_fields(&own["spec"]["versions"][0]["schema"]["openAPIV3Schema"], served);
+    let missing = missing_fields(&expected["spec"]["versions"][0]["schema"]["openAPIV3Schema"], served);
     if missing.is_empty() {
         report.ok(format!("the CRD has every field of version {version}"));
     } else {
         let message =
-            format!("the CRD is too old for an operator of version {version}: it lacks {}", some_of(&missing));
+            format!("the CRD is too old for an operator of version {version}: it lacks {}", short_list(&missing));
         report.error(message, format!("{REINSTALL}; {APPLY}"));
     }
 }
 
-fn missing_fields(own: &Value, served: &Value) -> Vec<String> {
-    if let Some(items) = own.get("items") {
+/// The paths of the fields that the `expected` schema has and the `served` schema lacks, such as `spec.service.type`.
+fn missing_fields(expected: &Value, served: &Value) -> Vec<String> {
+    if let Some(items) = expected.get("items") {
         return missing_fields(items, &served["items"]);
     }
-    let missing = |(name, own): (&String, &Value)| match served["properties"].get(name) {
-        None => vec![name.clone()],
-        Some(served) => missing_fields(own, served).iter().map(|field| format!("{name}.{field}")).collect(),
-    };
-    own["properties"].as_object().into_iter().flatten().flat_map(missing).collect()
+    let mut missing = Vec::new();
+    for (name, expected) in expected["properties"].as_object().into_iter().flatten() {
+        match served["properties"].get(name) {
+            None => missing.push(name.clone()),
+            Some(served) => {
+                missing.extend(missing_fields(expected, served).iter().map(|field| format!("{name}.{field}")))
+            }
+        }
+    }
+    missing
 }
 
+/// Checks that there is one installation, with ready pods and a leader.
 pub(super) fn operator(facts: &Facts, report: &mut Report) {
     let namespace = &facts.namespace;
     let pods = format!("-n {namespace} -l app.kubernetes.io/component=operator");
-    let look = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
+    let diagnose = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
     match report.known("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
         None => {}
         Some([]) if facts.ignores_other_installations => report.error(
@@ -75,8 +87,8 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
                 (0, _) => {
                     report.error(message, format!("run `kubectl scale -n {namespace} deployment/{name} --replicas=2`"))
                 }
-                (_, 0) => report.error(message, &look),
-                _ if ready < replicas => report.warning(message, &look),
+                (_, 0) => report.error(message, &diagnose),
+                _ if ready < replicas => report.warning(message, &diagnose),
                 _ => report.ok(message),
             }
         }
@@ -84,37 +96,47 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
             let names: Vec<_> =
                 all.iter().map(|operator| format!("{}/{}", operator.namespace, operator.name)).collect();
             report.warning(
-                format!("there are several installations: {}", some_of(&names)),
+                format!("there are several installations: {}", short_list(&names)),
                 "no two may manage the same namespace: remove one, or check each with --operator-namespace",
             );
         }
     }
+    // Without leader election, there is no Lease to check.
     if facts.operators.iter().flatten().all(|operator| operator.lease.is_some()) {
-        leader(facts, report, &look);
+        leader(facts, report, &diagnose);
     }
 }
 
-fn leader(facts: &Facts, report: &mut Report, look: &str) {
-    if !matches!(facts.lease, Err(Unknown::NotFound)) && report.known("read the Lease", &facts.lease).is_none() {
-        return;
-    }
-    let holder = facts.lease.as_ref().ok().and_then(|lease| {
-        let is_fresh = facts.now.duration_since(lease.renew_time.as_ref()?.0) < MAX_LEASE_AGE;
-        lease.holder_identity.as_ref()?.split('_').next().filter(|pod| is_fresh && !pod.is_empty())
-    });
+/// Checks that a pod holds the Lease. `diagnose` tells the user how to examine the operator's pods.
+fn leader(facts: &Facts, report: &mut Report, diagnose: &str) {
+    let holder = if let Err(Unknown::NotFound) = facts.lease {
+        None
+    } else {
+        let Some(lease) = report.known("read the Lease", &facts.lease) else { return };
+        leading_pod(lease, facts.now)
+    };
     match holder {
         Some(pod) => report.ok(format!("{pod} is the leader")),
         None => report.error(
             "no operator is the leader: nothing is renewed, and the status of meshes is stale",
-            format!("start one; if it has pods, {look}"),
+            format!("start one; if it has pods, {diagnose}"),
         ),
     }
+}
+
+/// The name of the pod that holds the Lease. The holder's identity is `POD_SUFFIX`, or empty after a release.
+fn leading_pod(lease: &LeaseSpec, now: Timestamp) -> Option<&str> {
+    let age = now.duration_since(lease.renew_time.as_ref()?.0);
+    if age >= MAX_LEASE_AGE {
+        return None;
+    }
+    lease.holder_identity.as_ref()?.split('_').next().filter(|pod| !pod.is_empty())
 }
 
 pub(super) fn permissions(facts: &Facts, report: &mut Report) {
     if !facts.deleted_namespaces.is_empty() {
         report.warning(
-            format!("the operator is to manage namespaces that are deleted: {}", some_of(&facts.deleted_namespaces)),
+            format!("the operator is to manage namespaces that are deleted: {}", short_list(&facts.deleted_namespaces)),
             "take them off the chart's values namespaces and monitoring.namespaces, or `helm upgrade` fails",
         );
     }
@@ -125,7 +147,7 @@ pub(super) fn permissions(facts: &Facts, report: &mut Report) {
         None => {}
         Some(missing) if missing.is_empty() => report.ok("the operator has the permissions that it needs"),
         Some(missing) => report.error(
-            format!("the operator may not {}", some_of(missing)),
+            format!("the operator may not {}", short_list(missing)),
             format!("{REINSTALL}; with rbac.create=false, add them to your roles"),
         ),
     }
@@ -148,24 +170,31 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
     }
 }
 
+/// Checks the CA, and the root key that signs tokens.
 pub(super) fn keys(facts: &Facts, report: &mut Report) {
     const REPLACE: &str = "replace it: see charts/overlay-operator/docs/keys.md#rotate-the-keys";
     report.known("list the OverlayNodes that need the keys", &facts.dependents);
-    match key(facts, report, names::CA_SECRET, &facts.ca) {
+    match usable_key(facts, report, names::CA_SECRET, &facts.ca) {
         None => {}
-        Some(end) if *end <= facts.now => report.error(format!("the CA expired at {end}"), REPLACE),
-        Some(end) if end.duration_since(facts.now) < CA_NOTICE => {
-            report.warning(format!("the CA expires at {end}"), REPLACE)
+        Some(expiry) if *expiry <= facts.now => report.error(format!("the CA expired at {expiry}"), REPLACE),
+        Some(expiry) if expiry.duration_since(facts.now) < CA_NOTICE => {
+            report.warning(format!("the CA expires at {expiry}"), REPLACE)
         }
-        Some(end) => report.ok(format!("the CA is valid until {end}")),
+        Some(expiry) => report.ok(format!("the CA is valid until {expiry}")),
     }
-    if key(facts, report, names::TOKEN_ROOT_SECRET, &facts.token_root).is_some() {
+    if usable_key(facts, report, names::TOKEN_ROOT_SECRET, &facts.token_root).is_some() {
         report.ok("the token root is valid");
     }
 }
 
-/// Returns what is known of a usable key, and reports any other.
-fn key<'a, T>(facts: &Facts, report: &mut Report, name: &str, key: &'a Known<Result<T, String>>) -> Option<&'a T> {
+/// Returns the fact about the key in Secret `name`. If that key is missing, unreadable or invalid, reports why and
+/// returns None.
+fn usable_key<'a, T>(
+    facts: &Facts,
+    report: &mut Report,
+    name: &str,
+    key: &'a Known<Result<T, String>>,
+) -> Option<&'a T> {
     const RESTORE: &str = "restore it: see charts/overlay-operator/docs/keys.md#back-up-and-restore";
     let secret = format!("Secret {}/{name}", facts.namespace);
     let is_used = facts.nodes().any(|node| node.status.as_ref().is_some_and(|status| status.tls.is_some()));

@@ -1,18 +1,35 @@
-//! `overlay-operator check`: looks at an installation and its meshes, and says what to do about each problem.
+//! `overlay-operator check`: examines an installation and its meshes, and says what to do about each problem.
 //!
-//! `gather` reads the cluster into `facts`. `installation`, `meshes`, `sidecars` and `files` judge these without I/O.
+//! The command first reads everything that it needs into [`Facts`]. The checks then turn these facts into a [`Report`],
+//! without I/O. A fact may be unknown: if the user may not read Secrets, for example, the checks of the keys are
+//! skipped, and the other checks still run.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `request` | sends requests that may be forbidden |
+//! | `permissions`, `daemons`, `templates` | read the operator's permissions, the daemons' metrics, and pod templates |
+//! | `gather`, `facts` | collect the facts |
+//! | `installation` | checks the cluster, the CRD, the operator and its keys |
+//! | `credentials`, `versions`, `meshes`, `conditions` | check the meshes |
+//! | `sidecars`, `autoscalers`, `files` | check the applications |
+//! | `status_warning` | parses the warnings in the status of a mesh |
+//! | `report` | collects and prints the findings |
 
 mod request;
 mod permissions;
 mod daemons;
 mod templates;
-mod autoscalers;
 mod gather;
 mod facts;
 mod installation;
+mod credentials;
+mod versions;
 mod meshes;
+mod conditions;
 mod sidecars;
+mod autoscalers;
 mod files;
+mod status_warning;
 mod report;
 
 use std::process::ExitCode;
@@ -75,12 +92,14 @@ pub async fn run(Args { namespace, operator_namespace, as_operator, output, clus
         Format::Text => report.to_string(),
         Format::Json => format!("{}\n", json!({ "format": 1, "ok": report.is_ok(), "findings": report.findings() })),
     };
-    let written = write_text(&mut std::io::stdout(), &text);
-    let written = written.inspect_err(|error| print_line(format_args!("error: cannot write the report: {error}")));
-    if written.is_ok() && report.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if let Err(error) = write_text(&mut std::io::stdout(), &text) {
+        print_line(format_args!("error: cannot write the report: {error}"));
+        return ExitCode::FAILURE;
+    }
+    if report.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Causes come before their effects.
+/// Runs all checks. The installation comes first, so that the report lists causes before their effects.
 fn judge(facts: &Facts, report: &mut Report) {
     installation::cluster(facts, report.section("cluster"));
     installation::crd(facts, report.section("crd"));
@@ -89,10 +108,10 @@ fn judge(facts: &Facts, report: &mut Report) {
     installation::injection(facts, report.section("injection"));
     installation::keys(facts, report.section("certificates"));
     if let Some(workloads) = &facts.workloads {
-        meshes::secrets(workloads, report);
-        meshes::rotation(workloads, report);
-        meshes::expiry(facts, workloads, report);
-        meshes::versions(workloads, report.section("versions"));
+        credentials::secrets(workloads, report);
+        credentials::rotation(workloads, report);
+        credentials::expiry(facts, workloads, report);
+        versions::versions(workloads, report.section("versions"));
         meshes::meshes(facts, workloads, report.section("meshes"));
         sidecars::pods(workloads, report.section("sidecars"));
         sidecars::templates(workloads, report);

@@ -1,4 +1,7 @@
 //! Asks the API server whether the operator has the permissions that its chart gives it.
+//!
+//! With `rbac.create=false`, users write the roles themselves, and a missing verb shows only when the operator needs
+//! it. So each verb on each resource below gets an access review. The tables repeat the chart's roles.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SubjectAccessReview};
@@ -11,90 +14,148 @@ use crate::build::{labels, names};
 
 const CONCURRENCY: usize = 16;
 
-/// API group, resources, verbs, and the name of one object or nothing.
-type Rule = (&'static str, &'static str, &'static str, &'static str);
+/// As the namespace of an access review, this means the whole cluster.
+const ALL_NAMESPACES: &str = "";
+
+/// A rule of a role. Resources and verbs are separated by spaces.
+struct Rule {
+    group: &'static str,
+    resources: &'static str,
+    verbs: &'static str,
+    /// The name of the only object that the rule is for. Empty means all objects.
+    name: &'static str,
+}
+
+impl Rule {
+    const fn new(group: &'static str, resources: &'static str, verbs: &'static str) -> Self {
+        Self { group, resources, verbs, name: "" }
+    }
+
+    const fn only(self, name: &'static str) -> Self {
+        Self { name, ..self }
+    }
+}
 
 const IN_MANAGED_NAMESPACES: &[Rule] = &[
-    (GROUP, "overlaynodes", "get list watch", ""),
-    (GROUP, "overlaynodes/status", "patch", ""),
-    ("apps", "statefulsets", "get list watch create patch", ""),
-    ("policy", "poddisruptionbudgets", "get list watch create patch", ""),
-    ("", "configmaps services serviceaccounts", "get list watch create patch", ""),
-    ("", "secrets", "create patch delete", ""),
-    ("networking.k8s.io", "networkpolicies", "get create patch delete", ""),
-    ("", "pods", "get list watch patch delete", ""),
-    ("", "events", "list", ""),
-    ("events.k8s.io", "events", "create", ""),
+    Rule::new(GROUP, "overlaynodes", "get list watch"),
+    Rule::new(GROUP, "overlaynodes/status", "patch"),
+    Rule::new("apps", "statefulsets", "get list watch create patch"),
+    Rule::new("policy", "poddisruptionbudgets", "get list watch create patch"),
+    Rule::new("", "configmaps services serviceaccounts", "get list watch create patch"),
+    Rule::new("", "secrets", "create patch delete"),
+    Rule::new("networking.k8s.io", "networkpolicies", "get create patch delete"),
+    Rule::new("", "pods", "get list watch patch delete"),
+    Rule::new("", "events", "list"),
+    Rule::new("events.k8s.io", "events", "create"),
 ];
 const IN_OWN_NAMESPACE: &[Rule] = &[
-    ("", "secrets", "get", names::CA_SECRET),
-    ("", "secrets", "get", names::TOKEN_ROOT_SECRET),
-    ("", "secrets", "get patch", names::TRUST_SECRET),
-    ("", "secrets", "create", ""),
-    ("coordination.k8s.io", "leases", "get update", labels::OPERATOR),
-    ("coordination.k8s.io", "leases", "create", ""),
+    Rule::new("", "secrets", "get").only(names::CA_SECRET),
+    Rule::new("", "secrets", "get").only(names::TOKEN_ROOT_SECRET),
+    Rule::new("", "secrets", "get patch").only(names::TRUST_SECRET),
+    Rule::new("", "secrets", "create"),
+    Rule::new("coordination.k8s.io", "leases", "get update").only(labels::OPERATOR),
+    Rule::new("coordination.k8s.io", "leases", "create"),
 ];
 const FOR_POD_CERTIFICATES: &[Rule] = &[
-    ("certificates.k8s.io", "podcertificaterequests", "list watch", ""),
-    ("certificates.k8s.io", "podcertificaterequests/status", "patch", ""),
+    Rule::new("certificates.k8s.io", "podcertificaterequests", "list watch"),
+    Rule::new("certificates.k8s.io", "podcertificaterequests/status", "patch"),
 ];
-const SIGNER: &[Rule] = &[("certificates.k8s.io", "signers", "sign", names::SIGNER)];
+const SIGNER: &[Rule] = &[Rule::new("certificates.k8s.io", "signers", "sign").only(names::SIGNER)];
 
 /// The operator whose permissions are asked for.
 pub(super) struct Subject<'a> {
     pub namespace: &'a str,
-    /// Its service account. None if that is who asks.
-    pub account: Option<&'a str>,
-    /// Empty for all namespaces.
+    pub account: Account<'a>,
+    /// The namespaces that the operator manages. Empty means all.
     pub managed: &'a [String],
-    /// Those of them that do not exist, and so have no Role.
+    /// The managed namespaces that do not exist, and so have no Role.
     pub deleted: &'a [String],
-    /// Whether a mesh depends on it for the certificates of pods.
+    /// Whether a mesh needs the operator to sign the certificates of pods.
     pub signs: bool,
 }
 
-/// What the operator may not do, such as `patch statefulsets in shop`.
+/// The operator's ServiceAccount.
+#[derive(Clone, Copy)]
+pub(super) enum Account<'a> {
+    /// This command itself runs with the account, as in `helm test`.
+    Caller,
+    Named(&'a str),
+}
+
+/// One verb on one resource.
+struct Permission {
+    /// Such as `patch statefulsets in shop`.
+    description: String,
+    attributes: ResourceAttributes,
+}
+
+/// Returns the descriptions of the permissions that the operator lacks.
 pub(super) async fn missing(client: &Client, subject: &Subject<'_>) -> Known<Vec<String>> {
-    let mut scopes = vec![(subject.namespace, IN_OWN_NAMESPACE)];
-    let existing = subject.managed.iter().filter(|name| !subject.deleted.contains(name));
-    for namespace in existing.map(String::as_str).chain(subject.managed.is_empty().then_some("")) {
-        scopes.push((namespace, IN_MANAGED_NAMESPACES));
-        scopes.extend(subject.signs.then_some((namespace, FOR_POD_CERTIFICATES)));
-    }
-    scopes.extend(subject.signs.then_some(("", SIGNER)));
-    let questions =
-        scopes.into_iter().flat_map(|(namespace, rules)| rules.iter().flat_map(|rule| questions(namespace, rule)));
-    let answers = stream::iter(questions).map(async |(text, question)| {
-        is_allowed(client, subject, question).await.map(|is_allowed| (!is_allowed).then_some(text))
+    let reviews = stream::iter(required(subject)).map(async |Permission { description, attributes }| {
+        let is_allowed = is_allowed(client, subject, attributes).await?;
+        Known::Ok(if is_allowed { None } else { Some(description) })
     });
-    Ok(answers.buffered(CONCURRENCY).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    let denied: Vec<Option<String>> = reviews.buffered(CONCURRENCY).try_collect().await?;
+    Ok(denied.into_iter().flatten().collect())
 }
 
-fn questions(namespace: &str, &(group, resources, verbs, name): &Rule) -> Vec<(String, ResourceAttributes)> {
-    let question = |path: &str, verb| {
-        let place = if namespace.is_empty() { "all namespaces" } else { namespace };
-        let text = format!("{} in {place}", format!("{verb} {path} {name}").trim_end());
-        let (resource, subresource) = path.split_once('/').unwrap_or((path, ""));
-        let [namespace, group, resource, subresource, verb, name] =
-            [namespace, group, resource, subresource, verb, name].map(|text: &str| Some(text.to_owned()));
-        (text, ResourceAttributes { namespace, group, resource, subresource, verb, name, ..Default::default() })
+fn required(subject: &Subject<'_>) -> Vec<Permission> {
+    let namespaces = if subject.managed.is_empty() {
+        vec![ALL_NAMESPACES]
+    } else {
+        subject.managed.iter().filter(|name| !subject.deleted.contains(name)).map(String::as_str).collect()
     };
-    resources.split(' ').flat_map(|path| verbs.split(' ').map(move |verb| question(path, verb))).collect()
+    let mut permissions = expand(IN_OWN_NAMESPACE, subject.namespace);
+    for namespace in namespaces {
+        permissions.extend(expand(IN_MANAGED_NAMESPACES, namespace));
+        if subject.signs {
+            permissions.extend(expand(FOR_POD_CERTIFICATES, namespace));
+        }
+    }
+    if subject.signs {
+        permissions.extend(expand(SIGNER, ALL_NAMESPACES));
+    }
+    permissions
 }
 
-async fn is_allowed(client: &Client, subject: &Subject<'_>, question: ResourceAttributes) -> Known<bool> {
+/// Returns a permission for each resource and verb of the `rules`.
+fn expand(rules: &[Rule], namespace: &str) -> Vec<Permission> {
+    let scope = if namespace == ALL_NAMESPACES { "all namespaces" } else { namespace };
+    let mut permissions = Vec::new();
+    for rule in rules {
+        for path in rule.resources.split(' ') {
+            let (resource, subresource) = path.split_once('/').unwrap_or((path, ""));
+            for verb in rule.verbs.split(' ') {
+                let action = format!("{verb} {path} {}", rule.name);
+                let attributes = ResourceAttributes {
+                    namespace: Some(namespace.to_owned()),
+                    group: Some(rule.group.to_owned()),
+                    resource: Some(resource.to_owned()),
+                    subresource: Some(subresource.to_owned()),
+                    verb: Some(verb.to_owned()),
+                    name: Some(rule.name.to_owned()),
+                    ..ResourceAttributes::default()
+                };
+                permissions.push(Permission { description: format!("{} in {scope}", action.trim_end()), attributes });
+            }
+        }
+    }
+    permissions
+}
+
+async fn is_allowed(client: &Client, subject: &Subject<'_>, attributes: ResourceAttributes) -> Known<bool> {
     let params = PostParams::default();
     let namespace = subject.namespace;
-    let status = if let Some(account) = subject.account {
+    let status = if let Account::Named(account) = subject.account {
         let mut review = SubjectAccessReview::default();
         let groups = ["authenticated", "serviceaccounts", &format!("serviceaccounts:{namespace}")];
         review.spec.user = Some(format!("system:serviceaccount:{namespace}:{account}"));
         review.spec.groups = Some(groups.map(|group| format!("system:{group}")).into());
-        review.spec.resource_attributes = Some(question);
+        review.spec.resource_attributes = Some(attributes);
         send(Api::all(client.clone()).create(&params, &review)).await?.status
     } else {
         let mut review = SelfSubjectAccessReview::default();
-        review.spec.resource_attributes = Some(question);
+        review.spec.resource_attributes = Some(attributes);
         send(Api::all(client.clone()).create(&params, &review)).await?.status
     };
     Ok(status.is_some_and(|status| status.allowed))

@@ -17,6 +17,7 @@ pub(super) enum Level {
 
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
+    /// The name of the section.
     pub check: &'static str,
     pub level: Level,
     pub message: String,
@@ -54,7 +55,8 @@ impl Report {
         self.add(Level::Error, message.as_ref(), Some(remedy.as_ref()));
     }
 
-    /// Returns a fact, or reports why the `action` that would have found it did not.
+    /// Returns the fact if it is known. Otherwise reports that `action`, such as "read the Lease", is forbidden or has
+    /// failed.
     pub(super) fn known<'a, T>(&mut self, action: &str, fact: &'a Known<T>) -> Option<&'a T> {
         match fact {
             Ok(_) => {}
@@ -77,7 +79,7 @@ impl Report {
     }
 
     fn add(&mut self, level: Level, message: &str, remedy: Option<&str>) {
-        // Parts come from objects of others, and go to a terminal.
+        // Messages quote objects that other people can edit, and must not send control characters to the terminal.
         let plain = |text: &str| text.replace(char::is_control, " ");
         self.findings.push(Finding { check: self.section, level, message: plain(message), remedy: remedy.map(plain) });
     }
@@ -93,15 +95,17 @@ impl fmt::Display for Report {
                 Level::Error => "ERROR",
             };
             writeln!(f, "{level:8} {check:13} {message}")?;
-            remedy.iter().try_for_each(|remedy| writeln!(f, "{:22} -> {remedy}", ""))?;
+            if let Some(remedy) = remedy {
+                writeln!(f, "{:22} -> {remedy}", "")?;
+            }
         }
         let [errors, warnings, skipped] = [Level::Error, Level::Warning, Level::Skipped].map(|level| self.count(level));
         writeln!(f, "\nerrors: {errors}, warnings: {warnings}, skipped: {skipped}")
     }
 }
 
-/// The first names, and how many more there are.
-pub(super) fn some_of(names: &[String]) -> String {
+/// Joins the first five names, and says how many more there are.
+pub(super) fn short_list(names: &[String]) -> String {
     match names.split_at_checked(5) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),

@@ -1,4 +1,5 @@
-//! Requests that the user's permissions may not allow.
+//! Sends requests that the user's permissions may not allow. A failure does not end the command: it makes one fact
+//! [`Unknown`].
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -8,8 +9,10 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use serde::de::DeserializeOwned;
 
+use crate::k8s::paging::Pages;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PAGE: u32 = 200;
+const PAGE_SIZE: u32 = 200;
 /// A longer list is an error.
 const MAX_OBJECTS: usize = 50_000;
 
@@ -24,6 +27,7 @@ pub(super) enum Unknown {
     Failed(String),
 }
 
+/// A fact, or the reason why it could not be read.
 pub(super) type Known<T> = Result<T, Unknown>;
 
 impl From<kube::Error> for Unknown {
@@ -37,11 +41,13 @@ impl From<kube::Error> for Unknown {
     }
 }
 
+/// Awaits a request, with a timeout.
 pub(super) async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Known<T> {
-    let late = |_| Unknown::Failed(format!("no answer within {TIMEOUT:?}"));
-    Ok(tokio::time::timeout(TIMEOUT, request).await.map_err(late)??)
+    let timed_out = |_| Unknown::Failed(format!("no answer within {TIMEOUT:?}"));
+    Ok(tokio::time::timeout(TIMEOUT, request).await.map_err(timed_out)??)
 }
 
+/// Builds a GET request for a path of the API server.
 pub(super) fn get(path: &str) -> Known<Request<Vec<u8>>> {
     Request::get(path).body(Vec::new()).map_err(|error| Unknown::Failed(error.to_string()))
 }
@@ -55,21 +61,23 @@ pub(super) fn untyped(client: &Client, namespace: Option<&str>, kind: &GroupVers
     }
 }
 
-/// What `keep` takes from each object with these labels. A kind that the cluster lacks has no objects.
+/// Lists the objects with these labels, and collects the results of `keep`. A kind that the cluster lacks has no
+/// objects.
 pub(super) async fn list<K, T>(api: Api<K>, labels: &str, keep: impl Fn(K) -> Option<T>) -> Known<Vec<T>>
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    let mut params = ListParams::default().labels(labels).limit(PAGE);
-    let mut all = Vec::new();
-    while all.len() < MAX_OBJECTS {
-        let page = match send(api.list(&params)).await {
-            Err(Unknown::NotFound) => return Ok(all),
-            page => page?,
-        };
-        all.extend(page.items.into_iter().filter_map(&keep));
-        let Some(token) = page.metadata.continue_.filter(|token| !token.is_empty()) else { return Ok(all) };
-        params = params.continue_token(&token);
+    let mut pages = Pages::new(api, ListParams::default().labels(labels).limit(PAGE_SIZE));
+    let mut kept = Vec::new();
+    while kept.len() < MAX_OBJECTS {
+        match send(pages.next_page()).await {
+            Ok(Some(objects)) => kept.extend(objects.into_iter().filter_map(&keep)),
+            Ok(None) | Err(Unknown::NotFound) => return Ok(kept),
+            Err(unknown) => return Err(unknown),
+        }
+        if pages.is_finished() {
+            return Ok(kept);
+        }
     }
     Err(Unknown::Failed(format!("there are more than {MAX_OBJECTS}: use --namespace")))
 }

@@ -1,14 +1,18 @@
-//! Judges the pods of applications, and the workloads that create them.
+//! Checks that the pods of applications have the sidecar that their label asks for, and that new pods would get it.
+//!
+//! A sidecar is added only when a pod is created, so it can be missing or outdated. Pods are grouped by [`State`], and
+//! each state gets one finding.
 
 use std::collections::BTreeMap;
 
 use super::autoscalers;
-use super::facts::{Member, Workloads};
-use super::report::{Report, some_of};
+use super::facts::{PodFacts, Workloads};
+use super::report::{Report, short_list};
 use crate::api::OverlayNode;
 use crate::build::{SidecarUser, labels, names, sidecar_users};
 
-const ADD_ENTRY: &str = "add their ServiceAccount to spec.sidecar.applications of the mesh, or remove their label";
+const ADD_APPLICATION: &str =
+    "add their ServiceAccount to spec.sidecar.applications of the mesh, or remove their label";
 
 pub(super) fn pods(workloads: &Workloads, report: &mut Report) {
     let Some(pods) = report.known("list the pods of applications", &workloads.applications) else { return };
@@ -19,7 +23,7 @@ pub(super) fn pods(workloads: &Workloads, report: &mut Report) {
         report.ok("no pod asks for a sidecar");
     }
     for (state, pods) in by_state(pods, workloads) {
-        let named = |what| format!("pods {what}: {}", some_of(&pods));
+        let named = |what| format!("pods {what}: {}", short_list(&pods));
         match state {
             State::Current => report.ok(format!("pods with the current sidecar: {}", pods.len())),
             State::Outdated => report.warning(
@@ -32,30 +36,34 @@ pub(super) fn pods(workloads: &Workloads, report: &mut Report) {
             ),
             State::Elsewhere => report.skipped(named("whose mesh is in another namespace")),
             State::HostNetwork => report.error(named("that get no sidecar"), "remove hostNetwork, or the label"),
-            State::NoEntry => report.error(
+            State::NoCredentials => report.error(
                 named("that their mesh refuses, because it has no entry for them"),
-                format!("{ADD_ENTRY}; don't restart them before, since new pods get no sidecar"),
+                format!("{ADD_APPLICATION}; don't restart them before, since new pods get no sidecar"),
             ),
             State::NoMesh => report.error(named("whose mesh is missing or has no sidecar for them"), apply_mesh()),
         }
     }
-    let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(Member::id).collect();
+    let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(PodFacts::id).collect();
     if !killed.is_empty() {
         report.warning(
-            format!("the sidecars of {} were killed for lack of memory", some_of(&killed)),
+            format!("the sidecars of {} were killed for lack of memory", short_list(&killed)),
             "raise spec.sidecar.resources.limits.memory, and the namespace's LimitRange if it has one; then restart them",
         );
     }
 }
 
-/// The chart's policy refuses pods that get no sidecar, so only their workloads show that they are missing.
+/// Reports the workloads whose new pods can't get a sidecar. The chart's policy refuses such pods, so [`pods`] never
+/// sees them.
 pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
     let Some(templates) = report.known("list the workloads of applications", &workloads.templates) else { return };
-    for (state, names) in by_state(templates, workloads).into_iter().filter(|_| workloads.meshes.is_ok()) {
-        let refused = |why| format!("new pods of {} are refused, or get no sidecar: {why}", some_of(&names));
+    if workloads.meshes.is_err() {
+        return;
+    }
+    for (state, names) in by_state(templates, workloads) {
+        let refused = |why| format!("new pods of {} are refused, or get no sidecar: {why}", short_list(&names));
         match state {
             State::NoMesh => report.error(refused("their mesh is missing, not ready yet, or has none"), apply_mesh()),
-            State::NoEntry => report.error(refused("their mesh has no entry for them"), ADD_ENTRY),
+            State::NoCredentials => report.error(refused("their mesh has no entry for them"), ADD_APPLICATION),
             _ => {}
         }
     }
@@ -73,48 +81,59 @@ fn apply_mesh() -> String {
     format!("apply the OverlayNode with spec.sidecar, or correct the label {}", labels::SIDECAR)
 }
 
-fn by_state(members: &[Member], workloads: &Workloads) -> BTreeMap<State, Vec<String>> {
+/// Groups the names of `pods` by their state.
+fn by_state(pods: &[PodFacts], workloads: &Workloads) -> BTreeMap<State, Vec<String>> {
     let mut names: BTreeMap<State, Vec<String>> = BTreeMap::new();
-    for member in members {
-        names.entry(State::of(member, workloads)).or_default().push(member.id());
+    for pod in pods {
+        names.entry(State::of(pod, workloads)).or_default().push(pod.id());
     }
     names
 }
 
+/// The state of a pod's sidecar. The report lists the states in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum State {
+    /// The OverlayNode in the label does not exist, or offers no sidecar.
     NoMesh,
-    NoEntry,
+    /// The OverlayNode has no credentials for the pod's ServiceAccount.
+    NoCredentials,
+    /// No injection has seen the pod.
     Missing,
+    /// The pod got no sidecar, because it uses `hostNetwork`.
     HostNetwork,
+    /// A new pod would get another sidecar.
     Outdated,
+    /// The OverlayNode is in a namespace that was not listed, so the sidecar can't be compared.
     Elsewhere,
     Current,
 }
 
 impl State {
-    fn of(pod: &Member, workloads: &Workloads) -> Self {
+    fn of(pod: &PodFacts, workloads: &Workloads) -> Self {
         let node = workloads.nodes().find(|node| pod.belongs_to(node));
-        let is_in_view =
-            workloads.namespace.as_ref().is_none_or(|only| only == names::resolve(&pod.mesh, &pod.namespace).1);
-        match (node.and_then(|node| node.status.as_ref()?.sidecar.as_ref()), pod.sidecar.as_deref()) {
-            (None, _) if is_in_view => Self::NoMesh,
-            _ if node.is_some_and(|node| !has_entry(node, pod)) => Self::NoEntry,
-            (_, None) => Self::Missing,
-            (_, Some(labels::NO_SIDECAR_ON_HOST_NETWORK)) => Self::HostNetwork,
-            (None, _) => Self::Elsewhere,
-            (Some(sidecar), Some(hash))
-                if hash == sidecar.hash || sidecar.applications.iter().any(|own| own.latest_hash() == hash) =>
-            {
-                Self::Current
-            }
-            _ => Self::Outdated,
+        let offered = node.and_then(|node| node.status.as_ref()?.sidecar.as_ref());
+        let (_, mesh_namespace) = names::resolve(&pod.mesh, &pod.namespace);
+        let was_listed = workloads.namespace.as_ref().is_none_or(|listed| listed == mesh_namespace);
+        if offered.is_none() && was_listed {
+            return Self::NoMesh;
         }
+        if node.is_some_and(|node| !has_credentials(node, pod)) {
+            return Self::NoCredentials;
+        }
+
+        let hash = match pod.sidecar.as_deref() {
+            None => return Self::Missing,
+            Some(labels::NO_SIDECAR_ON_HOST_NETWORK) => return Self::HostNetwork,
+            Some(hash) => hash,
+        };
+        let Some(offered) = offered else { return Self::Elsewhere };
+        let matches_application = offered.applications.iter().any(|application| application.latest_hash() == hash);
+        if hash == offered.hash || matches_application { Self::Current } else { Self::Outdated }
     }
 }
 
 /// Whether the mesh has credentials for this pod: those of its application, or the shared ones.
-fn has_entry(node: &OverlayNode, pod: &Member) -> bool {
+fn has_credentials(node: &OverlayNode, pod: &PodFacts) -> bool {
     let is_for_pod = |user: SidecarUser<'_>| {
         user.namespace() == pod.namespace && user.application.is_none_or(|entry| entry.service_account == pod.account)
     };

@@ -1,50 +1,68 @@
 //! Finds the workloads whose new pods ask for a sidecar.
+//!
+//! The admission policy refuses a pod whose sidecar it can't add, for example because the label names no mesh. No such
+//! pod ever exists, so only the workload's pod template shows the mistake.
 
 use kube::api::{DynamicObject, GroupVersionKind};
 use kube::{Client, ResourceExt};
 
-use super::facts::Member;
+use super::facts::PodFacts;
 use super::request::{Known, list, untyped};
 use crate::build::labels;
+use crate::k8s::owners;
 
-/// API group, kind, the labels that narrow the list, and where the spec of the pods is. ReplicaSets have the labels of
-/// their pods, and stand for Deployments and for the kinds of other controllers.
-const KINDS: [(&str, &str, &str, &str); 5] = [
-    ("apps", "ReplicaSet", labels::SIDECAR, "/spec/template"),
-    ("apps", "StatefulSet", "", "/spec/template"),
-    ("apps", "DaemonSet", "", "/spec/template"),
-    ("batch", "Job", "", "/spec/template"),
-    ("batch", "CronJob", "", "/spec/jobTemplate/spec/template"),
+/// A kind of workload.
+struct Kind {
+    group: &'static str,
+    kind: &'static str,
+    /// A label selector that narrows the list.
+    selector: &'static str,
+    /// The JSON pointer to the pod template.
+    pointer: &'static str,
+}
+
+/// ReplicaSets stand in for Deployments and for custom kinds that own ReplicaSets. They have the labels of their pods.
+const KINDS: [Kind; 5] = [
+    Kind { group: "apps", kind: "ReplicaSet", selector: labels::SIDECAR, pointer: "/spec/template" },
+    Kind { group: "apps", kind: "StatefulSet", selector: "", pointer: "/spec/template" },
+    Kind { group: "apps", kind: "DaemonSet", selector: "", pointer: "/spec/template" },
+    Kind { group: "batch", kind: "Job", selector: "", pointer: "/spec/template" },
+    Kind { group: "batch", kind: "CronJob", selector: "", pointer: "/spec/jobTemplate/spec/template" },
 ];
 
-/// A [`Member`] for each, with a name such as `Deployment/cart`.
-pub(super) async fn templates(client: &Client, namespace: Option<&str>) -> Known<Vec<Member>> {
+/// Returns the pod template of each such workload, with a name such as `Deployment/cart`.
+pub(super) async fn templates(client: &Client, namespace: Option<&str>) -> Known<Vec<PodFacts>> {
     let mut all = Vec::new();
-    for (group, kind, selector, path) in KINDS {
+    for Kind { group, kind, selector, pointer } in KINDS {
         let api = untyped(client, namespace, &GroupVersionKind::gvk(group, "v1", kind));
-        all.extend(list(api, selector, |workload| template(&workload, kind, path)).await?);
+        all.extend(list(api, selector, |workload| template(&workload, kind, pointer)).await?);
     }
-    all.sort_by_key(|one| (one.id(), one.mesh.clone(), one.account.clone()));
-    all.dedup_by_key(|one| (one.id(), one.mesh.clone(), one.account.clone()));
+    // A Deployment may have several ReplicaSets, and a CronJob several Jobs.
+    let identity = |template: &PodFacts| (template.id(), template.mesh.clone(), template.account.clone());
+    all.sort_by_key(identity);
+    all.dedup_by_key(|template| identity(template));
     Ok(all)
 }
 
 /// None for a workload that creates no pods with the label.
-fn template(workload: &DynamicObject, kind: &str, path: &str) -> Option<Member> {
+fn template(workload: &DynamicObject, kind: &str, pointer: &str) -> Option<PodFacts> {
     let spec = &workload.data["spec"];
-    let template = workload.data.pointer(path)?;
+    let template = workload.data.pointer(pointer)?;
     let mut conditions = workload.data["status"]["conditions"].as_array().into_iter().flatten();
     let has_ended = conditions.any(|c| c["status"] == "True" && (c["type"] == "Complete" || c["type"] == "Failed"));
     if has_ended || spec["replicas"] == 0 || spec["suspend"] == true || workload.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let owner = workload.owner_references().iter().find(|owner| owner.controller == Some(true));
-    let (kind, name) = owner.map_or((kind, workload.name_any()), |owner| (&owner.kind, owner.name.clone()));
-    Some(Member {
+    // Name the object that the user has written: the Deployment, and not its ReplicaSet.
+    let name = match owners::controller(workload) {
+        Some(owner) => format!("{}/{}", owner.kind, owner.name),
+        None => format!("{kind}/{}", workload.name_any()),
+    };
+    Some(PodFacts {
         namespace: workload.namespace()?,
-        name: format!("{kind}/{name}"),
+        name,
         mesh: template["metadata"]["labels"][labels::SIDECAR].as_str()?.to_owned(),
         account: template["spec"]["serviceAccountName"].as_str().unwrap_or("default").to_owned(),
-        ..Member::default()
+        ..PodFacts::default()
     })
 }

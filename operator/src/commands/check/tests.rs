@@ -1,7 +1,7 @@
 use k8s_openapi::jiff::Timestamp;
 use serde_json::from_value;
 
-use super::facts::{Member, Operator, Workloads};
+use super::facts::{Operator, PodFacts, Workloads};
 use super::report::Level::{self, Error, Skipped, Warning};
 use super::request::Unknown;
 use super::*;
@@ -23,8 +23,12 @@ fn healthy() -> Facts {
             },
         },
     });
-    let pod =
-        |name: &str| Member { namespace: "shop".into(), name: name.into(), mesh: "mesh".into(), ..Member::default() };
+    let pod = |name: &str| PodFacts {
+        namespace: "shop".into(),
+        name: name.into(),
+        mesh: "mesh".into(),
+        ..PodFacts::default()
+    };
     Facts {
         now: day(1),
         kubernetes: "v1.37.2-eks".into(),
@@ -45,13 +49,13 @@ fn healthy() -> Facts {
             templates: Ok(vec![pod("Deployment/app")]),
             secrets: Ok(["mesh-token", "mesh-sidecar"].map(|name| ("shop".into(), name.into())).into()),
             meshes: Ok(vec![Ok(from_value(node).unwrap())]),
-            daemons: Ok(vec![Member {
+            daemons: Ok(vec![PodFacts {
                 is_running: true,
                 is_ready: true,
                 metrics: Some(String::new()),
                 ..pod("mesh-0")
             }]),
-            applications: Ok(vec![Member { sidecar: Some("new".into()), ..pod("app") }]),
+            applications: Ok(vec![PodFacts { sidecar: Some("new".into()), ..pod("app") }]),
         }),
     }
 }
@@ -60,15 +64,15 @@ fn node(facts: &mut Facts) -> &mut OverlayNode {
     facts.workloads.as_mut().unwrap().meshes.as_mut().unwrap()[0].as_mut().unwrap()
 }
 
-fn daemon(facts: &mut Facts) -> &mut Member {
+fn daemon(facts: &mut Facts) -> &mut PodFacts {
     &mut facts.workloads.as_mut().unwrap().daemons.as_mut().unwrap()[0]
 }
 
-fn application(facts: &mut Facts) -> &mut Member {
+fn application(facts: &mut Facts) -> &mut PodFacts {
     &mut facts.workloads.as_mut().unwrap().applications.as_mut().unwrap()[0]
 }
 
-fn template(facts: &mut Facts) -> &mut Member {
+fn template(facts: &mut Facts) -> &mut PodFacts {
     &mut facts.workloads.as_mut().unwrap().templates.as_mut().unwrap()[0]
 }
 
@@ -108,7 +112,7 @@ fn report_full(facts: &mut Facts) {
     node(facts).status.as_mut().unwrap().conditions.push(from_value(full).unwrap());
 }
 
-/// A pod has refused a content. `message` says why no other pod can tell more.
+/// A pod has refused a version. `message` says why no other pod can tell more.
 fn fail_files(facts: &mut Facts, pods: i32, message: Option<&str>) {
     let failure = json!({ "application": "app", "refused": true, "message": "old-0 keeps the previous version" });
     let change = json!({ "content": "a", "time": day(1).to_string(), "failures": [failure] });

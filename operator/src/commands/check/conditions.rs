@@ -1,0 +1,76 @@
+//! Turns the conditions of an OverlayNode into findings.
+//!
+//! A condition's reason decides the level and the remedy. For example, `Progressing` is a warning until it has lasted
+//! too long, whereas `CrashLooping` is an error at once. An operator of another version may write a reason that this
+//! program doesn't know. That is an error, with a general remedy.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use super::facts::mesh_id;
+use super::report::Report;
+use crate::api::{OverlayNode, OverlayNodeStatus};
+use crate::build::{labels, names};
+use crate::controllers::problem::Reason;
+
+/// A mesh that is not ready for this long is stuck, even if its status reports progress.
+const STUCK_AFTER: SignedDuration = SignedDuration::from_hours(1);
+/// A large mesh gets this long for each pod instead, since its pods restart one at a time.
+const STUCK_AFTER_PER_POD: SignedDuration = SignedDuration::from_secs(30);
+
+/// Reports the conditions `Ready` and `TrustReady` if they are not true, or if the mesh is paused.
+pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, report: &mut Report) {
+    let conditions = ["Ready", "TrustReady"].into_iter().filter_map(|kind| status.condition(kind));
+    let is_paused = |condition: &Condition| Reason::parse(&condition.reason) == Some(Reason::Paused);
+    let mut notable: Vec<_> =
+        conditions.filter(|condition| condition.status != "True" || is_paused(condition)).collect();
+    // One cause, such as a missing CA, may show in both conditions.
+    notable.dedup_by_key(|condition| condition.reason.clone());
+
+    let stuck_after = STUCK_AFTER.max(STUCK_AFTER_PER_POD.saturating_mul(node.spec.replicas));
+    for condition in notable {
+        let message = format!("{}: {}: {}", mesh_id(node), condition.reason, condition.message);
+        let is_stuck = now.duration_since(condition.last_transition_time.0) > stuck_after;
+        match Reason::parse(&condition.reason) {
+            Some(Reason::Paused) => report.warning(message, "remove spec.paused when the repair is done"),
+            Some(Reason::Progressing | Reason::ConfigPending | Reason::WaitingForMesh) if is_stuck => {
+                report.error(format!("{message}; not ready for over an hour"), remedy(node, condition));
+            }
+            Some(Reason::WaitingForMesh) => report.warning(message, format!("wait, or {}", remedy(node, condition))),
+            Some(Reason::Progressing | Reason::ConfigPending | Reason::AwaitingCollection) => {
+                report.warning(message, "wait, and check again")
+            }
+            _ => report.error(message, remedy(node, condition)),
+        }
+    }
+}
+
+/// What the user can do about a condition that is not true.
+pub(super) fn remedy(node: &OverlayNode, condition: &Condition) -> String {
+    let reason = &condition.reason;
+    let namespace = names::namespace(node);
+    let pods = format!("-n {namespace} -l {}={}", labels::NAME, names::name(node));
+    let has_volume_claims = node.spec.storage.as_ref().is_some_and(|storage| storage.storage_class_name.is_some());
+    match Reason::parse(reason) {
+        Some(Reason::ImagePullFailed) => "correct spec.image, the chart's daemonImage or spec.imagePullSecrets".to_owned(),
+        Some(Reason::QuotaExceeded) => {
+            format!("raise what `kubectl describe quota -n {namespace}` shows, or change spec.resources")
+        }
+        Some(Reason::Unschedulable) if has_volume_claims => {
+            format!("`kubectl describe pvc -n {namespace}` shows whether spec.storage gets volumes; if so, add nodes")
+        }
+        Some(Reason::Unschedulable) => {
+            "uncordon or add nodes, or ask for less in spec.resources, nodeSelector and affinity".to_owned()
+        }
+        Some(Reason::WaitingForMesh) => {
+            "for objects add a replica or capacity, or remove some; for values do what the message says; for sessions check the network"
+                .to_owned()
+        }
+        Some(Reason::CrashLooping) => format!("`kubectl logs {pods} --previous` shows the error"),
+        Some(Reason::NotReady) => format!("`kubectl logs {pods}` names the failed condition"),
+        Some(Reason::Progressing | Reason::DaemonsNotReady | Reason::VolumeNotMounted | Reason::ContainerNotCreated) => {
+            format!("`kubectl describe pods {pods}` shows why")
+        }
+        _ => format!("mend what the message names: see {reason} in charts/overlay-operator/docs/troubleshooting.md"),
+    }
+}

@@ -1,0 +1,96 @@
+//! Checks the certificates and tokens of meshes.
+//!
+//! The operator renews them long before they expire. A failed renewal has no visible effect at first, so it is reported
+//! here while there is still time to repair it.
+
+use std::collections::BTreeMap;
+
+use super::facts::{Facts, PodFacts, Workloads, mesh_id};
+use super::report::{Report, short_list};
+use crate::api::{OverlayNode, RotationPhase};
+use crate::build::{client_secret_names, names};
+use crate::trust::LEAF_LIFETIME;
+
+/// Credentials are renewed after a third of their lifetime. In the last third, the renewal is overdue.
+const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
+
+/// Reports missing Secrets. The operator doesn't watch Secrets, so no status shows that a Secret was deleted.
+pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
+    let Some(existing) = report.known("list the Secrets of meshes", &workloads.secrets) else { return };
+    for node in workloads.nodes() {
+        let Some(tls) = node.status.as_ref().and_then(|status| status.tls.as_ref()) else { continue };
+        // The spec lists the Secrets of clients. They need not exist yet while the mesh is paused or not ready.
+        let is_applied = !node.spec.paused && node.status.as_ref().is_some_and(|status| status.is("Ready"));
+        let mut missing = if is_applied { client_secret_names(node) } else { Vec::new() };
+        missing.extend(tls.secret_name.iter().cloned().chain([names::token_secret(node)]));
+        missing.retain(|name| {
+            !existing.iter().any(|(namespace, secret)| namespace == names::namespace(node) && secret == name)
+        });
+        if !missing.is_empty() {
+            let message =
+                format!("Secrets that new pods of {} need are missing: {}", mesh_id(node), short_list(&missing));
+            report.warning(message, "wait: a running operator issues them again within five minutes");
+        }
+    }
+}
+
+/// Mentions each key that is being rotated, once for all meshes.
+pub(super) fn rotation(workloads: &Workloads, report: &mut Report) {
+    let trusts = workloads.nodes().filter_map(|node| node.status.as_ref()?.trust.as_ref());
+    let keys = trusts.flat_map(|trust| [("CA", trust.ca.phase), ("token root", trust.token_root.phase)]);
+    for (key, phase) in keys.filter(|(_, phase)| *phase != RotationPhase::Stable).collect::<BTreeMap<_, _>>() {
+        report.ok(format!("the {key} is in phase {phase:?} of a rotation: see `overlay-operator trust status`"));
+    }
+}
+
+/// Reports the certificates and tokens of daemons whose renewal is overdue.
+pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) {
+    let running: Vec<&PodFacts> = workloads.daemons.iter().flatten().filter(|pod| pod.is_running).collect();
+    let mut certificates: Vec<Expiry> = workloads.nodes().filter_map(shared_certificate).collect();
+    certificates.extend(from_metric(&running, "overlay_certificate_expiry_timestamp_seconds"));
+    report_expiries(facts, "certificate", &certificates, report);
+    let tokens = from_metric(&running, "overlay_token_expiry_timestamp_seconds");
+    report_expiries(facts, "token", &tokens, report);
+
+    // Later checks need the metrics too. This finding covers them all.
+    let unknown = running.iter().filter(|pod| pod.metrics.is_none()).count();
+    if unknown > 0 {
+        report.skipped(format!(
+            "expiry, version, peers and values of {unknown} daemons: that needs `get pods/proxy` or, behind a NetworkPolicy, `get` and `create` on pods/portforward; and --namespace if they are hundreds"
+        ));
+    }
+}
+
+/// When one certificate or token expires.
+struct Expiry {
+    /// The mesh or pod that has the credential.
+    holder: String,
+    unix_seconds: i64,
+}
+
+/// The expiry of the certificate that all daemons of a mesh share, if they do.
+fn shared_certificate(node: &OverlayNode) -> Option<Expiry> {
+    let not_after = node.status.as_ref()?.tls.as_ref()?.not_after.as_ref()?;
+    Some(Expiry { holder: mesh_id(node), unix_seconds: not_after.0.as_second() })
+}
+
+fn from_metric(daemons: &[&PodFacts], metric: &str) -> Vec<Expiry> {
+    daemons.iter().filter_map(|pod| Some(Expiry { holder: pod.id(), unix_seconds: pod.gauge(metric)? })).collect()
+}
+
+/// Adds one finding for all credentials of a `kind`, which is their name in the message.
+fn report_expiries(facts: &Facts, kind: &str, expiries: &[Expiry], report: &mut Report) {
+    let seconds_left = |expiry: &Expiry| expiry.unix_seconds.saturating_sub(facts.now.as_second());
+    let Some(least_left) = expiries.iter().map(seconds_left).min() else { return };
+    let overdue = expiries.iter().filter(|expiry| seconds_left(expiry) < OVERDUE_SECONDS);
+    let overdue: Vec<String> = overdue.map(|expiry| expiry.holder.clone()).collect();
+    if overdue.is_empty() {
+        return report.ok(format!("the daemons' {kind}s are valid for {} more hours", least_left / 3_600));
+    }
+    let when =
+        if least_left > 0 { format!("expires in {} minutes", least_left / 60) } else { "has expired".to_owned() };
+    report.error(
+        format!("the {kind}s of {} were not renewed, and the first {when}", short_list(&overdue)),
+        "mend the operator or its keys, which renews them; if both are well, read the pods' logs and delete them",
+    );
+}

@@ -79,7 +79,10 @@ pub struct Stamp(u64);
 pub fn stamp(inputs: &[PathBuf]) -> Option<Stamp> {
     let mut hasher = DefaultHasher::new();
     for input in inputs {
-        for path in list_files(input).ok().filter(|_| input.as_os_str() != STANDARD_INPUT)? {
+        if input.as_os_str() == STANDARD_INPUT {
+            return None;
+        }
+        for path in list_files(input).ok()? {
             let file = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
             (path, file.ino(), file.len(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
         }

@@ -95,7 +95,11 @@ fn integer(text: &str) -> Option<i128> {
         [b'0', ..] => (8, unsigned),
         _ => (10, unsigned),
     };
-    let amount = i128::from(u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))?);
+    // `from_str_radix` would accept a sign here.
+    if digits.starts_with('+') {
+        return None;
+    }
+    let amount = i128::from(u64::from_str_radix(digits, radix).ok()?);
     let value = if text.starts_with('-') { -amount } else { amount };
     (unsigned == text || i64::try_from(value).is_ok()).then_some(value)
 }

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::time::SystemTime;
 
 use overlay_core::frame::MAX_TOKEN_BYTES;
-use overlay_core::grant::{Claims, MAX_CLAIM_ENTRIES};
+use overlay_core::grant::{Claims, MAX_CLAIM_ENTRIES, TARGET_PREFIX};
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
-use overlay_files::target;
 use zeroize::Zeroizing;
 
 use super::token_pair::{from_seconds, peer_claims, renewal};
@@ -72,7 +71,7 @@ fn fitted(root: &TokenRoot, mut claims: Claims) -> Claims {
     let fits = |claims: &Claims| {
         claims.values.read.len() <= MAX_CLAIM_ENTRIES && root.mint(claims).is_ok_and(|it| it.len() <= MAX_TOKEN_BYTES)
     };
-    let is_for_targets = |keys: &TopicFilter| keys.as_str().starts_with(target::PREFIX);
+    let is_for_targets = |keys: &TopicFilter| keys.as_str().starts_with(TARGET_PREFIX);
     if claims.values.read.iter().any(is_for_targets) && !fits(&claims) {
         claims.values.read.retain(|keys| !is_for_targets(keys));
     }

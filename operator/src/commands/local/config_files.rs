@@ -9,19 +9,20 @@ use overlay_core::config::{DaemonConfig, parse_daemon};
 use super::plan::Daemon;
 use super::runtime_dir::{RuntimeDirError, replace_private};
 
-/// What a daemon has started with.
-struct Started {
+/// The state of a daemon's configuration since its last start.
+struct StartedDaemon {
+    /// The configuration that the daemon started with.
     config: DaemonConfig,
-    /// Its file lacks settings that need a restart.
+    /// Whether the daemon's file lacks new settings that need a restart.
     is_file_outdated: bool,
 }
 
 /// The daemons that have been started, by their directories.
 #[derive(Default)]
-pub(super) struct ConfigFiles(BTreeMap<PathBuf, Started>);
+pub(super) struct ConfigFiles(BTreeMap<PathBuf, StartedDaemon>);
 
 impl ConfigFiles {
-    /// Writes the files of all daemons, whose directories exist.
+    /// Writes the configuration and the peers of all daemons. Their directories must exist.
     pub(super) fn write(&mut self, daemons: &[Daemon]) -> Result<(), RuntimeDirError> {
         self.0.retain(|directory, _| daemons.iter().any(|daemon| daemon.directory == *directory));
         for daemon in daemons {
@@ -47,14 +48,14 @@ impl ConfigFiles {
             replace_private(&daemon.config_file, &daemon.config)?;
         }
         if let Ok(config) = parse_daemon(&daemon.config) {
-            self.0.insert(daemon.directory.clone(), Started { config, is_file_outdated: false });
+            self.0.insert(daemon.directory.clone(), StartedDaemon { config, is_file_outdated: false });
         }
         Ok(())
     }
 }
 
-/// The file of a running daemon, with the settings of the file `new` that need no restart. None if they are valid only
-/// together with the others.
+/// Returns the `running` configuration as TOML, with those settings of `new` that need no restart. None if that mixture
+/// is invalid, in which case the file stays as it is.
 fn with_live_settings(running: &DaemonConfig, new: &str) -> Option<String> {
     let text = running.with_live_settings(&parse_daemon(new).ok()?).to_toml().ok()?;
     parse_daemon(&text).is_ok().then_some(text)

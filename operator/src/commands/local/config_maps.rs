@@ -1,4 +1,8 @@
 //! Finds the ConfigMaps that OverlayNodes name among the manifests, and checks them as an API server would.
+//!
+//! A local run has no API server, but should refuse the same ConfigMaps as a cluster. For example, if `data` is
+//! indented below `metadata`, then the ConfigMap looks empty, and applying it would delete the application's files. So
+//! unknown fields are errors, and each message guesses the mistake.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +22,17 @@ const FIELDS: [&str; 6] = ["apiVersion", "kind", "metadata", "data", "binaryData
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// The entries of a ConfigMap, by their names.
+/// The files in the `data` and `binaryData` of a ConfigMap, by name.
 pub(super) type Entries = BTreeMap<String, Bytes>;
 
 /// The entries of the ConfigMap `name`, if `objects` have it. As with kubectl, the last one of that name counts.
 pub(super) fn find(objects: &[Object], namespace: &str, name: &str) -> Result<Option<Entries>, ManifestError> {
     let is_named = |object: &&Object| mismatches(object, namespace, name).is_empty();
-    objects.iter().rfind(is_named).map(|object| entries(object, name)).transpose()
+    objects.iter().rfind(is_named).map(|object| parse_entries(object, name)).transpose()
 }
 
-/// What to do about a ConfigMap that [`find`] does not find.
+/// Returns advice for a ConfigMap that [`find`] does not find. It points to a manifest with the same name, or with no
+/// name.
 pub(super) fn advice(objects: &[Object], namespace: &str, name: &str) -> String {
     let may_be_meant = |object: &&Object| object.value["metadata"]["name"].as_str().is_none_or(|own| own == name);
     match objects.iter().rfind(may_be_meant) {
@@ -38,7 +43,8 @@ pub(super) fn advice(objects: &[Object], namespace: &str, name: &str) -> String 
     }
 }
 
-/// The fields that `object` would need to be that ConfigMap, each with its value.
+/// Lists the fields to set so that `object` is the ConfigMap `name`, such as "kind to ConfigMap". Empty if `object` is
+/// that ConfigMap.
 fn mismatches(object: &Object, namespace: &str, name: &str) -> Vec<String> {
     let metadata = &object.value["metadata"];
     let own_namespace = metadata["namespace"].as_str().filter(|own| !own.is_empty()).unwrap_or(DEFAULT_NAMESPACE);
@@ -52,8 +58,14 @@ fn mismatches(object: &Object, namespace: &str, name: &str) -> Vec<String> {
     wrong.map(|(field, _, wanted)| format!("{field} to {wanted}")).collect()
 }
 
-/// A field that a ConfigMap can't have, and what to do about it. Ignoring it would delete the files that it was meant to hold.
-fn misplaced_field(config_map: &Value) -> Option<(String, String)> {
+struct FieldError {
+    /// The path of the field, such as `metadata.data`.
+    field: String,
+    message: String,
+}
+
+/// Finds a field that a ConfigMap can't have.
+fn misplaced_field(config_map: &Value) -> Option<FieldError> {
     const OUTDENT: &str = "is indented too far: align it with metadata";
     let metadata = &config_map["metadata"];
     for (parent, object, known) in
@@ -69,15 +81,19 @@ fn misplaced_field(config_map: &Value) -> Option<(String, String)> {
         } else {
             format!("unknown field{}", manifest::suggestion(name, &known))
         };
-        return Some((format!("{parent}{name}"), message));
+        return Some(FieldError { field: format!("{parent}{name}"), message });
     }
+    // Labels and annotations may have any name, so only a map as a value shows wrong indentation there.
     for parent in ["labels", "annotations"] {
         if let Some((name, _)) = members(&metadata[parent]).find(|(_, value)| value.is_object()) {
             let message = if FIELDS.contains(&name.as_str()) { OUTDENT } else { "must be text" };
-            return Some((format!("metadata.{parent}.{name}"), message.to_owned()));
+            return Some(FieldError { field: format!("metadata.{parent}.{name}"), message: message.to_owned() });
         }
     }
-    members(&config_map["immutable"]).next().map(|_| ("immutable".to_owned(), "must be true or false".to_owned()))
+    if members(&config_map["immutable"]).next().is_some() {
+        return Some(FieldError { field: "immutable".to_owned(), message: "must be true or false".to_owned() });
+    }
+    None
 }
 
 fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -99,7 +115,8 @@ fn decode(field: &str, content: &Value) -> Result<Bytes, &'static str> {
     }
 }
 
-fn entries(object: &Object, name: &str) -> Result<Entries, ManifestError> {
+/// Validates the ConfigMap `object`, and decodes its files.
+fn parse_entries(object: &Object, name: &str) -> Result<Entries, ManifestError> {
     let invalid = |field: String, message: &str| ManifestError {
         source: format!("{}: ConfigMap {name}", object.location),
         document: 0,
@@ -107,7 +124,7 @@ fn entries(object: &Object, name: &str) -> Result<Entries, ManifestError> {
         field,
         message: message.to_owned(),
     };
-    if let Some((field, message)) = misplaced_field(&object.value) {
+    if let Some(FieldError { field, message }) = misplaced_field(&object.value) {
         return Err(invalid(field, &message));
     }
     let mut entries = Entries::new();

@@ -1,4 +1,8 @@
-//! The sources and followers of a run. They are the library code of `value sync` and `value follow`, and run in this process.
+//! The jobs that deliver ConfigMaps as files in a local run.
+//!
+//! In a cluster, the operator writes each ConfigMap into the mesh, and a container in each pod copies it into a volume.
+//! Here, tasks of this process do both: a *source* for each ConfigMap, and a *follower* for each application. They run
+//! the library code of `value sync` and `value follow`. The module `files` starts and stops them.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -6,7 +10,7 @@ use std::time::Duration;
 
 use overlay_client::{Client, ObjectName, TenantId, TokenFile, TopicFilter};
 use overlay_files::follower::{FollowOptions, Follower, Reload, ReportOptions};
-use overlay_files::source::{Original, Snapshot, Source, SyncError};
+use overlay_files::source::{Input, Snapshot, Source, SyncError};
 use overlay_files::{DEFAULT_REPORT_TTL, Log, Notice};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -18,12 +22,12 @@ use super::plan::{Daemon, Sidecar};
 use crate::api::{FileMount, OverlayNode};
 use crate::build;
 
-/// The pause after a job has failed. A program may not have read its new configuration yet.
+/// The pause after a job has failed. Its daemon or sidecar may not have read a new configuration yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The follower's name in `value status`.
 const FOLLOWER_NAME: &str = "local";
 
-/// Something to keep doing. An edit of the manifests replaces the jobs that differ.
+/// The description of a long-running task. An edit of the manifests replaces the jobs that differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Job {
     Source(SourceJob),
@@ -52,16 +56,17 @@ pub(super) struct FollowerJob {
     tenant: TenantId,
 }
 
-/// An entry of `files`, and where it is on this machine.
+/// An item of `files`, and its folder on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Folder {
     pub(super) file: FileMount,
     pub(super) path: PathBuf,
-    /// Whether the run waits for it. It doesn't for a key without a ConfigMap, which the user may be about to set.
+    /// Whether the run is ready only once the folder has files. False for an optional item, and for a key without a
+    /// ConfigMap, which the user may be about to set.
     pub(super) is_awaited: bool,
 }
 
-/// What a job has to tell the user.
+/// A message from a job to the user.
 #[derive(Debug)]
 pub(super) struct JobNotice {
     pub(super) job: String,
@@ -108,7 +113,8 @@ impl Job {
         }
     }
 
-    /// Runs until `stop`, at which a follower withdraws its reports. A source sets `has_tried` after its first attempt.
+    /// Runs the job, and retries after each failure, until `stop` is cancelled. A follower then deletes its status
+    /// reports from the mesh. A source sets `has_tried` after its first attempt.
     pub(super) async fn run(
         self,
         notices: mpsc::Sender<JobNotice>,
@@ -119,11 +125,11 @@ impl Job {
             Self::Source(source) => format!("ConfigMap {}", source.name),
             Self::Follower(follower) => follower.application.clone(),
         };
-        // Notices are dropped while the queue is full, so that a slow terminal never holds up a job.
-        let tell = move |notice| drop(notices.try_send(JobNotice { job: job.clone(), notice }));
-        let log = Log::new(tell.clone());
+        // Notices are dropped while the queue is full, so that a slow terminal never blocks a job.
+        let notify = move |notice| drop(notices.try_send(JobNotice { job: job.clone(), notice }));
+        let log = Log::new(notify.clone());
         let mut last_error = String::new();
-        let mut last_told = String::new();
+        let mut last_reported = String::new();
         while !stop.is_cancelled() {
             let error = match &self {
                 Self::Source(source) => {
@@ -131,11 +137,12 @@ impl Job {
                 }
                 Self::Follower(follower) => follower.run(&log, &stop).await,
             };
-            // The first failure may only mean that the job has begun before its program has read an edit.
-            if error == last_error && error != last_told {
-                last_told.clone_from(&error);
+            // Report an error once, when it occurs for the second time in a row. A single failure may only mean that
+            // the daemon or sidecar has not read an edit yet.
+            if error == last_error && error != last_reported {
+                last_reported.clone_from(&error);
                 has_tried.send_replace(true);
-                tell(Notice::Warning(error.clone()));
+                notify(Notice::Warning(error.clone()));
             }
             last_error = error;
             stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
@@ -144,22 +151,22 @@ impl Job {
 }
 
 impl SourceJob {
-    /// Returns why it has ended.
+    /// Keeps the ConfigMap in the mesh until an error occurs, and returns the error's message.
     async fn run(&self, log: &Log, has_tried: &watch::Sender<bool>) -> String {
         let values = Client::local(&self.socket).with_tenant(self.tenant).values();
         let source = Source { values, keys: self.target.clone(), ttl: None, log: log.clone() };
-        let Err(error) = source.keep_synced(&mut FixedOriginal { entries: &self.entries, has_tried }).await;
+        let Err(error) = source.keep_synced(&mut FixedInput { entries: &self.entries, has_tried }).await;
         error.to_string()
     }
 }
 
 /// The entries of a ConfigMap, which never change: an edit gives a new job.
-struct FixedOriginal<'a> {
+struct FixedInput<'a> {
     entries: &'a Entries,
     has_tried: &'a watch::Sender<bool>,
 }
 
-impl Original for FixedOriginal<'_> {
+impl Input for FixedInput<'_> {
     const OWNS_ITS_KEY: bool = true;
 
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
@@ -192,7 +199,8 @@ impl FollowerJob {
         }
     }
 
-    /// Returns why it has ended.
+    /// Follows the keys until an error occurs, and returns the error's message. After a clean stop, the message is
+    /// empty.
     async fn run(&self, log: &Log, stop: &CancellationToken) -> String {
         let token = TokenFile { label: "token", path: self.token.clone() };
         let values = Client::sidecar(&self.url, token.clone()).with_tenant(self.tenant).values();
@@ -209,7 +217,8 @@ impl FollowerJob {
     }
 }
 
-/// No pod says where it mounts a ConfigMap, so the folder of an entry without `mountPath` has the ConfigMap's name.
+/// The relative path of an item's folder: its `mountPath`, or else the name of its ConfigMap. There is no pod here that
+/// says where to mount the ConfigMap.
 fn folder_name<'a>(node: &'a OverlayNode, file: &'a FileMount) -> &'a str {
     let config_map = build::source_of(node, file).map(|source| source.name.as_str());
     file.mount_path.as_deref().or(config_map).unwrap_or_default().trim_start_matches('/')

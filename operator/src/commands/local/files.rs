@@ -1,4 +1,11 @@
-//! Runs the jobs for ConfigMaps and files, and follows edits of them.
+//! Starts and stops the jobs of `file_jobs` as the manifests change.
+//!
+//! A *source* job writes a ConfigMap into the mesh, and a *follower* job copies keys from the mesh into an
+//! application's folders. A job never changes. For example, an edit of a ConfigMap stops its source and starts a new
+//! source, while the followers go on.
+//!
+//! A follower starts only after all sources have tried to write, so that it doesn't warn of keys that are about to be
+//! set. It also waits until the replaced jobs have ended, since they may still write to its folders.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::file_jobs::{Folder, FollowerJob, Job, JobNotice};
 
-/// The jobs of a run. Dropping it ends them.
+/// The jobs of a run. Dropping this aborts them.
 pub(super) struct Files {
     slots: Vec<Slot>,
     /// The jobs that an edit has replaced, until they have ended. No follower starts meanwhile.
@@ -18,11 +25,13 @@ pub(super) struct Files {
     notices: mpsc::Sender<JobNotice>,
 }
 
+/// A job and its task.
 struct Slot {
     job: Job,
-    /// Empty until the job has started.
+    /// Has at most one task, and is empty until the job has started.
     task: JoinSet<()>,
     stop: CancellationToken,
+    /// Whether a source has made its first attempt to write, with or without success.
     has_tried: watch::Sender<bool>,
 }
 
@@ -31,7 +40,8 @@ impl Files {
         Self { slots: Vec::new(), stopping: Vec::new(), notices }
     }
 
-    /// Makes these the jobs. Those that are the same as before go on.
+    /// Replaces the list of jobs. Unchanged jobs go on, removed jobs are stopped, and new jobs wait for
+    /// [`Self::start_due`].
     pub(super) fn handle_jobs(&mut self, jobs: Vec<Job>) {
         let mut earlier = std::mem::take(&mut self.slots);
         for job in jobs {
@@ -53,6 +63,8 @@ impl Files {
         self.remove_ended();
     }
 
+    /// Forgets the stopped jobs that have ended, and deletes their folders unless a current job follows the same key
+    /// there.
     fn remove_ended(&mut self) {
         for slot in &mut self.stopping {
             slot.task.try_join_next();
@@ -67,15 +79,19 @@ impl Files {
         }
     }
 
-    /// Ends the sources that write through this socket, because their daemon restarts. They wait for their next start.
+    /// Aborts the sources that write through this socket, because their daemon restarts. [`Self::start_due`] starts
+    /// them again.
     pub(super) fn suspend_sources(&mut self, socket: &Path) {
-        for slot in self.slots.iter_mut().filter(|slot| slot.job.source().is_some_and(|it| it.socket == socket)) {
-            slot.task = JoinSet::new();
-            slot.has_tried.send_replace(false);
+        for slot in &mut self.slots {
+            if slot.job.source().is_some_and(|source| source.socket == socket) {
+                // Dropping the old set aborts the task.
+                slot.task = JoinSet::new();
+                slot.has_tried.send_replace(false);
+            }
         }
     }
 
-    /// Starts the jobs that wait. Followers come after the sources, so that they don't warn of keys that are about to be set.
+    /// Starts the sources that don't run yet, and the followers once they may start.
     pub(super) fn start_due(&mut self) {
         self.remove_ended();
         let may_follow = !self.is_writing() && self.stopping.is_empty();
@@ -86,7 +102,7 @@ impl Files {
         }
     }
 
-    /// What an application would have to wait for.
+    /// Returns why an application can't start yet, or None if its files are there.
     pub(super) fn awaited(&self) -> Option<String> {
         if self.is_writing() {
             return Some("the ConfigMaps are not written yet".to_owned());

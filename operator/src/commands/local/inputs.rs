@@ -50,7 +50,7 @@ pub(super) struct Inputs {
 
 impl Inputs {
     pub(super) fn new(paths: Vec<PathBuf>) -> Self {
-        let stamp = manifest::stamp(&paths).filter(|_| !paths.is_empty());
+        let stamp = if paths.is_empty() { None } else { manifest::stamp(&paths) };
         Self { paths, stamps: stamp.map(|stamp| (stamp, stamp)) }
     }
 

@@ -87,7 +87,11 @@ impl<O: Write, E: Write> Output<O, E> {
             return;
         }
         self.wrote_ready |= matches!(event, Some(Event::Ready { .. }));
-        match event.filter(|_| self.wrote_ready).map(Event::to_line) {
+        if !self.wrote_ready {
+            self.warn(text);
+            return;
+        }
+        match event.map(Event::to_line) {
             Some(Ok(line)) => self.print(&format!("{}\n", escape(&line))),
             _ => self.warn(text),
         }
@@ -192,7 +196,10 @@ fn crop(mut lines: Vec<String>, size: Size) -> Vec<String> {
 /// The size of the terminal on standard output. `None` if it is no terminal, or cannot show a table.
 pub(super) fn terminal_size() -> Option<Size> {
     let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
-    let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|_| !dumb)?;
+    if dumb {
+        return None;
+    }
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     let or = |size: u16, default: usize| if size == 0 { default } else { usize::from(size) };
     Some(Size { columns: or(size.ws_col, 80), rows: or(size.ws_row, 24) })
 }

@@ -18,7 +18,7 @@ const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 
 /// The ports of a run, which are free for both TCP and UDP on 127.0.0.1.
 pub(super) struct Ports {
-    candidates: Vec<u16>,
+    pool: Vec<u16>,
     given: BTreeMap<(PathBuf, usize), u16>,
     used: BTreeSet<u16>,
     /// They keep other runs away from the ports whose process does not listen yet, or is restarting.
@@ -32,8 +32,8 @@ impl Ports {
     }
 
     fn outside(ephemeral: &RangeInclusive<u16>) -> Self {
-        let candidates = (LOWEST..=u16::MAX).filter(|port| !ephemeral.contains(port)).collect();
-        Self { candidates, given: BTreeMap::new(), used: BTreeSet::new(), reservations: Vec::new() }
+        let pool = (LOWEST..=u16::MAX).filter(|port| !ephemeral.contains(port)).collect();
+        Self { pool, given: BTreeMap::new(), used: BTreeSet::new(), reservations: Vec::new() }
     }
 
     /// One of the ports of `owner`. It stays the same in this run. It is also the same in the next run if nobody has taken
@@ -45,9 +45,9 @@ impl Ports {
         }
         let mut seed = DefaultHasher::new();
         owner.hash(&mut seed);
-        let first = usize::try_from(seed.finish() % self.candidates.len().max(1) as u64).unwrap_or(0);
-        let candidates = self.candidates.iter().cycle().skip(first + index).take(self.candidates.len());
-        let free = candidates.filter(|port| !self.used.contains(port)).find_map(|port| reserve(*port).ok());
+        let first = usize::try_from(seed.finish() % self.pool.len().max(1) as u64).unwrap_or(0);
+        let search_order = self.pool.iter().cycle().skip(first + index).take(self.pool.len());
+        let free = search_order.filter(|port| !self.used.contains(port)).find_map(|port| reserve(*port).ok());
         let (free_port, reservation) = free.unzip();
         self.reservations.extend(reservation);
         let mut port = free_port.map_or_else(|| bind(0), Ok)?;
@@ -86,9 +86,9 @@ mod tests {
     fn ports_are_distinct_and_outside_the_ephemeral_range_if_there_are_such() {
         for (range, count) in [("32768\t60999\n", 27_304), ("1024 65535", 0)] {
             let mut ports = Ports::outside(&parse_range(range).unwrap());
-            assert_eq!(ports.candidates.len(), count);
+            assert_eq!(ports.pool.len(), count);
             let all: BTreeSet<_> = (0..12).map(|index| ports.get(Path::new(range), index).unwrap()).collect();
-            assert!(all.len() == 12 && all.iter().all(|port| count == 0 || ports.candidates.contains(port)));
+            assert!(all.len() == 12 && all.iter().all(|port| count == 0 || ports.pool.contains(port)));
         }
         assert_eq!([parse_range("x 1"), parse_range("1")], [None, None]);
     }

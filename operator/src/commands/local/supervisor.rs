@@ -308,7 +308,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         match notice {
             Notice::Info(text) => self.output.report(&format!("{job}: {text}"), None),
             Notice::Warning(text) => self.output.warn(&format!("warning: {job}: {text}")),
-            Notice::Doubt(_) | Notice::Progress { .. } => {}
+            Notice::Doubt(_) | Notice::Uploaded { .. } => {}
         }
     }
 

@@ -1,6 +1,9 @@
-//! `overlay-operator wait --file`: waits until a run on this machine has applied a ConfigMap as its manifest has it now.
+//! `overlay-operator wait --file`: waits until a run on this machine has applied a ConfigMap as its manifest has it
+//! now.
 //!
-//! The run notices an edit only after a moment. So the manifests say what to wait for, and the mesh does not.
+//! The run notices an edit only after a moment, and until then all applications agree with the mesh on the old version.
+//! So this command computes the expected versions from the manifests. It waits first until the mesh has them, and then
+//! until the *followers*, which write the applications' files, report them as applied.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +20,7 @@ use super::runtime_dir::{self, RuntimeDirError};
 use crate::api::OverlayNode;
 use crate::build::{self, names};
 
-/// The pause between two looks at the mesh's keys.
+/// The pause between two listings of the mesh's keys.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A wait for a ConfigMap of `overlay-operator local`.
@@ -25,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) struct Wait<'a> {
     pub(crate) manifests: &'a [PathBuf],
     pub(crate) config_map: &'a str,
-    /// Without one, the ConfigMaps of that name in all namespaces count.
+    /// If None, the ConfigMaps of that name in all namespaces count.
     pub(crate) namespace: Option<&'a str>,
     pub(crate) timeout: Duration,
 }
@@ -52,8 +55,8 @@ enum WaitError {
     Refused(String),
 }
 
-/// The names of contents, by their keys.
-type Contents = BTreeMap<String, ObjectName>;
+/// The version of each key, as the hash of its value.
+type Versions = BTreeMap<String, ObjectName>;
 
 impl Wait<'_> {
     /// Returns who has applied the ConfigMap, or why the wait has failed.
@@ -65,13 +68,14 @@ impl Wait<'_> {
         }
     }
 
-    /// Keeps in `reason` what it is waiting for.
+    /// Waits without a timeout. `reason` always says why the wait goes on, for the caller's message after a timeout.
     async fn until_decided(&self, reason: &mut String) -> Result<String, WaitError> {
         let name = self.config_map;
         let manifests = Inputs::new(self.manifests.to_vec()).load()?;
-        let is_chosen = |node: &&OverlayNode| self.namespace.is_none_or(|chosen| chosen == names::namespace(node));
+        let is_in_namespace =
+            |node: &&OverlayNode| self.namespace.is_none_or(|namespace| namespace == names::namespace(node));
         let mut summaries = Vec::new();
-        for node in manifests.nodes.iter().filter(is_chosen) {
+        for node in manifests.nodes.iter().filter(is_in_namespace) {
             let sources = build::config_maps(node).iter().filter(|source| source.name == name);
             for target in sources.filter_map(|source| source.target()) {
                 let entries = manifests.config_map(node, name).ok_or_else(|| WaitError::Missing(name.to_owned()))?;
@@ -82,6 +86,7 @@ impl Wait<'_> {
     }
 }
 
+/// Waits for one item of `configMaps`, which writes the ConfigMap's `entries` to the key or prefix `target`.
 async fn wait_for_target(
     node: &OverlayNode,
     target: &TopicFilter,
@@ -89,26 +94,28 @@ async fn wait_for_target(
     reason: &mut String,
 ) -> Result<String, WaitError> {
     let values = connect(node)?;
-    let contents = contents(target, entries)?;
+    let expected = expected_versions(target, entries)?;
+    // Waiting is pointless if the ConfigMap lacks a required file.
     let mut needed = build::file_mounts(node).filter(|file| !file.optional && target.covers(&file.key));
-    if let Some(file) = needed.find(|file| !contents.contains_key(file.key.as_str())) {
+    if let Some(file) = needed.find(|file| !expected.contains_key(file.key.as_str())) {
         return Err(WaitError::Refused(format!(
             "pods need {} as a file, and the ConfigMap has no entry for it",
             file.key
         )));
     }
-    while let Some(difference) = difference(&values, target, &contents).await {
+    while let Some(difference) = difference(&values, target, &expected).await {
         *reason = difference;
         sleep(PAUSE).await;
     }
+    // Expect one report for each item of `files` that has the key.
     let mut followers: BTreeMap<Topic, usize> = BTreeMap::new();
     for key in build::file_mounts(node).filter_map(|file| file.key.topic()) {
         *followers.entry(key).or_default() += 1;
     }
     let mut summaries = Vec::new();
     for (key, followers) in followers {
-        let Some(content) = contents.get(key.as_str()) else { continue };
-        let goal = Goal { followers, content: Some(*content) };
+        let Some(version) = expected.get(key.as_str()) else { continue };
+        let goal = Goal { followers, content: Some(*version) };
         summaries.push(wait_for_followers(&values, &key, goal, reason).await?);
     }
     Ok(if summaries.is_empty() { format!("the mesh has {target}") } else { summaries.join("; ") })
@@ -124,24 +131,25 @@ fn connect(node: &OverlayNode) -> Result<Values, WaitError> {
     Ok(Client::local(directory.join(build::SOCKET)).with_tenant(build::files_tenant(node)).values())
 }
 
-fn contents(target: &TopicFilter, entries: &Entries) -> Result<Contents, SyncError> {
+/// A prefix gets one key for each file of the ConfigMap. A single key gets all files, as a folder.
+fn expected_versions(target: &TopicFilter, entries: &Entries) -> Result<Versions, SyncError> {
     Ok(match target.prefix() {
         Some(prefix) => {
             entries.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))).collect()
         }
-        None => Contents::from([(target.to_string(), Snapshot::of_files(entries.clone())?.content_name()?)]),
+        None => Versions::from([(target.to_string(), Snapshot::of_files(entries.clone())?.content_name()?)]),
     })
 }
 
-/// None if the mesh has exactly these contents.
-async fn difference(values: &Values, target: &TopicFilter, contents: &Contents) -> Option<String> {
+/// Returns None if the mesh has exactly the `expected` versions, and otherwise the reason to go on waiting.
+async fn difference(values: &Values, target: &TopicFilter, expected: &Versions) -> Option<String> {
     let listed = match values.list(vec![target.clone()]).await {
         Ok((listed, _)) => listed,
         Err(error) => return Some(error.to_string()),
     };
     let named = |value: &Value| (value.key().to_owned(), overlay_files::content_name(value));
-    let present: Contents = listed.iter().map(named).collect();
-    (present != *contents)
+    let present: Versions = listed.iter().map(named).collect();
+    (present != *expected)
         .then(|| format!("{target} differs from the manifest: see what `overlay-operator local` prints"))
 }
 

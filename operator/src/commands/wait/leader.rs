@@ -1,39 +1,47 @@
-//! Judges by the operator's Lease whether somebody keeps the status up to date. Performs no I/O.
+//! Decides by the operator's Lease whether the status of OverlayNodes is up to date. Performs no I/O.
+//!
+//! A status stays as it is when the operator stops. It may say that all pods have applied a ConfigMap, although they
+//! have crashed since. So `wait` trusts a status only while a leader renews the Lease, and has led for a few seconds.
 
 use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// A leader renews its Lease twice within this time.
 const MAX_SILENCE: SignedDuration = SignedDuration::from_secs(5);
-/// A new leader may leave the status of its predecessor for this long, while it connects to the meshes.
-const TAKEOVER: SignedDuration = SignedDuration::from_secs(10);
+/// The previous leader's status may remain for this long, while a new leader connects to the meshes.
+const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(10);
 
 const NO_LEADER: &str = "no operator runs, so the status may be stale: `overlay-operator check` says why";
 const NEW_LEADER: &str = "the operator has only just started";
 
-/// What has been seen of one Lease.
+/// Tracks the renewals of the operator's Lease from one poll to the next.
 #[derive(Default)]
 pub(super) struct Leader {
     /// The time of the last renewal, by the operator's clock.
     renewed: Option<Timestamp>,
-    /// When that was seen to change, by this machine's clock. It shows a running operator even if the clocks differ.
+    /// When `renewed` was last seen to change, by this machine's clock.
     renewal_seen: Option<Timestamp>,
 }
 
 impl Leader {
-    /// Takes the present Lease, and says why the status can't be believed. None if it can.
+    /// Records the current Lease, and returns why the status may be stale. None if the status can be trusted.
     pub(super) fn doubt(&mut self, lease: &LeaseSpec, now: Timestamp) -> Option<&'static str> {
         let is_held = lease.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty());
-        let renewed = lease.renew_time.as_ref().map(|time| time.0);
-        let Some(renewed) = renewed.filter(|_| is_held) else { return Some(NO_LEADER) };
+        if !is_held {
+            return Some(NO_LEADER);
+        }
+        let Some(renewed) = lease.renew_time.as_ref().map(|time| time.0) else { return Some(NO_LEADER) };
+
+        // The two clocks may differ, so the operator's time counts only until a renewal has been observed here.
         if self.renewed.is_some_and(|before| before != renewed) {
             self.renewal_seen = Some(now);
         }
         self.renewed = Some(renewed);
-        if now.duration_since(self.renewal_seen.unwrap_or(renewed)).abs() > MAX_SILENCE {
+        let last_heartbeat = self.renewal_seen.unwrap_or(renewed);
+        if now.duration_since(last_heartbeat).abs() > MAX_SILENCE {
             return Some(NO_LEADER);
         }
-        let is_new = lease.acquire_time.as_ref().is_some_and(|time| renewed.duration_since(time.0).abs() < TAKEOVER);
+        let is_new = lease.acquire_time.as_ref().is_some_and(|time| renewed.duration_since(time.0).abs() < SETTLE_TIME);
         is_new.then_some(NEW_LEADER)
     }
 }

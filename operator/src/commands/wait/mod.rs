@@ -1,7 +1,8 @@
 //! `overlay-operator wait`: waits until all pods have applied a ConfigMap, for pipelines.
 //!
-//! It reads only the ConfigMap, the status of OverlayNodes and the operator's Lease, so it needs no way into the mesh.
-//! `verdict` judges the first two, and `leader` the last.
+//! The command polls the ConfigMap, the status of OverlayNodes and the operator's Lease, so it needs no connection to
+//! the mesh. `verdict` compares the status with the ConfigMap, and `leader` decides by the Lease whether that status
+//! can be trusted. With `--file`, the command waits for [`crate::commands::local`] instead.
 
 mod verdict;
 mod leader;
@@ -30,12 +31,13 @@ use crate::k8s::cluster::ClusterArgs;
 use crate::k8s::config_map;
 use crate::k8s::namespace;
 
-/// The pause between two looks at the status, at first and after [`EAGER_TIME`].
+/// The pause between two polls, before and after [`FAST_POLL_TIME`].
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// Most changes are applied within this time. Afterwards the command says what it waits for.
-const EAGER_TIME: Duration = Duration::from_secs(3);
-/// A refusal must last this long. Old pods refuse a release's ConfigMap sooner than its Deployment begins to replace them.
+const FAST_POLL_TIME: Duration = Duration::from_secs(3);
+/// A refusal fails the command only if it lasts this long. If a release changes a ConfigMap and a Deployment together,
+/// the old pods may refuse the ConfigMap before the Deployment begins to replace them.
 const REFUSAL_GRACE: Duration = Duration::from_secs(5);
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -149,7 +151,7 @@ async fn wait(args: &Args) -> Result<String, WaitError> {
         args,
         client,
         namespace,
-        content: None,
+        initial_files: None,
         leader: Some(Leader::default()),
         reason,
         warnings: Vec::new(),
@@ -162,54 +164,65 @@ async fn wait(args: &Args) -> Result<String, WaitError> {
     decided
 }
 
+/// The state that is kept from one poll to the next.
 struct Waiter<'a> {
     args: &'a Args,
     client: kube::Client,
     namespace: String,
-    /// The entries that the ConfigMap had at the first look.
-    content: Option<BTreeMap<String, Bytes>>,
+    /// The files that the ConfigMap had at the first poll.
+    initial_files: Option<BTreeMap<String, Bytes>>,
     /// None if the user may not read the Lease.
     leader: Option<Leader>,
     /// What the command is waiting for.
     reason: String,
     warnings: Vec<String>,
+    /// The time that rollouts add to the default timeout.
     rollout_time: Duration,
 }
 
 impl Waiter<'_> {
+    /// Polls until the wait succeeds, fails or times out. Returns a summary for standard output.
     async fn until_decided(&mut self) -> Result<String, WaitError> {
-        let began = Instant::now();
-        let mut said = String::new();
+        let start = Instant::now();
+        let mut last_printed = String::new();
         let mut refused_since: Option<Instant> = None;
         loop {
+            // The default timeout grows when a poll finds a rollout.
             let limit = self.args.timeout.unwrap_or(DEFAULT_TIMEOUT + self.rollout_time);
-            let Ok(verdict) = timeout(limit.saturating_sub(began.elapsed()), self.look()).await else {
+            let Ok(verdict) = timeout(limit.saturating_sub(start.elapsed()), self.poll()).await else {
                 return Err(WaitError::TimedOut(limit, self.reason.clone()));
             };
-            let is_step = matches!(verdict, Ok(Verdict::Observing(..)));
+            let is_rollout_step = matches!(verdict, Ok(Verdict::Observing(..)));
             let is_refused = matches!(verdict, Ok(Verdict::Refused(_)));
-            refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
-            let is_final = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_GRACE);
+            if !is_refused {
+                refused_since = None;
+            } else if refused_since.is_none() {
+                refused_since = Some(Instant::now());
+            }
+            let is_refusal_final = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_GRACE);
             self.reason = match verdict {
                 Ok(Verdict::Applied(summary)) => return Ok(summary),
-                Ok(Verdict::Refused(summary)) if is_final => return Err(WaitError::Refused(summary)),
+                Ok(Verdict::Refused(summary)) if is_refusal_final => return Err(WaitError::Refused(summary)),
                 Ok(Verdict::Refused(reason) | Verdict::Observing(reason) | Verdict::Pending(reason)) => reason,
-                // The API server has answered before, so this may pass.
-                Err(error @ WaitError::Request { .. }) if self.content.is_some() => error.to_string(),
+                // The API server has answered before, so this error may be temporary.
+                Err(error @ WaitError::Request { .. }) if self.initial_files.is_some() => error.to_string(),
                 Err(error) => return Err(error),
             };
-            let is_eager = began.elapsed() < EAGER_TIME;
-            if (is_step || !is_eager) && !is_refused && said != self.reason {
-                let preface = if is_step { "" } else { "waiting: " };
+
+            // Print each new reason once. A quick change prints nothing, and nor does a refusal that may still end.
+            let is_early = start.elapsed() < FAST_POLL_TIME;
+            if (is_rollout_step || !is_early) && !is_refused && last_printed != self.reason {
+                let preface = if is_rollout_step { "" } else { "waiting: " };
                 print_line(format_args!("{preface}{}", self.reason));
-                said.clone_from(&self.reason);
+                last_printed.clone_from(&self.reason);
             }
-            let pause = if is_eager { SHORT_PAUSE } else { LONG_PAUSE };
-            sleep(pause.min(limit.saturating_sub(began.elapsed()))).await;
+            let pause = if is_early { SHORT_PAUSE } else { LONG_PAUSE };
+            sleep(pause.min(limit.saturating_sub(start.elapsed()))).await;
         }
     }
 
-    async fn look(&mut self) -> Result<Verdict, WaitError> {
+    /// Reads the ConfigMap and the OverlayNodes once, and returns the verdict.
+    async fn poll(&mut self) -> Result<Verdict, WaitError> {
         let namespace = self.namespace.clone();
         let name = self.args.config_map.clone();
         let config_maps = Api::<ConfigMap>::namespaced(self.client.clone(), &namespace);
@@ -225,12 +238,14 @@ impl Waiter<'_> {
         };
         let resource_version = found.resource_version().unwrap_or_default();
         self.warnings = mistyped(found.annotations()).collect();
-        let content = config_map::files(found);
-        if *self.content.get_or_insert_with(|| content.clone()) != content {
+        let files = config_map::files(found);
+        // An edit of the metadata changes the `resourceVersion` too, but only an edit of the files ends the wait.
+        let initial_files = self.initial_files.get_or_insert_with(|| files.clone());
+        if *initial_files != files {
             return Err(WaitError::Changed(name));
         }
         let nodes = nodes.items.into_iter().map(require_readable).collect::<Result<Vec<_>, _>>()?;
-        let entries: Vec<&str> = content.keys().map(String::as_str).collect();
+        let entries: Vec<&str> = files.keys().map(String::as_str).collect();
         let goal = Goal { name: &name, resource_version: &resource_version, entries: &entries, pods: self.args.expect };
         self.rollout_time = self.rollout_time.max(goal.rollout_time(&nodes));
         self.warnings.extend(goal.warnings(&nodes));
@@ -241,7 +256,8 @@ impl Waiter<'_> {
         })
     }
 
-    /// Why the status may be stale. One operator manages all meshes of a namespace.
+    /// Returns why the status may be stale. One operator manages all meshes of a namespace, so any mesh can name its
+    /// Lease.
     async fn doubt_about_operator(&mut self, nodes: &[OverlayNode]) -> Option<String> {
         let leader = self.leader.as_mut()?;
         let lease = nodes.iter().find_map(|node| node.status.as_ref()?.operator_lease.as_ref())?;
@@ -260,7 +276,7 @@ impl Waiter<'_> {
     }
 }
 
-/// A mesh that cannot be read is not skipped, since the command would then succeed without its pods.
+/// Fails for an OverlayNode that cannot be parsed. If it were skipped, the command would succeed without its pods.
 fn require_readable(DeserializeGuard(node): DeserializeGuard<OverlayNode>) -> Result<OverlayNode, WaitError> {
     node.map_err(|invalid| {
         let name = invalid.metadata.name.unwrap_or_default();

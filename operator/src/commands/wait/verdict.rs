@@ -1,4 +1,12 @@
-//! Judges by the status of OverlayNodes whether all pods have applied one version of a ConfigMap. Performs no I/O.
+//! Decides by the status of OverlayNodes whether all pods have applied one version of a ConfigMap. Performs no I/O.
+//!
+//! Just after `kubectl apply`, the status still says that all pods have applied the *previous* version. So the counts
+//! of pods matter only after two other checks:
+//!
+//! 1. The operator has applied the latest spec, so that the status lists the right ConfigMaps and files.
+//! 2. The operator has written this `resourceVersion` of the ConfigMap into the mesh, and any rollout has ended.
+//!
+//! A ConfigMap may be written to several keys and meshes. Each gets a [`Verdict`], and the worst verdict counts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,41 +19,45 @@ use crate::api::{
 };
 use crate::build::{self, InvalidFile, names};
 
-/// What the command waits for.
+/// A canary may need six minutes to fail, which is more than the default timeout. This margin covers the difference.
+const ROLLOUT_MARGIN_SECONDS: u64 = 120;
+
+/// The version of a ConfigMap that the command waits for.
 pub(super) struct Goal<'a> {
     /// The name of the ConfigMap.
     pub(super) name: &'a str,
     pub(super) resource_version: &'a str,
-    /// The names of its entries.
+    /// The names of the files in the ConfigMap.
     pub(super) entries: &'a [&'a str],
     /// The least number of pods that must have each key.
     pub(super) pods: u32,
 }
 
-/// Whether the goal is reached, in words for the user. The variants are in the order in which they win over each other.
+/// Whether the goal is reached, with a message for the user. The variants are ordered from worst to best.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
+    /// A pod has refused the version, its rollout was rolled back, or it can't be delivered as configured.
     Refused(String),
-    /// A step of a rollout is being observed.
+    /// A rollout is observing its canaries.
     Observing(String),
     Pending(String),
     Applied(String),
 }
 
 impl Verdict {
-    /// A status that may be stale decides nothing.
+    /// Turns any verdict into `Pending`, because the status may be stale. `doubt` says why.
     pub(super) fn in_doubt(self, doubt: &str) -> Self {
         match self {
             Self::Applied(_) => Self::Pending(doubt.to_owned()),
-            Self::Refused(said) | Self::Observing(said) | Self::Pending(said) => {
-                Self::Pending(format!("{doubt}. The status says: {said}"))
+            Self::Refused(summary) | Self::Observing(summary) | Self::Pending(summary) => {
+                Self::Pending(format!("{doubt}. The status says: {summary}"))
             }
         }
     }
 }
 
 impl Goal<'_> {
-    /// The verdict on every mesh that has the ConfigMap. None if there is no such mesh.
+    /// The combined verdict of all meshes that have the ConfigMap. None if there is no such mesh.
     pub(super) fn judge(&self, nodes: &[OverlayNode]) -> Option<Verdict> {
         let verdicts = nodes.iter().flat_map(|node| self.judge_mesh(node));
         verdicts.reduce(|first, second| match (first, second) {
@@ -54,51 +66,54 @@ impl Goal<'_> {
         })
     }
 
-    /// The status decides which keys there are, since a paused mesh goes on with the spec that was applied last.
+    /// The verdicts for one mesh. The keys come from the status, since a paused mesh keeps the spec that was applied
+    /// last.
     fn judge_mesh(&self, node: &OverlayNode) -> Vec<Verdict> {
         let mesh = names::name(node);
         let status = node.status.clone().unwrap_or_default();
-        let in_force = self.in_force(node);
+        let statuses = self.statuses_in(node);
         let is_in_spec = build::config_maps(node).iter().any(|source| source.name == self.name);
-        if !is_in_spec && in_force.is_empty() {
+        if !is_in_spec && statuses.is_empty() {
             return Vec::new();
         }
-        if status.observed_generation != node.metadata.generation {
+        if !node.is_spec_observed() {
             return vec![Verdict::Pending(format!("no operator has seen the latest spec of OverlayNode {mesh}"))];
         }
-        let gives_files = status.sidecar.is_some() || build::file_mounts(node).next().is_none();
-        let is_applied = status.applied_generation == node.metadata.generation && gives_files;
-        if in_force.is_empty() || !is_applied && !node.spec.paused {
+        // The applications' files are listed in `status.sidecar`, which appears only when the first daemon is ready.
+        let are_files_listed = status.sidecar.is_some() || build::file_mounts(node).next().is_none();
+        let is_applied = node.is_spec_explicitly_applied() && are_files_listed;
+        if statuses.is_empty() || (!is_applied && !node.spec.paused) {
             let reason =
                 format!("the spec of OverlayNode {mesh} is not in force yet: `kubectl get overlaynode` says why");
             return vec![Verdict::Pending(reason)];
         }
-        if let Some(file) = build::invalid_files(node).find(|file| self.fails_for(node, file)) {
+        if let Some(file) = build::invalid_files(node).find(|file| self.fails_wait(node, file)) {
             return vec![Verdict::Refused(file.problem())];
         }
-        in_force.into_iter().flat_map(|config_map| self.judge_config_map(mesh, &status, config_map)).collect()
+        statuses.into_iter().flat_map(|config_map| self.judge_config_map(mesh, &status, config_map)).collect()
     }
 
-    /// The entries of `configMaps` that are in force for the ConfigMap.
-    fn in_force<'a>(&self, node: &'a OverlayNode) -> Vec<&'a ConfigMapStatus> {
+    /// The items of `status.configMaps` for the ConfigMap: one for each key or prefix that it is written to.
+    fn statuses_in<'a>(&self, node: &'a OverlayNode) -> Vec<&'a ConfigMapStatus> {
         let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
         config_maps.filter(|config_map| config_map.name == self.name).collect()
     }
 
-    /// Whether an invalid entry of `files` fails the wait. A paused mesh is judged without its spec.
-    fn fails_for(&self, node: &OverlayNode, file: &InvalidFile<'_>) -> bool {
-        !node.spec.paused && self.in_force(node).into_iter().any(|config_map| file.concerns(config_map))
+    /// Whether an invalid item of `files` fails the wait. It never does in a paused mesh, which ignores its spec.
+    fn fails_wait(&self, node: &OverlayNode, file: &InvalidFile<'_>) -> bool {
+        !node.spec.paused && self.statuses_in(node).into_iter().any(|config_map| file.concerns(config_map))
     }
 
-    /// A verdict for each followed key of one entry of `configMaps`, or one for the entry as a whole.
+    /// The verdicts for one item of `configMaps`: one for each key that pods get as files, or one for the whole item.
     fn judge_config_map(&self, mesh: &str, status: &OverlayNodeStatus, config_map: &ConfigMapStatus) -> Vec<Verdict> {
         let name = self.name;
-        if let Some(trial) = config_map.trial() {
-            return vec![self.judge_trial(trial, status.files.iter().find(|file| file.key == config_map.target))];
+        if let Some(rollout) = config_map.trial() {
+            return vec![self.judge_rollout(rollout, status.files.iter().find(|file| file.key == config_map.target))];
         }
         if !self.is_written(config_map) {
             return vec![Verdict::Pending(config_map.problem())];
         }
+        // The mesh has this version. Find the keys that pods get as files, since only these have counts of pods.
         let applications = status.sidecar.iter().flat_map(|sidecar| &sidecar.applications);
         let entries = applications.flat_map(|application| &application.files).flat_map(|files| &files.entries);
         let mut keys = BTreeSet::new();
@@ -123,15 +138,17 @@ impl Goal<'_> {
         keys.into_iter().map(judge_key).collect()
     }
 
-    fn judge_trial(&self, trial: &RolloutStatus, stable: Option<&FileStatus>) -> Verdict {
-        if trial.resource_version.as_deref() != Some(self.resource_version) {
+    /// The verdict for a rollout that has not succeeded so far. `stable` has the counts of pods, for the message after
+    /// a rollback.
+    fn judge_rollout(&self, rollout: &RolloutStatus, stable: Option<&FileStatus>) -> Verdict {
+        if rollout.resource_version.as_deref() != Some(self.resource_version) {
             return Verdict::Pending(format!("the operator has not read this version of ConfigMap {} yet", self.name));
         }
-        let mut message = trial.message.clone().unwrap_or_default();
-        match trial.state {
+        let mut message = rollout.message.clone().unwrap_or_default();
+        match rollout.state {
             RolloutState::RolledBack => {
                 if let Some(FileStatus { applied, pods, .. }) = stable {
-                    message += &format!(". {applied} of {pods} pods have the stable {}", trial.short_stable());
+                    message += &format!(". {applied} of {pods} pods have the stable {}", rollout.short_stable());
                 }
                 Verdict::Refused(format!("{message}\n{}", ways_on()))
             }
@@ -140,27 +157,28 @@ impl Goal<'_> {
         }
     }
 
-    /// How much longer than a plain change its rollouts may take. A pod may need six minutes to fail.
+    /// How much time the ConfigMap's longest rollout adds to the default timeout.
     pub(super) fn rollout_time(&self, nodes: &[OverlayNode]) -> Duration {
         let config_maps = nodes.iter().flat_map(|node| &node.status).flat_map(|status| &status.config_maps);
-        let trials = config_maps.filter(|config_map| config_map.name == self.name).filter_map(ConfigMapStatus::trial);
-        let seconds = |trial: &RolloutStatus| {
-            120 + trial.settings.policy().steps.len() as u64 * u64::from(trial.observe_seconds.unwrap_or(0))
+        let rollouts = config_maps.filter(|config_map| config_map.name == self.name).filter_map(ConfigMapStatus::trial);
+        let seconds = |rollout: &RolloutStatus| {
+            let steps = rollout.settings.policy().steps.len() as u64;
+            ROLLOUT_MARGIN_SECONDS + steps * u64::from(rollout.observe_seconds.unwrap_or(0))
         };
-        Duration::from_secs(trials.map(seconds).max().unwrap_or(0))
+        Duration::from_secs(rollouts.map(seconds).max().unwrap_or(0))
     }
 
     /// Why programs may lack the change although the wait succeeds.
     pub(super) fn warnings(&self, nodes: &[OverlayNode]) -> Vec<String> {
         let mut warnings = Vec::new();
         for node in nodes {
-            let in_force = self.in_force(node);
-            if !in_force.is_empty() {
+            let statuses = self.statuses_in(node);
+            if !statuses.is_empty() {
                 // A mistyped key may be meant for any ConfigMap.
-                let others = build::invalid_files(node).filter(|file| !self.fails_for(node, file));
+                let others = build::invalid_files(node).filter(|file| !self.fails_wait(node, file));
                 warnings.extend(others.map(|file| file.warning()));
             }
-            for config_map in in_force {
+            for config_map in statuses {
                 let files = node.status.iter().flat_map(|status| &status.files);
                 for file in files.filter(|file| config_map.target.covers(&file.key)) {
                     warnings.extend_from_slice(&file.warnings);
@@ -170,13 +188,14 @@ impl Goal<'_> {
         warnings
     }
 
-    /// Whether the mesh has this version. Otherwise the counts of pods may be about the previous one.
+    /// Whether the mesh has this version. Otherwise the counts of pods may be about the previous version.
     fn is_written(&self, config_map: &ConfigMapStatus) -> bool {
         let is_this_version = config_map.resource_version.as_deref() == Some(self.resource_version);
         config_map.state == ConfigMapState::Written && is_this_version
     }
 
-    /// Whether the ConfigMap gives a value to `key`, which `target` covers.
+    /// Whether the ConfigMap gives a value to `key`, which `target` covers. With the target `conf/*`, for example, the
+    /// key `conf/a` needs a file `a`.
     fn has_key(&self, target: &TopicFilter, key: &TopicFilter) -> bool {
         match target.prefix() {
             Some(prefix) => key.as_str().strip_prefix(prefix).is_some_and(|entry| self.entries.contains(&entry)),

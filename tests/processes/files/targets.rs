@@ -11,11 +11,11 @@ const TARGET: &str = ".overlay/targets/ab";
 #[test]
 fn only_a_grant_that_names_targets_writes_them() -> Result<()> {
     let site = Site::start("replicas: 1")?;
-    let TargetKeys { target, candidate, both } = TargetKeys::of("conf/shop").context("no keys")?;
+    let TargetKeys { target, new_version, both } = TargetKeys::of("conf/shop").context("no keys")?;
     site.write("one.json", format!(r#"{{"{target}": 1}}"#))?;
     let requests = [
         format!("set {target} 1 --token-file token"),
-        format!("set {candidate} 1 --token-file token"),
+        format!("set {new_version} 1 --token-file token"),
         format!("delete {target} --token-file token"),
         format!("delete {both} --token-file token"),
         format!("replace {both} --token-file token -- cat one.json"),

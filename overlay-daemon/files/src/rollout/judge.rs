@@ -10,8 +10,8 @@ use super::downtime::Downtime;
 use super::facts::{Facts, Phase, Pod};
 use super::failures::{self, Failures};
 use super::listing::{self, Templates, follows_latest};
-use super::partners::{OtherRollout, Partners};
 use super::outcome::Outcome;
+use super::partners::{OtherRollout, Partners};
 use super::state::State;
 use super::template::{MAX_TEMPLATES, Template};
 use super::timing::{DEADLINE, SAME_COMMIT};
@@ -23,7 +23,7 @@ use crate::content::short_name;
 pub struct Decision {
     /// The next state.
     pub state: State,
-    /// What it means.
+    /// Where the rollout stands in that state.
     pub outcome: Outcome,
     /// Whether a step has passed. The caller should then make sure that its facts were not stale.
     pub has_passed: bool,
@@ -47,6 +47,17 @@ struct Inputs<'a> {
     pods: &'a [Pod],
     partners: Partners<'a>,
     listed: Option<&'a BTreeSet<Template>>,
+}
+
+/// The cohorts of one decision.
+///
+/// Each phase needs cohorts that reflect the earlier phases. Most decisions change nothing, and judge the
+/// pods only once.
+#[derive(Default)]
+struct CohortCache<'a> {
+    cohorts: Vec<Cohort<'a>>,
+    /// The trial from which the cohorts were computed. None if they must be computed again.
+    computed_from: Option<Trial>,
 }
 
 impl Judge {
@@ -91,15 +102,17 @@ impl Judge {
 
     fn run(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Outcome {
         let Inputs { facts, partners, .. } = inputs;
+        let cache = &mut CohortCache::default();
         // No canary is chosen while the reports are in doubt, so this is the state of the pods before the change.
         if trial.down.is_none() && facts.doubt.is_none() {
-            let cohorts = self.cohorts(trial, inputs);
-            trial.down = Some(self.downtime.find_down(&cohorts, trial.content));
+            let cohorts = self.cohorts(trial, inputs, cache);
+            trial.down = Some(self.downtime.find_down(cohorts, trial.content));
             trial.retries_alone = facts.policy.starts_with_latest && partners.has_failed_one();
         }
 
-        // Failures come before a change of partners, so that they are noted with the partners that the canaries have had.
-        if let Some(rolled_back) = self.review_failures(trial, inputs) {
+        // Failures come before a change of partners, so that they are noted with the partners that the
+        // canaries have had.
+        if let Some(rolled_back) = self.review_failures(trial, inputs, cache) {
             return rolled_back;
         }
         let has_other_partners = partners.update(trial);
@@ -109,26 +122,31 @@ impl Judge {
         self.workloads = workloads;
         if has_other_partners || has_lost_workload {
             trial.passed = trial.step;
-            self.restart_observation();
+            self.restart_observation(cache);
         }
         if let Some(doubt) = facts.doubt {
             return Outcome::Waiting(doubt.to_owned());
         }
-        self.take_step(trial, inputs)
+        self.take_step(trial, inputs, cache)
     }
 
     /// Returns where the rollout stands if the version is taken from the canaries.
-    fn review_failures(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Option<Outcome> {
+    fn review_failures<'a>(
+        &mut self,
+        trial: &mut Trial,
+        inputs: Inputs<'a>,
+        cache: &mut CohortCache<'a>,
+    ) -> Option<Outcome> {
         let Inputs { facts, partners, .. } = inputs;
-        let cohorts = self.cohorts(trial, inputs);
-        let time = observation_time(&cohorts, partners);
-        self.failures.record(trial, &cohorts, time, facts);
+        let cohorts = self.cohorts(trial, inputs, cache);
+        let time = observation_time(cohorts, partners);
+        self.failures.record(trial, cohorts, time, facts);
         if facts.policy.starts_with_latest {
-            self.failures.end_outdated(trial, &cohorts, time, facts);
+            self.failures.end_outdated(trial, cohorts, time, facts);
             self.failures.retry_with_other_partners(trial, partners, facts);
         }
 
-        let first = failures::counting(trial, &cohorts, facts.policy).next().map(|(_, failure)| failure.reason.clone());
+        let first = failures::counting(trial, cohorts, facts.policy).next().map(|(_, failure)| failure.reason.clone());
         let Some(reason) = first else {
             if trial.rollback.is_some() {
                 trial.resume();
@@ -139,15 +157,15 @@ impl Judge {
             self.failures.rolled_back_at = Some(facts.now);
         }
         trial.rollback = Some(reason.clone());
-        Some(self.failures.outcome(trial, &reason, &cohorts, facts))
+        Some(self.failures.outcome(trial, &reason, cohorts, facts))
     }
 
-    fn take_step(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Outcome {
+    fn take_step<'a>(&mut self, trial: &mut Trial, inputs: Inputs<'a>, cache: &mut CohortCache<'a>) -> Outcome {
         let partners = inputs.partners;
         // The user may have removed steps meanwhile.
         trial.step = trial.step.min(partners.steps().saturating_sub(1));
-        let cohorts = self.cohorts(trial, inputs);
-        if let Some(next) = next_step(trial.step, &cohorts, partners) {
+        let cohorts = self.cohorts(trial, inputs, cache);
+        if let Some(next) = next_step(trial.step, cohorts, partners) {
             trial.passed = next;
             if let Some(partner) = partners.behind(next).map(short_name) {
                 return Outcome::Waiting(format!(
@@ -158,26 +176,42 @@ impl Judge {
                 return Outcome::Stable;
             }
             trial.begin_step(next);
-            self.restart_observation();
-            canaries::widen(trial, &cohorts, partners);
+            canaries::widen(trial, cohorts, partners);
+            self.restart_observation(cache);
         } else {
             trial.passed = trial.passed.min(trial.step);
-            canaries::replenish(trial, &cohorts, partners);
+            canaries::replenish(trial, cohorts, partners);
         }
         // One loss too many fails the version before the next canary gets it.
-        if let Some(rolled_back) = self.review_failures(trial, inputs) {
+        if let Some(rolled_back) = self.review_failures(trial, inputs, cache) {
             return rolled_back;
         }
-        let cohorts = self.cohorts(trial, inputs);
-        Outcome::of_step(trial, &cohorts, observation_time(&cohorts, partners))
+        let cohorts = self.cohorts(trial, inputs, cache);
+        Outcome::of_step(trial, cohorts, observation_time(cohorts, partners))
     }
 
-    fn restart_observation(&mut self) {
+    fn restart_observation(&mut self, cache: &mut CohortCache<'_>) {
         self.health.values_mut().for_each(CanaryHealth::restart_observation);
+        cache.computed_from = None;
+    }
+
+    /// The cohorts for the present state of the trial.
+    fn cohorts<'a, 'c>(
+        &mut self,
+        trial: &mut Trial,
+        inputs: Inputs<'a>,
+        cache: &'c mut CohortCache<'a>,
+    ) -> &'c [Cohort<'a>] {
+        if cache.computed_from.as_ref() != Some(&*trial) {
+            // Copy the trial first: computing may release overdue canaries, and the next phase must then compute again.
+            cache.computed_from = Some(trial.clone());
+            cache.cohorts = self.compute_cohorts(trial, inputs);
+        }
+        &cache.cohorts
     }
 
     /// Groups the pods, and judges those that have the new version.
-    fn cohorts<'a>(&mut self, trial: &mut Trial, inputs: Inputs<'a>) -> Vec<Cohort<'a>> {
+    fn compute_cohorts<'a>(&mut self, trial: &mut Trial, inputs: Inputs<'a>) -> Vec<Cohort<'a>> {
         let mut earlier_health = std::mem::take(&mut self.health);
         let mut cohorts: BTreeMap<Template, Cohort<'a>> = BTreeMap::new();
         for pod in inputs.pods {
@@ -245,7 +279,8 @@ fn next_step(step: usize, cohorts: &[Cohort<'_>], partners: Partners<'_>) -> Opt
     Some((step + 1..partners.steps()).find(adds_canary).unwrap_or(ALL_STEPS))
 }
 
-/// Makes the new version stable. The templates in which it has passed are listed in the same write, since the next change
+/// Makes the new version stable. The templates in which it has passed are listed in the same write, since
+/// the next change
 /// may come before their pods report again.
 fn promote(state: &mut State, pods: &[Pod]) {
     let Some(trial) = state.trial.take() else { return };

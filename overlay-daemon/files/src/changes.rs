@@ -8,8 +8,7 @@ use overlay_client::{Change, TopicFilter, ValueError, Values, Watch};
 use tokio::time::sleep;
 
 use crate::retry::Backoff;
-
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+use crate::timing::LONGEST_WATCH_PAUSE;
 
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -57,7 +56,7 @@ impl Watcher {
 
 impl Changes {
     pub(crate) fn new(values: Values, keys: Vec<TopicFilter>) -> Self {
-        let backoff = Backoff::up_to(LONGEST_PAUSE);
+        let backoff = Backoff::up_to(LONGEST_WATCH_PAUSE);
         let watcher = Watcher { values, keys, watch: None, pause: Duration::ZERO, backoff };
         let results = stream::unfold(watcher, |mut watcher| async move { Some((watcher.next().await, watcher)) });
         Self { results: results.boxed(), was_accepted: false }

@@ -96,7 +96,7 @@ pub fn folder_files(content: &[u8]) -> io::Result<BTreeMap<String, Bytes>> {
 pub(crate) struct Revision {
     pub(crate) version: Version,
     pub(crate) content: ObjectName,
-    /// Whether a rollout is trying it. It may be harmful even if the program accepts it.
+    /// Whether this is the new version of a rollout, which may be harmful even if the program accepts it.
     pub(crate) is_on_trial: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | Part | Does | Command |
 //! | --- | --- | --- |
-//! | [`source`] | makes a key or a prefix equal to an input | `value sync` |
+//! | [`source`] | makes a key or a prefix equal to a file or a folder | `value sync` |
 //! | [`follower`] | keeps a file or a folder equal to a key, and reports what it has applied | `value follow` |
 //! | [`status`] | reads these reports | `value status` |
 //!
@@ -13,6 +13,7 @@
 //!
 //! **This crate is internal:** any version may change it.
 
+mod timing;
 mod log;
 mod blocking;
 mod retry;
@@ -30,7 +31,8 @@ mod simulator;
 
 pub use content::{FOLDER_TYPE, content_name, folder_files, short_name};
 pub use log::{Log, Notice};
-pub use report::{DEFAULT_REPORT_TTL, follower_name, narrow_report_right, report_keys, report_right};
+pub use report::{follower_name, narrow_report_right, report_keys, report_right};
+pub use timing::DEFAULT_REPORT_TTL;
 
 #[cfg(test)]
 mod tests {

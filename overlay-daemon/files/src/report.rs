@@ -1,28 +1,34 @@
-//! The value in which a follower says what it has applied.
+//! The *report*: a value in which a follower says which version it has applied.
+//!
+//! A pipeline must know whether a change has arrived, but it can't reach the pods. So each follower writes a small JSON
+//! value to `APPLICATION/NAME/HASH` under [`REPORT_PREFIX`], and `value status` and the operator read these values. For
+//! example, the pod `web-0` reports that it still has version A of `conf`, and that nginx has refused version B.
+//!
+//! A report expires unless its follower renews it. Followers and readers of different releases run side by side, so
+//! readers must allow for missing and unknown members.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::Duration;
 
 use overlay_client::{ObjectName, REPORT_PREFIX, Topic, TopicFilter, Version, decode_claims};
 use serde::{Deserialize, Serialize};
 
 use crate::content::short_name;
 
-/// For how long a follower counts after its last report.
-pub const DEFAULT_REPORT_TTL: Duration = Duration::from_secs(60);
-/// The version of [`Report`]. Members may be added without a new one.
+/// The format number of [`Report`]. Adding a member does not change the number.
 pub(crate) const FORMAT: u32 = 1;
 /// The application of a follower whose token names none.
 const DEFAULT_APPLICATION: &str = "default";
-/// The longest name of a follower in a report. That of a host is never longer.
+/// The longest follower name in a report's key. A host name always fits.
 const MAX_NAME_BYTES: usize = 63;
-/// Even with the longest key, and with every character escaped, a report then stays within the daemon's 2 KiB.
+/// The limit for a reason. It keeps a report within the daemon's 2 KiB, even with the longest key and every
+/// character escaped.
 const MAX_REASON_BYTES: usize = 400;
-/// So much of a long reason's beginning is kept. The rest is its end, where programs sum up.
+/// The bytes kept from the start of a long reason. The remaining bytes come from the end, where programs sum up.
 const REASON_HEAD_BYTES: usize = 150;
 
+/// The JSON of a report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) format: u32,
@@ -32,27 +38,28 @@ pub(crate) struct Report {
     pub(crate) outcome: ApplyOutcome,
     #[serde(flatten)]
     pub(crate) guidance: Guidance,
-    /// How much its `applied` says about the program. Version 0.4 does not tell.
+    /// How strongly the program confirms an applied version. Followers of release 0.4 omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) answer: Option<Answer>,
-    /// The mesh's time of the follower's first report since the mesh last lost data. That report itself has none.
+    /// When the follower first reported since the mesh last lost data, by the mesh's clock. None in that first report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since_ms: Option<u64>,
 }
 
-/// What a follower tells the operator about its sources.
+/// The part of a report that is meant for the operator: the follower's knowledge of targets and of the
+/// kubelet's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guidance {
-    /// None if it obeys no targets.
+    /// None if the follower's token grants no targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub targets: Option<Targets>,
-    /// The content that its original had at the pod's start. A mount with `subPath` still has that.
+    /// The version in the kubelet's volume at the pod's start. A mount with `subPath` still has that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial: Option<ObjectName>,
     /// The pod's first version, which its init containers have read. None if that is `initial`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first: Option<ObjectName>,
-    /// The version that the pod of an unlisted template has in place of the stable one.
+    /// The version that this pod keeps instead of the stable version. See [`crate::target::TemplateList`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<ObjectName>,
     /// The stable version according to the last target. An operator that has lost its state learns it from here.
@@ -67,34 +74,34 @@ pub struct Guidance {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Targets {
-    /// It has.
+    /// The follower has received a target.
     Heard,
-    /// It has not, so it may have missed a change.
+    /// The follower still waits for a target, so it may have missed a change.
     #[serde(other)]
     Awaited,
 }
 
-/// What a program has said to a version that counts as applied.
+/// How the program has confirmed an applied version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
-    /// It has answered a POST with 2xx.
+    /// The program has answered a POST with 2xx.
     Accepted,
-    /// It has got a signal, or the command that tells it has succeeded. A program can't refuse a signal.
+    /// The signal was sent, or the reload command has succeeded. A program can't refuse a signal.
     Told,
-    /// Nobody has told it, so it could not have refused.
+    /// The follower does not notify the program, so the program had no chance to refuse.
     #[serde(other)]
     Unasked,
 }
 
-/// What a follower has achieved.
+/// The result of a follower's attempts to apply the key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ApplyOutcome {
-    /// The last content that was in place, and that the program has accepted.
+    /// The hash of the last version that was installed, and that the program has accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) applied: Option<ObjectName>,
-    /// The version of the key for which that content was in place and intact. It is empty if there is none, and only the
-    /// reports of version 0.4 lack it.
+    /// The [`Version`] of the write for which those files were in place and intact. Empty if there is no such write.
+    /// None only in reports of release 0.4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) applied_version: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -104,7 +111,8 @@ pub(crate) struct ApplyOutcome {
 /// Why a follower has not applied a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Problem {
-    /// The value's version. Content that is set again gets another attempt, so an old refusal must not count for it.
+    /// The [`Version`] of the write. Files that are set again get another attempt, so an old refusal must
+    /// not count for them.
     pub(crate) version: String,
     pub(crate) kind: ProblemKind,
     pub(crate) reason: String,
@@ -113,6 +121,7 @@ pub(crate) struct Problem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ProblemKind {
+    /// The version is bad, or the volume can't store it. A wait fails.
     Refused,
     /// The follower expects the problem to pass.
     #[serde(other)]
@@ -120,13 +129,14 @@ pub(crate) enum ProblemKind {
 }
 
 impl Problem {
+    /// Whether this problem is a refusal of exactly this write.
     pub(crate) fn refuses(&self, version: Version) -> bool {
         self.kind == ProblemKind::Refused && self.version == version.to_string()
     }
 }
 
 impl Report {
-    /// None if the content is no report. Of a later format, only the key is read.
+    /// Parses a report, or returns None for any other value. If the format is unknown, only the key is read.
     pub(crate) fn decode(content: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         struct Head {
@@ -141,20 +151,21 @@ impl Report {
     }
 }
 
-/// Makes one short line of a reason.
+/// Turns a reason into one line, and cuts out the middle if the line is too long.
 pub(crate) fn shorten(reason: &str) -> String {
     let words = reason.split(|it: char| it.is_whitespace() || it.is_control()).filter(|word| !word.is_empty());
     let line = words.collect::<Vec<_>>().join(" ");
     if line.len() <= MAX_REASON_BYTES {
         return line;
     }
+    // Both cuts move to the nearest character boundary that keeps the line within the limit.
     let tail_start = line.len() - (MAX_REASON_BYTES - REASON_HEAD_BYTES);
     let head = (0..=REASON_HEAD_BYTES).rev().find_map(|end| line.get(..end)).unwrap_or_default();
     let tail = (tail_start..line.len()).find_map(|start| line.get(start..)).unwrap_or_default();
     format!("{head} … {tail}")
 }
 
-/// All reports. Whoever asks for a status needs the right to read them.
+/// The filter that matches all reports. A status needs permission to read it.
 #[must_use]
 pub fn report_keys() -> String {
     format!("{REPORT_PREFIX}*")
@@ -166,19 +177,23 @@ pub fn report_right(application: &str) -> String {
     format!("{REPORT_PREFIX}{application}/*")
 }
 
-/// The same for an application such as `billing`, whose [`report_right`] would include that of `billing/audit`. No name has
-/// an empty segment. Followers of every version take their prefix from the token, and readers drop the extra slash.
+/// Like [`report_right`], for an application whose name is a prefix of another application's name.
+///
+/// `billing/*` would let `billing` write the reports of `billing/audit`. `billing//*` does not, since no name has an
+/// empty segment. Followers of every release take their prefix from the token, and readers drop the extra slash.
 #[must_use]
 pub fn narrow_report_right(application: &str) -> String {
     format!("{REPORT_PREFIX}{application}//*")
 }
 
-/// Whether a report's author has moved on to a [`narrow_report_right`]. The report is then left over from its previous token.
+/// Whether a report's author has moved on to a [`narrow_report_right`]. The report is then left over from
+/// its previous token.
 pub(crate) fn is_superseded<T>(report_key: &str, reports: &BTreeMap<String, T>) -> bool {
     let Some(Author { application, name }) = Author::of_report_key(report_key) else { return false };
-    let narrow = format!("{REPORT_PREFIX}{application}//{name}/");
-    let next = reports.range(narrow.clone()..).next();
-    !report_key.starts_with(&narrow) && next.is_some_and(|(key, _)| key.starts_with(&narrow))
+    let narrow_prefix = format!("{REPORT_PREFIX}{application}//{name}/");
+    let next_report = reports.range(narrow_prefix.clone()..).next();
+    let has_narrow_report = next_report.is_some_and(|(key, _)| key.starts_with(&narrow_prefix));
+    has_narrow_report && !report_key.starts_with(&narrow_prefix)
 }
 
 /// The name under which a follower reports. A pod's name may be too long for a key, so a long one ends with its hash.
@@ -204,7 +219,7 @@ pub(crate) fn application_of(token: &[u8]) -> String {
     named.unwrap_or(DEFAULT_APPLICATION).to_owned()
 }
 
-/// Who has written a report.
+/// The follower that has written a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Author<'a> {
     pub(crate) application: &'a str,
@@ -212,13 +227,14 @@ pub(crate) struct Author<'a> {
 }
 
 impl<'a> Author<'a> {
-    /// The key of its report. A follower that restarts gets the same one, and one with another key or path does not.
+    /// The key of the report about `key` at `path`. It survives a restart, and differs for each followed key and path.
     pub(crate) fn report_key(self, key: &Topic, path: &Path) -> Option<Topic> {
         let subject = [key.as_str().as_bytes(), path.as_os_str().as_bytes()].join(&0);
         let suffix = short_name(ObjectName::of(&subject));
         format!("{REPORT_PREFIX}{}/{}/{suffix}", self.application, self.name).parse().ok()
     }
 
+    /// Reads the author from a key that [`Self::report_key`] has built.
     pub(crate) fn of_report_key(report_key: &'a str) -> Option<Self> {
         let (author, _suffix) = report_key.strip_prefix(REPORT_PREFIX)?.rsplit_once('/')?;
         let (application, name) = author.rsplit_once('/')?;

@@ -1,31 +1,31 @@
-//! The value in which the operator tells followers which content of a ConfigMap they should have.
+//! The *target*: a value in which the operator tells followers which version of a ConfigMap they should have.
 //!
-//! A key may be stale while no operator runs, and the kubelet's volume lags behind. Their times can't be compared. So the
-//! operator keeps writing a *target*, each time after it has asked the API server. A follower that hears none trusts the kubelet.
+//! A pod gets its ConfigMap from a key of the mesh, and from the kubelet's volume. The key goes stale while no operator
+//! runs, and the volume lags. If the key has version A and the volume has B, no timestamp says which is newer.
+//!
+//! So the operator asks the API server and writes a target at least every [`RENEWAL_INTERVAL`]. A follower that gets no
+//! target for [`LAPSE`] trusts the kubelet. During a rollout, the target also names the new version and its canaries.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use overlay_client::{ObjectName, Topic, TopicFilter, decode_claims};
 use serde::{Deserialize, Serialize};
 
-/// The keys of all targets and candidates begin with this.
-pub const PREFIX: &str = ".overlay/targets/";
-/// The operator writes each target at least this often.
-pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
-/// A target is in force for this long. By then, the kubelet has caught up with it, since it syncs every 60 to 90 s.
-pub const LAPSE: Duration = Duration::from_secs(120);
-/// The version of [`Target`]. Members may be added without a new one.
-const FORMAT: u32 = 1;
+pub use crate::timing::{LAPSE, RENEWAL_INTERVAL};
 
-/// The keys that accompany the key of a ConfigMap. They have its hash, since the key itself may have the maximum length.
+/// The format number of [`Target`]. Adding a member does not change the number.
+const FORMAT: u32 = 1;
+const TARGET_PREFIX: &str = ".overlay/targets/";
+
+/// The two keys that accompany a ConfigMap's key. They are named after its hash, since that key may already have the
+/// maximum length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetKeys {
-    /// It has the [`Target`].
+    /// The key of the [`Target`].
     pub target: Topic,
-    /// With a rollout, it has the ConfigMap's content, while the key itself has the stable one.
+    /// The key from which canaries get the user's ConfigMap, while the followed key has the stable version.
     pub new_version: Topic,
-    /// The prefix of both.
+    /// The filter that matches both keys.
     pub both: TopicFilter,
 }
 
@@ -33,7 +33,7 @@ impl TargetKeys {
     /// The keys that accompany `key`. None does not occur in practice.
     #[must_use]
     pub fn of(key: &str) -> Option<Self> {
-        let target = format!("{PREFIX}{:012x}", short_hash(key));
+        let target = format!("{TARGET_PREFIX}{:012x}", short_hash(key));
         Some(Self {
             new_version: format!("{target}/candidate").parse().ok()?,
             both: format!("{target}*").parse().ok()?,
@@ -51,7 +51,7 @@ impl TargetKeys {
     }
 }
 
-/// Identifies a follower in a target, where a thousand names would take too much room.
+/// A hash of a follower's name. A target may list a thousand canaries, whose names would be too large.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FollowerId(u64);
 
@@ -77,10 +77,14 @@ impl TemplateHash {
 
 /// With `newTemplates: Latest`, the pod templates whose pods start with the stable version.
 ///
+/// A release may change an image and its configuration together. So the pods of a new, *unlisted* template start with
+/// the *latest* version, which is the user's ConfigMap.
+///
 /// Pods mount the list as a ConfigMap, so a follower chooses its first version without the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateList {
-    /// A missing optional volume looks like an empty ConfigMap. This hash tells the two apart.
+    /// The hash of the stable version. It tells an empty ConfigMap from a missing optional volume, which
+    /// looks the same.
     pub(crate) stable: ObjectName,
     pub(crate) listed: BTreeSet<TemplateHash>,
 }
@@ -90,17 +94,18 @@ impl TemplateList {
     pub const FILE: &str = "templates.json";
 }
 
-/// It has 48 bits, which every reader of JSON represents exactly.
+/// A hash of 48 bits, which every JSON parser represents exactly.
 pub(crate) fn short_hash(text: &str) -> u64 {
     ObjectName::of(text.as_bytes()).0.iter().take(6).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
-/// What the followers of a key should have.
+/// The versions that the followers of a key should have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     format: u32,
+    /// The hash of the stable version.
     pub(crate) content: ObjectName,
-    /// The ConfigMap that has this content.
+    /// The name of the ConfigMap that has the stable version.
     #[serde(rename = "original")]
     pub(crate) config_map: String,
     #[serde(rename = "candidate", default, skip_serializing_if = "Option::is_none")]
@@ -116,7 +121,7 @@ pub struct Target {
     pub(crate) new_templates: Option<NewTemplates>,
 }
 
-/// What a target says to the pods of unlisted templates.
+/// The part of a target for the pods of unlisted templates. See [`TemplateList`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NewTemplates {
     pub(crate) listed: BTreeSet<TemplateHash>,
@@ -125,7 +130,7 @@ pub(crate) struct NewTemplates {
     pub(crate) starting: BTreeSet<FollowerId>,
 }
 
-/// A content that only some followers should have.
+/// The version that a rollout is trying, and the followers that should have it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NewVersion {
     pub(crate) content: ObjectName,
@@ -134,7 +139,7 @@ pub(crate) struct NewVersion {
 }
 
 impl Target {
-    /// All followers should have this content, which is that of the ConfigMap `config_map`.
+    /// A target that gives all followers the version `content`, which is in the ConfigMap named `config_map`.
     #[must_use]
     pub fn new(content: ObjectName, config_map: &str) -> Self {
         Self {
@@ -154,11 +159,13 @@ impl Target {
         Self { immutable, ..self }
     }
 
-    /// None if the content is no target, or has a later format. That counts as silence.
+    /// Parses a target. None for an invalid value or an unknown format, which a follower treats as if no
+    /// target had come.
     pub(crate) fn decode(content: &[u8]) -> Option<Self> {
         serde_json::from_slice(content).ok().filter(|target: &Self| target.format == FORMAT)
     }
 
+    /// The new version, if this follower is a canary.
     pub(crate) fn new_version_for(&self, follower: FollowerId) -> Option<ObjectName> {
         let new_version = self.new_version.as_ref()?;
         new_version.canaries.contains(&follower).then_some(new_version.content)

@@ -1,4 +1,8 @@
-//! The words in which the applier and the store talk: what is to be done, and what is on the disk afterwards.
+//! The interface between the applier, which decides, and the store, which owns the disk.
+//!
+//! The applier performs no I/O, so that a simulator can run it. It returns an [`Action`], such as "install version B".
+//! The store then describes the disk as [`Stored`]: "B is in place, the program has not accepted B yet, and there is a
+//! fallback". The *fallback* is the saved version that a rollback restores.
 
 use overlay_client::{ObjectName, Version};
 use serde::{Deserialize, Serialize};
@@ -8,9 +12,9 @@ use crate::content::Revision;
 /// One step of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Download the value as the candidate, and run the check.
+    /// Download the version into the staging folder, and run the user's check.
     Fetch(Revision),
-    /// Tell the program of the content that is in place.
+    /// Notify the program of the version that is in place.
     Tell(ObjectName),
     Disk(DiskAction),
 }
@@ -18,20 +22,21 @@ pub(crate) enum Action {
 /// A step that needs only the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskAction {
-    /// See whether the files are intact, and record the wanted version.
+    /// Check whether the files are intact, and record the wanted revision.
     Inspect(Option<Revision>),
-    /// Put the candidate in place.
+    /// Put the staged version in place.
     Install(Revision),
-    /// Record that the program has accepted what is in place.
+    /// Record that the program has accepted the version in place.
     Confirm,
-    /// Put the last good version back.
+    /// Restore the fallback.
     RollBack,
-    /// Remove what nobody needs any more.
+    /// Remove the staging folder and unused versions.
     Tidy,
 }
 
 impl Action {
-    /// Whether the program may be judging this follower's files. Followers of one program take turns for these steps.
+    /// Whether this action changes the program's files or notifies the program. Followers of one program
+    /// take turns for these actions.
     pub(super) fn needs_turn(self) -> bool {
         matches!(self, Self::Tell(_) | Self::Disk(DiskAction::Install(_) | DiskAction::RollBack))
     }
@@ -41,38 +46,40 @@ impl Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InPlace {
     pub(crate) content: ObjectName,
-    /// Whether the program has accepted it, or there is none to ask.
+    /// Whether the program has accepted this version. Always true if the follower notifies no program.
     pub(crate) is_accepted: bool,
-    /// Whether there is another version to go back to.
+    /// Whether a different version is saved as the fallback.
     pub(crate) has_fallback: bool,
-    /// Whether it is itself the version to go back to, since the program has accepted it before.
+    /// Whether this version is itself the fallback.
     pub(crate) is_fallback: bool,
-    /// Whether a rollout has brought it, and has not made it stable.
+    /// Whether the pod got this version as a canary, and the rollout has not made the version stable.
     pub(crate) is_on_trial: bool,
 }
 
-/// What a store has.
+/// The state of a path on the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stored {
+    /// None if the path has no version, or its files are damaged.
     pub(crate) in_place: Option<InPlace>,
-    /// The path is a file with a content that no follower has put there. Only `--once` makes do with it.
+    /// Whether the path is a single file that somebody else has changed. Only `--once` makes do with such a file.
     pub(crate) has_edited_file: bool,
-    /// The last version of the key that a follower of this path has believed.
+    /// The key version of the last write that a follower of this path has believed.
     pub(crate) newest: Option<Version>,
-    pub(crate) origin: Origin,
+    pub(crate) selector_state: SelectorState,
 }
 
-/// What the `VersionSelector` needs to know after a restart of the follower. `Guidance` describes the versions.
+/// The part of the `VersionSelector` that survives a restart. The five versions are reported to the operator, and
+/// [`crate::report::Guidance`] describes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Origin {
+pub(crate) struct SelectorState {
     pub(crate) initial: Option<ObjectName>,
     pub(crate) first: Option<ObjectName>,
     pub(crate) pinned: Option<ObjectName>,
     pub(crate) stable: Option<ObjectName>,
     pub(crate) failed: Option<ObjectName>,
-    /// Whether the last target has named another ConfigMap than that of the kubelet's volume.
+    /// Whether the last target has named a different ConfigMap from the one that the kubelet mounts.
     pub(crate) is_superseded: bool,
-    /// Whether any target has called that ConfigMap immutable. The kubelet has then stopped watching it for good.
+    /// Whether any target has called the mounted ConfigMap immutable. The kubelet then never updates the volume again.
     pub(crate) is_frozen: bool,
 }

@@ -1,10 +1,7 @@
-//! Decides what a follower does next, and what it reports.
+//! Decides the next action of one follower. Performs no I/O, and times are durations since the follower began.
 //!
-//! A state machine without files, sockets or clocks. Times are durations since the follower began. Call
-//! [`Applier::handle_watch`], carry out [`Applier::poll_action`], and pass the result to [`Applier::handle_done`]. If there
-//! is no action, wait for the watch or until [`Applier::poll_timeout`].
-//!
-//! Actions come in *rounds*. A round runs to its end, so a key that changes quickly can't starve the program:
+//! A key may change faster than the program reloads. If each write restarted the work, the program would never get a
+//! version. So actions come in *rounds*, and a round runs to its end before the next download begins:
 //!
 //! ```text
 //! Fetch ──▶ Install ──▶ Tell ──▶ Confirm ──▶ Tidy
@@ -12,148 +9,99 @@
 //!               refused ▼  │
 //!                     RollBack
 //! ```
+//!
+//! This file decides when a round begins. `round` has the steps within a round.
+
+mod attempts;
+mod path_state;
+mod reporting;
+mod round;
 
 use std::time::Duration;
 
 use overlay_client::{ObjectName, Version};
 
-use super::action::{Action, DiskAction, InPlace, Stored};
-use super::failure::Failure;
+use super::action::{Action, DiskAction, Stored};
 use super::freshness::{Currency, Known, Watched};
 use crate::content::Revision;
-use crate::report::{ApplyOutcome, Problem, ProblemKind, shorten};
-use crate::retry::Retry;
+use crate::report::ApplyOutcome;
+use attempts::Attempts;
+use path_state::PathState;
+use reporting::Reporting;
 
-const LONGEST_FETCH_PAUSE: Duration = Duration::from_secs(15);
-const LONGEST_TELL_PAUSE: Duration = Duration::from_secs(5);
-/// The pause between two inspections of the files.
-const INSPECTION_INTERVAL: Duration = Duration::from_secs(5);
-/// A program may start with its follower, or only once it has files. For this long after either, it can't refuse them.
-const STARTUP_GRACE: Duration = Duration::from_secs(10);
-/// The daemon of a download may be a moment behind that of the watch, or ahead. For this long, a failure is no news.
-const SPREADING_TIME: Duration = Duration::from_secs(1);
-/// Files are restored so many times in a row. After that, the reload itself is probably what changes them.
-const MAX_RESTORES: u32 = 5;
-/// That count begins anew after this long without damage.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+pub(crate) use reporting::Setback;
 
-const DAMAGED: &str = "the files were changed or deleted";
-const KEEPS_CHANGING: &str = "something keeps changing the files: stop that, and then set the key again";
-
-/// Why a content is not applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Setback {
-    pub(crate) content: ObjectName,
-    pub(crate) kind: ProblemKind,
-    pub(crate) reason: String,
-}
-
-/// How far a follower has come. A run for one version ends by this.
+/// Whether a run with `--once` can end, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Completion {
     Working,
-    /// The path has the key's content. If the mesh can't tell what that is, it has the files of an earlier run.
+    /// The path has the key's version. Or the mesh has no usable value, and the path has the files of an earlier run.
     HasFiles,
     /// There are no files, and a current daemon has no value.
     NoValue,
     Refused(ObjectName),
 }
 
-/// The value that should be in place, and the attempts at it. Each version of the key begins anew.
-#[derive(Debug)]
-struct Wanted {
-    revision: Revision,
-    since: Duration,
-    fetch: Retry,
-    /// How often the program has refused it.
-    refusals: u32,
-    /// How often in a row the files were damaged.
-    damages: u32,
-}
-
-/// What the applier knows about the path.
-#[derive(Debug)]
-struct Files {
-    in_place: Option<InPlace>,
-    /// See [`Stored::has_edited_file`].
-    has_edited_file: bool,
-    /// Whether the program had accepted the files that they have replaced.
-    has_accepted_predecessor: bool,
-    since: Duration,
-    /// The version of the key for which they were installed or last inspected, if it has their content.
-    version: Option<Version>,
-    grace_until: Duration,
-    tell: Retry,
-    inspect_at: Duration,
-}
-
 /// The state machine of one follower.
+///
+/// Call [`Self::handle_watch`], carry out [`Self::poll_action`], and pass the result to [`Self::handle_done`]. If there
+/// is no action, wait for the watch or until [`Self::poll_timeout`].
 #[derive(Debug)]
 pub(crate) struct Applier {
     watched: Watched,
+    /// The key version of the last write that was believed, perhaps by an earlier run. See `freshness`.
     newest: Option<Version>,
-    wanted: Option<Wanted>,
-    files: Files,
+    /// The revision that should be in place. None while the watch has no value that is believed.
+    wanted: Option<Attempts>,
+    files: PathState,
     /// The next action of the round that is under way.
     next: Option<Action>,
     /// The program's refusal in this round. It is reported at the end, when the good version is in use again.
     refusal: Option<Setback>,
-    outcome: ApplyOutcome,
-    /// The latest setback that the log has not got yet.
-    warning: Option<Setback>,
+    reporting: Reporting,
     seed: u64,
 }
 
 impl Applier {
-    /// Begins with what an earlier run has left. The seed spreads the retries of many followers.
+    /// Starts from the state that an earlier run has left. The seed spreads the retries of many followers.
     pub(crate) fn new(stored: Stored, seed: u64) -> Self {
-        let files = Files {
-            in_place: stored.in_place,
-            has_edited_file: stored.has_edited_file,
-            has_accepted_predecessor: false,
-            since: Duration::ZERO,
-            version: None,
-            grace_until: STARTUP_GRACE,
-            tell: Retry::new(LONGEST_TELL_PAUSE, seed),
-            inspect_at: INSPECTION_INTERVAL,
-        };
-        let mut applier = Self {
+        let files = PathState::new(stored, seed);
+        let mut reporting = Reporting::default();
+        reporting.update(&files, stored.newest);
+        Self {
             watched: Watched::default(),
             newest: stored.newest,
             wanted: None,
             files,
             next: None,
             refusal: None,
-            outcome: ApplyOutcome::default(),
-            warning: None,
+            reporting,
             seed,
-        };
-        applier.update_outcome();
-        applier
+        }
     }
 
-    /// Takes what the watch shows now. Call it before each poll, and not while an action is under way.
+    /// Updates the wanted revision. Call it before each poll, but not while an action is under way.
     pub(crate) fn handle_watch(&mut self, watched: Watched, now: Duration) {
         self.watched = watched;
         let is_believed = self.believed_from().is_some_and(|time| time <= now);
-        let believed = watched.value.filter(|_| is_believed);
+        let believed = if is_believed { watched.value } else { None };
         if believed == self.wanted_revision() {
             return;
         }
         self.wanted = None;
         let Some(revision) = believed else { return };
-        let fetch = Retry::new(LONGEST_FETCH_PAUSE, self.seed);
-        self.wanted = Some(Wanted { revision, since: now, fetch, refusals: 0, damages: 0 });
+        self.wanted = Some(Attempts::new(revision, now, self.seed));
         self.newest = Some(revision.version);
+        // The path may already have these files. An inspection then records the new write without a download.
         self.files.inspect_at = now;
 
-        // A change that was taken back during its download does not come into place.
-        if self.has(revision.content) && matches!(self.next, Some(Action::Disk(DiskAction::Install(_)))) {
+        // Don't install a change that was reverted during its download.
+        if self.files.has(revision.content) && matches!(self.next, Some(Action::Disk(DiskAction::Install(_)))) {
             self.next = Some(Action::Disk(DiskAction::Tidy));
         }
     }
 
-    /// What is to be done now.
+    /// The action that is due now.
     pub(crate) fn poll_action(&self, now: Duration) -> Option<Action> {
         let is_due = |time: Option<Duration>| time.is_some_and(|time| time <= now);
         if self.next.is_some() {
@@ -161,83 +109,33 @@ impl Applier {
         } else if is_due(self.fetch_at()) {
             self.wanted_revision().map(Action::Fetch)
         } else if is_due(self.tell_at()) || self.files.inspect_at <= now {
+            // A repeated notification begins with an inspection, so that the program is not asked to load
+            // damaged files.
             Some(Action::Disk(DiskAction::Inspect(self.wanted_revision())))
         } else {
             None
         }
     }
 
-    /// When there is something to do, if the watch stays as it is.
+    /// When the next action is due, if the watch stays as it is.
     pub(crate) fn poll_timeout(&self) -> Duration {
-        let believed_from = self.believed_from().filter(|_| self.wanted.is_none());
+        let believed_from = if self.wanted.is_none() { self.believed_from() } else { None };
         [self.fetch_at(), self.tell_at(), believed_from].into_iter().flatten().fold(self.files.inspect_at, Ord::min)
     }
 
-    /// Takes the result of an action, and what is in place after it.
-    pub(crate) fn handle_done(
-        &mut self,
-        action: Action,
-        result: Result<(), Failure>,
-        in_place: Option<InPlace>,
-        now: Duration,
-    ) {
-        let before = std::mem::replace(&mut self.files.in_place, in_place);
-        if let (Some(lost), None) = (before, in_place) {
-            self.handle_damage(lost.content, now);
-        }
-        let tidy = Some(Action::Disk(DiskAction::Tidy));
-        self.next = match (action, result) {
-            (Action::Fetch(revision), Ok(())) => Some(Action::Disk(DiskAction::Install(revision))),
-            (Action::Disk(DiskAction::Install(revision)), Ok(())) => {
-                self.files.has_accepted_predecessor = before.is_some_and(|before| before.is_accepted);
-                self.handle_switch(Some(revision.version), now)
-            }
-            (Action::Fetch(revision) | Action::Disk(DiskAction::Install(revision)), Err(failure)) => {
-                self.handle_not_installed(revision, &failure, now);
-                if self.is_stuck_on_trial(now) { Some(Action::Disk(DiskAction::RollBack)) } else { tidy }
-            }
-            (Action::Tell(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
-            (Action::Tell(content), Err(failure)) => Some(self.handle_not_accepted(content, &failure, now)),
-            (Action::Disk(DiskAction::RollBack), Ok(())) => self.handle_rolled_back(now),
-            (Action::Disk(DiskAction::RollBack), Err(failure)) => {
-                if let Some(refusal) = &mut self.refusal {
-                    refusal.reason += &format!(". The last good version cannot be put back: {failure}");
-                }
-                tidy
-            }
-            (Action::Disk(DiskAction::Inspect(_)), _) if self.needs_fallback(before) => {
-                Some(Action::Disk(DiskAction::RollBack))
-            }
-            (Action::Disk(DiskAction::Inspect(revision)), _) => self.handle_inspected(revision, now),
-            // If the record can't be written, a restart only tells the program once more.
-            (Action::Disk(DiskAction::Confirm), _) => tidy,
-            // If something stays, the next version says so.
-            (Action::Disk(DiskAction::Tidy), _) => None,
-        };
-        if self.next == tidy
-            && let Some(refusal) = self.refusal.take()
-        {
-            self.note(refusal);
-        }
-        self.update_outcome();
-    }
-
-    /// Reports that the program takes its time over [`Action::Tell`]. That is no warning.
+    /// Reports that the program is slow to answer [`Action::Tell`]. Nothing is logged.
     pub(crate) fn handle_slow_answer(&mut self) {
-        let Some(version) = self.files.version.map(|version| version.to_string()) else { return };
-        if self.outcome.problem.as_ref().is_none_or(|known| known.version != version) {
-            let reason = "the program has not answered yet".to_owned();
-            self.outcome.problem = Some(Problem { version, kind: ProblemKind::Pending, reason });
+        if let Some(version) = self.files.version {
+            self.reporting.handle_slow_answer(version);
         }
     }
 
-    /// Whether the program has refused the wanted version, which gets no further attempt by itself.
+    /// Whether the program has refused the wanted version, and the applier plans no further attempt.
     pub(super) fn is_refused(&self) -> bool {
-        let has_given_up = |wanted: &Wanted| wanted.refusals > 0 && wanted.fetch.due().is_none();
-        self.next.is_none() && self.wanted.as_ref().is_some_and(|it| has_given_up(it) && it.damages <= MAX_RESTORES)
+        self.next.is_none() && self.wanted.as_ref().is_some_and(|wanted| wanted.refusals > 0 && wanted.is_refused())
     }
 
-    /// Gives a version that the program has refused another attempt.
+    /// Makes another attempt at a version that the program has refused.
     pub(super) fn retry_refused(&mut self) {
         if self.is_refused()
             && let Some(wanted) = &mut self.wanted
@@ -250,17 +148,17 @@ impl Applier {
         self.files.in_place.is_some()
     }
 
-    /// What the follower has to report.
+    /// The outcome for the follower's report.
     pub(crate) fn outcome(&self) -> &ApplyOutcome {
-        &self.outcome
+        self.reporting.outcome()
     }
 
-    /// What the last action has given the log to say.
+    /// Takes the latest setback that has not been logged yet.
     pub(crate) fn take_warning(&mut self) -> Option<Setback> {
-        self.warning.take()
+        self.reporting.take_warning()
     }
 
-    /// Whether the watch shows a value that is older than one which this path has seen.
+    /// Whether the watch shows an older write than this path has already seen.
     pub(crate) fn is_ahead_of_watch(&self) -> bool {
         self.watched.value.is_some_and(|value| Some(value.version) < self.newest)
     }
@@ -272,19 +170,21 @@ impl Applier {
         let Some(Revision { version, content, .. }) = self.wanted_revision() else {
             return self.completion_without_value();
         };
-        match &self.outcome.problem {
+        match &self.outcome().problem {
             Some(problem) if problem.refuses(version) => Completion::Refused(content),
-            _ if self.applied_version() == Some(version) => Completion::HasFiles,
+            _ if self.files.applied_version() == Some(version) => Completion::HasFiles,
             _ => Completion::Working,
         }
     }
 
     fn completion_without_value(&self) -> Completion {
-        let is_yet_to_be_told = self.tell_at() == Some(Duration::ZERO);
+        let will_believe_value = self.believed_from().is_some();
+        // Only the first attempt is due at time zero.
+        let awaits_first_notification = self.tell_at() == Some(Duration::ZERO);
         match self.watched.currency {
             Currency::Awaited => Completion::Working,
-            _ if self.believed_from().is_some() || is_yet_to_be_told => Completion::Working,
-            _ if self.files.in_place.is_some() || self.files.has_edited_file => Completion::HasFiles,
+            _ if will_believe_value || awaits_first_notification => Completion::Working,
+            _ if self.has_files() || self.files.has_edited_file => Completion::HasFiles,
             Currency::CurrentSince(_) => Completion::NoValue,
             Currency::Doubtful => Completion::Working,
         }
@@ -294,170 +194,35 @@ impl Applier {
         self.wanted.as_ref().map(|wanted| wanted.revision)
     }
 
-    fn wanted_with(&mut self, content: ObjectName) -> Option<&mut Wanted> {
-        self.wanted.as_mut().filter(|wanted| wanted.revision.content == content)
-    }
-
-    fn has(&self, content: ObjectName) -> bool {
-        self.files.in_place.is_some_and(|in_place| in_place.content == content)
-    }
-
-    fn awaits_answer(&self) -> bool {
-        self.files.in_place.is_some_and(|in_place| !in_place.is_accepted)
-    }
-
-    fn applied_version(&self) -> Option<Version> {
-        self.files.version.filter(|_| !self.awaits_answer())
-    }
-
+    /// The time from which the watch's value is believed. None if there is no value, or it may be stale.
     fn believed_from(&self) -> Option<Duration> {
+        let value = self.watched.value?;
         let known = match self.newest {
             Some(version) => Known::Version(version),
-            None if self.files.in_place.is_none() || self.has(self.watched.value?.content) => Known::Nothing,
+            None if !self.has_files() || self.files.has(value.content) => Known::Nothing,
             None => Known::UndatedFiles,
         };
         self.watched.believed_from(known)
     }
 
+    /// When the next download is due.
     fn fetch_at(&self) -> Option<Duration> {
-        let wanted = self.wanted.as_ref().filter(|wanted| !self.has(wanted.revision.content))?;
+        let wanted = self.wanted.as_ref().filter(|wanted| !self.files.has(wanted.revision.content))?;
         let due = wanted.fetch.due()?;
-        match self.files.in_place.filter(|in_place| wanted.refusals > 0 && !in_place.is_accepted) {
-            None => Some(due),
-            // A second attempt waits until the program is back. With files that it has never run, that may not happen.
-            Some(in_place) if in_place.is_fallback => None,
-            Some(_) => Some(due.max(self.files.grace_until)),
+        if wanted.refusals == 0 || !self.files.awaits_answer() {
+            return Some(due);
         }
+        // After a rollback, a retry waits until the program accepts the restored files. If the program has never run
+        // those files, that may not happen, so the retry waits only for the grace period.
+        let has_run_restored_files = self.files.in_place.is_some_and(|in_place| in_place.is_fallback);
+        if has_run_restored_files { None } else { Some(due.max(self.files.grace_until)) }
     }
 
-    /// The files of an earlier run may be what has ended it. So the watch gets its chance to replace them first.
+    /// When the next notification is due.
     fn tell_at(&self) -> Option<Duration> {
-        self.files.tell.due().filter(|_| self.awaits_answer() && self.watched.currency != Currency::Awaited)
-    }
-
-    /// Whether damaged files must come from the fallback, because the key has a version that is refused.
-    fn needs_fallback(&self, before: Option<InPlace>) -> bool {
-        let is_lost = self.files.in_place.is_none() && before.is_some_and(|it| it.is_accepted && it.is_fallback);
-        is_lost && self.wanted.as_ref().is_some_and(|it| it.fetch.due().is_none() && it.damages <= MAX_RESTORES)
-    }
-
-    /// Whether a withdrawn candidate must make way for the fallback, because the stable content can't be fetched.
-    fn is_stuck_on_trial(&self, now: Duration) -> bool {
-        let is_overdue = |wanted: &Wanted| !wanted.revision.is_on_trial && now >= wanted.since + SPREADING_TIME;
-        self.files.in_place.is_some_and(|it| it.is_on_trial && it.has_fallback)
-            && self.wanted.as_ref().is_some_and(is_overdue)
-    }
-
-    /// Other files are in place, so the program is told.
-    fn handle_switch(&mut self, version: Option<Version>, now: Duration) -> Option<Action> {
-        let in_place = self.files.in_place?;
-        self.files.since = now;
-        self.files.version = version;
-        self.files.grace_until = if in_place.has_fallback { now } else { now + STARTUP_GRACE };
-        self.files.tell.reset();
-        Some(Action::Tell(in_place.content))
-    }
-
-    fn handle_inspected(&mut self, revision: Option<Revision>, now: Duration) -> Option<Action> {
-        self.files.inspect_at = now + INSPECTION_INTERVAL;
-        let content = self.files.in_place?.content;
-        if let Some(revision) = revision.filter(|revision| revision.content == content) {
-            self.files.version = Some(revision.version);
-        }
-        (self.tell_at()? <= now).then_some(Action::Tell(content))
-    }
-
-    fn handle_damage(&mut self, content: ObjectName, now: Duration) {
-        self.files.version = None;
-        self.outcome.applied = None;
-        let was_stable = now >= self.files.since + STABLE_AFTER;
-        let mut setback = Setback { content, kind: ProblemKind::Pending, reason: DAMAGED.to_owned() };
-        if let Some(wanted) = &mut self.wanted {
-            wanted.damages = if was_stable { 1 } else { wanted.damages + 1 };
-            if wanted.damages > MAX_RESTORES && wanted.revision.content == content {
-                wanted.fetch.give_up();
-                setback = Setback { content, kind: ProblemKind::Refused, reason: KEEPS_CHANGING.to_owned() };
-            }
-        }
-        self.note(setback);
-    }
-
-    fn handle_not_installed(&mut self, revision: Revision, failure: &Failure, now: Duration) {
-        let Some(wanted) = self.wanted_with(revision.content) else { return };
-        match failure {
-            Failure::Refused(_) => wanted.fetch.give_up(),
-            Failure::Volume(_) | Failure::NotReady(_) => wanted.fetch.postpone(now),
-        }
-        let kind = match failure {
-            Failure::Refused(_) | Failure::Volume(_) => ProblemKind::Refused,
-            Failure::NotReady(_) if now < wanted.since + SPREADING_TIME => return,
-            Failure::NotReady(_) => ProblemKind::Pending,
-        };
-        self.note(Setback { content: revision.content, kind, reason: failure.to_string() });
-    }
-
-    fn handle_not_accepted(&mut self, content: ObjectName, failure: &Failure, now: Duration) -> Action {
-        self.files.tell.postpone(now);
-        let is_verdict = !matches!(failure, Failure::NotReady(_)) && now >= self.files.grace_until;
-        let kind = if is_verdict { ProblemKind::Refused } else { ProblemKind::Pending };
-        let setback = Setback { content, kind, reason: failure.to_string() };
-        if self.refusal.is_some() {
-            self.doubt_refusal(now);
-        } else if is_verdict && self.files.in_place.is_some_and(|in_place| in_place.has_fallback) {
-            self.refusal = Some(setback);
-            return Action::Disk(DiskAction::RollBack);
-        } else {
-            self.note(setback);
-        }
-        Action::Disk(DiskAction::Tidy)
-    }
-
-    /// The program is told again, since it may have taken a part of the refused version, or have stopped because of it.
-    fn handle_rolled_back(&mut self, now: Duration) -> Option<Action> {
-        if let Some(wanted) = self.refused_wanted() {
-            wanted.refusals += 1;
-            wanted.fetch.give_up();
-        }
-        if !self.files.has_accepted_predecessor {
-            self.doubt_refusal(now);
-        }
-        self.handle_switch(None, now)
-    }
-
-    /// A program that has also failed just before or after its refusal may only have been down. The refused version gets
-    /// one more attempt.
-    fn doubt_refusal(&mut self, now: Duration) {
-        if let Some(wanted) = self.refused_wanted().filter(|wanted| wanted.refusals == 1) {
-            wanted.fetch.postpone(now);
-        }
-    }
-
-    fn refused_wanted(&mut self) -> Option<&mut Wanted> {
-        self.wanted_with(self.refusal.as_ref()?.content)
-    }
-
-    /// Logs a setback. It is reported only if it is about the wanted content.
-    fn note(&mut self, mut setback: Setback) {
-        setback.reason = shorten(&setback.reason);
-        self.warning = Some(setback.clone());
-        let Setback { content, kind, reason } = setback;
-        let Some(version) = self.wanted_with(content).map(|wanted| wanted.revision.version) else { return };
-        // Report a refusal once, even if its message contains a timestamp that changes.
-        let was_refused = self.outcome.problem.as_ref().is_some_and(|known| known.refuses(version));
-        if kind == ProblemKind::Pending || !was_refused {
-            self.outcome.problem = Some(Problem { version: version.to_string(), kind, reason });
-        }
-    }
-
-    fn update_outcome(&mut self) {
-        let version = self.applied_version();
-        self.outcome.applied_version = Some(version.map(|version| version.to_string()).unwrap_or_default());
-        if let Some(in_place) = self.files.in_place.filter(|in_place| in_place.is_accepted) {
-            self.outcome.applied = Some(in_place.content);
-        }
-        if version.is_some() && version == self.newest {
-            self.outcome.problem = None;
-        }
+        // The files of an earlier run may have ended that run. So the watch first gets a chance to replace them.
+        let has_heard_watch = self.watched.currency != Currency::Awaited;
+        if self.files.awaits_answer() && has_heard_watch { self.files.tell.due() } else { None }
     }
 }
 

@@ -1,4 +1,7 @@
-//! Runs the user's shell commands. What they need to know is in their environment, and never in their text.
+//! Runs the user's shell commands, `--check` and `--exec`.
+//!
+//! Exit code 0 accepts a version, and 75 asks for another attempt. Any other code, or a timeout, refuses the version.
+//! Keys and paths reach a command only as environment variables, so the shell never parses them as code.
 
 use std::ffi::OsString;
 use std::io;
@@ -15,14 +18,14 @@ use super::failure::Failure;
 
 /// The exit code with which a command asks for another attempt: `EX_TEMPFAIL` of sysexits(3).
 const TRY_AGAIN: i32 = 75;
-/// So much of the end of a command's output is kept.
+/// Only this many bytes from the end of a command's output are kept.
 const MAX_OUTPUT_BYTES: usize = 4_096;
-/// The most that a pipe holds, unless root has enlarged it.
+/// The largest capacity of a pipe, unless root has raised the limit.
 const MAX_PIPE_BYTES: usize = 1 << 20;
 
 /// One run of a command.
 pub(super) struct ShellCommand<'a> {
-    /// What messages call it. Its text may have a secret.
+    /// The command's name in messages. They never quote the script, which may contain a secret.
     pub(super) label: &'static str,
     pub(super) script: &'a str,
     pub(super) environment: Vec<(&'static str, OsString)>,
@@ -41,7 +44,7 @@ impl Drop for ProcessGroup {
 }
 
 impl ShellCommand<'_> {
-    /// Runs it. The reason of a failure has the end of its output.
+    /// Runs the command. A failure quotes the end of the output.
     pub(super) async fn run(self) -> Result<(), Failure> {
         let label = self.label;
         let mut output = Vec::new();
@@ -60,6 +63,7 @@ impl ShellCommand<'_> {
         })
     }
 
+    /// Waits for the shell to exit, and reads its output meanwhile so that a full pipe can't block it.
     async fn run_to_end(&self, output: &mut Vec<u8>) -> io::Result<ExitStatus> {
         let (reader, writer) = io::pipe()?;
         let mut reader = pipe::Receiver::from_owned_fd(reader.into())?;
@@ -71,7 +75,7 @@ impl ShellCommand<'_> {
                 Ok(count @ 1..) = reader.read(&mut buffer) => keep_end(output, &buffer[..count]),
             }
         };
-        // A process that the command has left running may hold the pipe open for ever, so nothing more is awaited.
+        // Drain the pipe without waiting for its end: a background process of the command may hold it open for ever.
         for _ in 0..MAX_PIPE_BYTES / MAX_OUTPUT_BYTES {
             let Ok(count @ 1..) = rustix::io::read(&reader, &mut buffer) else { break };
             keep_end(output, &buffer[..count]);

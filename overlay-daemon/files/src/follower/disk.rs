@@ -1,6 +1,7 @@
-//! The file operations of a follower. The umask has no effect on what they create.
+//! The file operations of a follower. They set modes explicitly, so the umask has no effect.
 //!
-//! Each change of the disk begins with [`step`], where the simulator ends the process or fills the volume.
+//! A follower must survive a crash or a full volume between any two operations. To test that, each change of the disk
+//! first calls [`step`], where the simulator injects these faults. Outside tests, `step` does nothing.
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
@@ -18,7 +19,7 @@ pub(crate) mod faults;
 #[cfg(test)]
 use faults::step;
 
-/// The bit of a folder's mode by which new files get its group.
+/// The setgid bit. New files in a folder with this bit get the folder's group.
 pub(super) const SET_GROUP_ID: u32 = 0o2000;
 
 /// Whether a change of the disk needs free space.
@@ -39,13 +40,14 @@ pub(super) fn create_private_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Does the same for a file that anybody may read.
+/// Like [`create_private_file`], but anybody may read the file.
 pub(crate) fn create_file(path: &Path, mode: Mode) -> io::Result<File> {
     let file = create_private_file(path)?;
     file.set_permissions(Permissions::from_mode(mode.bits()))?;
     Ok(file)
 }
 
+/// Overwrites the start of a file in place.
 pub(super) fn overwrite(file: &File, bytes: &[u8]) -> io::Result<()> {
     step(Space::NotNeeded)?;
     file.write_all_at(bytes, 0)
@@ -66,14 +68,14 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }
 
-/// Creates a folder. It keeps the bit by which its files get the group of the folder above.
+/// Creates a folder, and keeps the setgid bit that the folder inherits from its parent.
 fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
     step(Space::Needed)?;
     DirBuilder::new().mode(mode).create(path)?;
     set_mode(path, mode | fs::metadata(path)?.mode() & SET_GROUP_ID)
 }
 
-/// Creates a folder and those above it.
+/// Creates a folder and its missing ancestors.
 pub(super) fn create_folders(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|folder| !folder.is_dir()).collect();
     for folder in missing.iter().rev() {
@@ -86,7 +88,7 @@ pub(super) fn create_folders(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Finds or creates a folder of this user. If somebody else has the name, the user's number is added to it.
+/// Finds or creates a folder that this user owns. If something else is at `path`, the folder is `PATH-UID`.
 pub(super) fn own_folder(path: &Path, mode: u32) -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let mut numbered = path.as_os_str().to_owned();
@@ -101,7 +103,8 @@ pub(super) fn own_folder(path: &Path, mode: u32) -> io::Result<PathBuf> {
     Err(io::Error::other(format!("{} belongs to another user: remove it, or add --state-dir", path.display())))
 }
 
-/// Some network file systems give everything one owner. So a folder also counts if a new file in it gets its owner.
+/// Whether a folder belongs to this user. Some network file systems map all users to one owner, so the folder also
+/// counts if a file that we create there gets the folder's owner.
 fn is_own(folder: &Path, owner: u32, user: u32) -> bool {
     if owner == user {
         return true;
@@ -125,7 +128,7 @@ pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves a file or a folder. To another volume, it is copied.
+/// Moves a file or a folder. Across volumes, it makes a copy and leaves `from` in place.
 pub(super) fn move_tree(from: &Path, to: &Path) -> io::Result<()> {
     match rename(from, to) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
@@ -145,7 +148,8 @@ pub(super) fn move_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file, a link or a folder, if it exists. If a part of a folder has to stay, the rest still goes.
+/// Removes a file, a link or a folder, if it exists. If permissions protect part of a folder, the rest is
+/// still removed.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -164,32 +168,34 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Err(error)
 }
 
-/// Moves something into the folder `trash`, under a new name.
+/// Moves `path` into the folder `trash`, under a random name.
 pub(super) fn move_to_trash(path: &Path, trash: &Path) -> io::Result<()> {
     create_folders(trash)?;
     rename(path, &trash.join(format!("{:016x}", fastrand::u64(..))))
 }
 
-/// Removes something. What another user has left in it, such as a `__pycache__`, goes to the trash.
+/// Removes `path`, or else moves it to the trash. Another user's files, such as a `__pycache__`, can prevent a removal.
 pub(super) fn remove_or_move(path: &Path, trash: &Path) -> io::Result<()> {
     remove(path).or_else(|error| move_to_trash(path, trash).map_err(|_| error))
 }
 
-/// Gives a file the present time, if this user owns it. Some programs ignore a file that is older than the one that they
-/// have read. The kernel chooses the time, as for every other file.
+/// Sets a file's time to now, if permitted. Some programs ignore a file that is older than the last file they have
+/// read. The kernel chooses the time, as for every other file.
 pub(super) fn touch(path: &Path) {
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     let _ = utimensat(CWD, path, &Timestamps { last_access: now, last_modification: now }, AtFlags::empty());
 }
 
-/// Whether an open file is the one at a path.
+/// Whether `path` still leads to this open file.
 pub(super) fn is_at(file: &File, path: &Path) -> bool {
     let identity = |file: fs::Metadata| (file.dev(), file.ino());
     fs::metadata(path).is_ok_and(|found| file.metadata().is_ok_and(|open| identity(open) == identity(found)))
 }
 
-/// Whether files can be renamed from one folder to the other. Two mounts of one device don't allow that. Linux compares the
-/// mounts before it looks for the file, so one that does not exist gives the answer.
+/// Whether files can be renamed from one folder to the other.
+///
+/// Comparing devices is not enough, since a rename also fails between two mounts of one device. Linux compares the
+/// mounts before it looks for the file, so renaming an absent file gives the answer without changing anything.
 pub(super) fn is_same_mount(first: &Path, second: &Path) -> bool {
     let absent = format!("..absent-{:016x}", fastrand::u64(..));
     let renamed = fs::rename(first.join(&absent), second.join(&absent));
@@ -197,7 +203,7 @@ pub(super) fn is_same_mount(first: &Path, second: &Path) -> bool {
     device(first) == device(second) && renamed.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-/// An open file that keeps other followers away until it is dropped.
+/// An exclusive file lock, which keeps other followers off a path until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lock(File);
 
@@ -208,7 +214,7 @@ impl Lock {
 }
 
 impl Drop for Lock {
-    /// To close the file is not enough, since a command that another thread is just starting has a copy of it.
+    /// Closing the file is not enough: a command that another thread is just starting has a copy of the descriptor.
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
@@ -228,12 +234,12 @@ pub(super) fn lock(file: File) -> io::Result<Lock> {
 pub(super) fn require_writable(folder: &Path) -> io::Result<()> {
     match accessat(CWD, folder, Access::WRITE_OK, AtFlags::EACCESS) {
         Err(error @ (Errno::ACCESS | Errno::ROFS)) => Err(error.into()),
-        // Some sandboxes forbid the question.
+        // Some sandboxes forbid this system call.
         _ => Ok(()),
     }
 }
 
-/// Fails if the volume of `folder` clearly lacks room, so that a hopeless download does not fill it for everybody else.
+/// Fails if the volume of `folder` clearly lacks space, so that a hopeless download does not fill a shared volume.
 pub(super) fn require_space(folder: &Path, bytes: u64) -> io::Result<()> {
     /// An archive is a little larger than its files.
     const TOLERANCE_BYTES: u64 = 64 << 10;

@@ -1,4 +1,7 @@
-//! Streams a value's content to the thread that writes it.
+//! Streams a value's content to a blocking thread, which writes it to the disk.
+//!
+//! The client is async, and the `tar` crate needs a blocking [`Read`]. A bounded channel connects the two, so a large
+//! value is never in memory as a whole.
 
 use std::io::{self, Read};
 
@@ -10,13 +13,15 @@ use tokio::sync::mpsc;
 use super::failure::Failure;
 use crate::blocking::blocking;
 
-/// Pieces that wait for the disk. Each has at most 64 KiB.
+/// The capacity of the channel. Each piece has at most 64 KiB.
 const QUEUED_PIECES: usize = 16;
 
-/// The content of a value, for a thread that may block. It fails if the download ends early.
+/// A blocking reader of a value's content. A read fails if the download ends early.
 pub(super) struct Content {
     pieces: mpsc::Receiver<Bytes>,
+    /// The unread rest of the last piece.
     piece: Bytes,
+    /// The number of bytes that have yet to come through the channel.
     missing: u64,
 }
 
@@ -32,7 +37,7 @@ impl Read for Content {
     }
 }
 
-/// Downloads a value, and returns what `write` makes of it. The client has verified every piece that `write` gets.
+/// Downloads a value into `write`, and returns the result of `write`. The client verifies each piece first.
 pub(super) async fn download(
     values: &Values,
     value: &Value,
@@ -41,13 +46,14 @@ pub(super) async fn download(
     let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
     let content = Content { pieces, piece: Bytes::new(), missing: value.size() };
     let (received, written) = tokio::join!(receive(values, value, sender), blocking(move || write(content)));
+    // A failed download also fails the writer, so the download's error is the cause.
     received.map_err(explain)?;
     written
 }
 
 fn explain(error: ValueError) -> Failure {
     let cause = match error {
-        // The right to read a key covers only the content that it has at the daemon which is asked.
+        // Permission to read a key covers only the object that the key has at the daemon which serves the download.
         ValueError::Rejected(rejection) if rejection.code == 403 => {
             "a daemon has another version of the key".to_owned()
         }
@@ -60,7 +66,7 @@ async fn receive(values: &Values, value: &Value, sender: mpsc::Sender<Bytes>) ->
     let mut pieces = values.content(value).await?;
     while let Some(piece) = pieces.try_next().await? {
         if sender.send(piece).await.is_err() {
-            break; // The writer has ended, and says why.
+            break; // The writer has ended, and its result has the reason.
         }
     }
     Ok(())

@@ -1,4 +1,8 @@
-//! Carries out the tasks of a group of followers, one at a time, with the real clock.
+//! The main loop of a [`Group`] of followers, which connects the decisions to I/O and the real clock.
+//!
+//! Each pass gives the trackers' latest values to the group, asks the group for a task, runs that task through a
+//! member's [`Executor`], and hands the result back. Only one task runs at a time. Without a task, the loop sleeps
+//! until a tracker has news or a timer expires.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,6 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::action::{Action, DiskAction};
 use super::applier::{Applier, Completion};
+use super::executor::Executor;
 use super::failure::{Failure, FollowError};
 use super::group::{Group, Task};
 use super::journal::Journal;
@@ -18,21 +23,22 @@ use super::selector::VersionSelector;
 use super::store::Listener;
 use super::tracker::Tracked;
 use super::turns::Turns;
-use super::executor::Volume;
 use crate::content::short_name;
 use crate::log::Log;
 use crate::report::ApplyOutcome;
 use crate::retry::wait_until;
 
-/// A program that takes longer than this to answer causes a report of its own.
+/// If the program takes longer than this to answer, the follower reports that it is waiting.
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
 
 /// When [`Driver::run`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Until {
+    /// Only after an error. The caller drops the future to stop it.
     Stopped,
+    /// When the path has a version, or the version is refused.
     FirstVersion,
-    /// Also when a current daemon has no value for the key.
+    /// Like `FirstVersion`, and also when a current daemon has no value for the key.
     FirstVersionIfSet,
 }
 
@@ -44,14 +50,15 @@ pub(super) struct Channels {
 
 struct Member<'a> {
     options: &'a FollowOptions,
-    volume: Volume<'a>,
+    executor: Executor<'a>,
     journal: Journal<'a>,
     tracked: watch::Receiver<Tracked>,
-    /// What the applier has last been shown.
+    /// The copy of `tracked` from which the applier has decided. An action uses this copy, even if the key
+    /// has changed since.
     shown: Tracked,
 }
 
-/// Add at least one member, and then run it.
+/// Runs one group. Call [`Self::add`] at least once, and then [`Self::run`].
 pub(super) struct Driver<'a> {
     turns: &'a Turns,
     until: Until,
@@ -59,7 +66,8 @@ pub(super) struct Driver<'a> {
     group: Group,
     /// In the same order as in the group.
     members: Vec<Member<'a>>,
-    /// All drivers of a process notify each other here when a program has accepted a version.
+    /// The drivers of a process notify each other here when a program has accepted a version. A refused version may
+    /// have needed those files, and is retried.
     changes: watch::Sender<()>,
     changes_of_others: watch::Receiver<()>,
 }
@@ -91,23 +99,23 @@ impl<'a> Driver<'a> {
             None if self.until == Until::Stopped => Listener::Nobody,
             None => Listener::NextFollower,
         };
-        let volume = Volume::open(values, options, listener, log, self.turns).await?;
+        let executor = Executor::open(values, options, listener, log, self.turns).await?;
         // Opening a large folder takes long, and must not use up the program's time to start.
         self.began = Instant::now();
-        let applier = Applier::new(volume.stored(), fastrand::u64(..));
+        let applier = Applier::new(executor.stored(), fastrand::u64(..));
         let mut journal = Journal::new(options, log);
         journal.publish(applier.outcome());
         self.group.add(applier, options.retry_policy());
 
-        let config_map = options.own_volume.as_ref().map(|volume| volume.config_map.clone());
+        let config_map = options.own_volume.as_ref().map(|own| own.config_map.clone());
         let template = options.latest_volumes().and_then(|latest| latest.template);
-        let shown = Tracked::new(VersionSelector::new(config_map, template, volume.stored()));
+        let shown = Tracked::new(VersionSelector::new(config_map, template, executor.stored()));
         let channels = Channels { tracked: watch::Sender::new(shown.clone()), outcomes: journal.subscribe() };
-        self.members.push(Member { options, volume, journal, tracked: channels.tracked.subscribe(), shown });
+        self.members.push(Member { options, executor, journal, tracked: channels.tracked.subscribe(), shown });
         Ok(channels)
     }
 
-    /// When the time of the appliers and of the selectors has begun.
+    /// The zero of the appliers' and the selectors' clock.
     pub(super) fn began(&self) -> Instant {
         self.began
     }
@@ -116,6 +124,9 @@ impl<'a> Driver<'a> {
         let mut turn = None;
         loop {
             let now = self.show_watches().await;
+
+            // Hold the turn from an installation until the program has answered, so that the answer is
+            // about this group's files.
             if !self.group.needs_turn(now) {
                 turn = None;
             } else if turn.is_none() {
@@ -124,11 +135,12 @@ impl<'a> Driver<'a> {
                 continue;
             }
             let task = self.group.poll_task(now);
-            // A quick round causes one report.
-            if !matches!(
+            // Don't report in the middle of a reload, so that a quick change causes only one report.
+            let is_reloading = matches!(
                 task,
                 Some(Task::Tell(_) | Task::Act(_, Action::Disk(DiskAction::Confirm | DiskAction::RollBack)))
-            ) {
+            );
+            if !is_reloading {
                 self.publish();
             }
 
@@ -139,7 +151,7 @@ impl<'a> Driver<'a> {
                 Some(Task::RepeatSignal) => self.tell(&[]).await,
                 None => {}
             }
-            if let Some(ended) = self.end() {
+            if let Some(ended) = self.final_result() {
                 self.publish();
                 return ended;
             }
@@ -153,7 +165,7 @@ impl<'a> Driver<'a> {
     async fn show_watches(&mut self) -> Duration {
         for member in &mut self.members {
             member.shown = member.tracked.borrow_and_update().clone();
-            member.volume.remember(member.shown.selector.origin()).await;
+            member.executor.remember(member.shown.selector.state()).await;
         }
         let now = self.began.elapsed();
         let group_time = VersionSelector::time_of_group(self.members.iter().map(|member| &member.shown.selector), now);
@@ -164,6 +176,7 @@ impl<'a> Driver<'a> {
         now
     }
 
+    /// Sleeps until a tracker has news, another driver has applied a version, or a timer expires.
     async fn await_event(&mut self, now: Duration) {
         let lapses = self.members.iter().filter_map(|member| member.shown.selector.poll_timeout(now));
         let wakes_at = lapses.chain(self.group.poll_timeout()).min();
@@ -182,8 +195,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// How a run for one version ends, once it does. Such a run has one member.
-    fn end(&mut self) -> Option<Result<(), FollowError>> {
+    /// The result of a run with `--once`, which has a single member. None while the driver must continue.
+    fn final_result(&mut self) -> Option<Result<(), FollowError>> {
         let key = &self.members.first()?.options.key;
         match (self.until, self.group.applier(0).completion()) {
             (Until::Stopped, _) | (_, Completion::Working) | (Until::FirstVersion, Completion::NoValue) => None,
@@ -194,36 +207,39 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Carries out one member's action, and gives the result to the group.
     async fn act(&mut self, index: usize, action: Action) -> Result<(), FollowError> {
-        let Member { volume, shown, .. } = &mut self.members[index];
+        let Member { executor, shown, .. } = &mut self.members[index];
         let value = match action {
             Action::Fetch(revision) | Action::Disk(DiskAction::Inspect(Some(revision))) => shown.value(revision),
             _ => None,
         };
         let result = match (action, value) {
             (Action::Fetch(revision), _) if shown.selector.is_mounted(revision.content) => {
-                volume.copy_from_kubelet(revision.content).await
+                executor.copy_from_kubelet(revision.content).await
             }
             (Action::Fetch(_), Some(value)) => {
-                volume.choose_kind(value).await?;
-                volume.fetch(value).await
+                executor.choose_kind(value).await?;
+                executor.fetch(value).await
             }
             (Action::Fetch(_), None) => Err(Failure::NotReady("the key has no value".to_owned())),
-            (Action::Tell(content), _) => volume.tell(content).await,
-            (Action::Disk(action), _) => volume.carry_out(action, value).await,
+            (Action::Tell(content), _) => executor.tell(content).await,
+            (Action::Disk(action), _) => executor.carry_out(action, value).await,
         };
         self.handle_done(index, action, result);
         Ok(())
     }
 
-    /// All members notify the program in the same way, so the first one does it for all.
+    /// Notifies the program once, and gives its answer to all `waiting` members. The members have the same [`Reload`],
+    /// so the first member's executor acts for all.
     async fn tell(&mut self, waiting: &[(usize, Action)]) {
         let content = self.content_in_place();
-        let (volumes, mut journals): (Vec<_>, Vec<_>) =
-            self.members.iter_mut().map(|member| (&mut member.volume, &mut member.journal)).unzip();
-        let Some(volume) = volumes.into_iter().next() else { return };
+        // Split the borrow: the journals are needed while the executor waits for the answer.
+        let (executors, mut journals): (Vec<_>, Vec<_>) =
+            self.members.iter_mut().map(|member| (&mut member.executor, &mut member.journal)).unzip();
+        let Some(executor) = executors.into_iter().next() else { return };
         let answer = {
-            let mut telling = pin!(volume.tell(content));
+            let mut telling = pin!(executor.tell(content));
             if let Ok(answer) = timeout(SLOW_ANSWER, &mut telling).await {
                 answer
             } else {
@@ -239,9 +255,9 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// The version of a single member, or a name for the combination of several.
+    /// The hash of the installed version. For several members, it is a hash of their hashes.
     fn content_in_place(&self) -> ObjectName {
-        let in_place = self.members.iter().filter_map(|member| member.volume.stored().in_place);
+        let in_place = self.members.iter().filter_map(|member| member.executor.stored().in_place);
         let contents: Vec<_> = in_place.map(|in_place| in_place.content.0).collect();
         match contents[..] {
             [only] => ObjectName(only),
@@ -250,8 +266,10 @@ impl<'a> Driver<'a> {
     }
 
     fn handle_done(&mut self, index: usize, action: Action, result: Result<(), Failure>) {
-        let in_place = self.members[index].volume.stored().in_place;
-        if self.group.handle_done(index, action, result, in_place, self.began.elapsed()).is_some() {
+        let in_place = self.members[index].executor.stored().in_place;
+        let newly_accepted = self.group.handle_done(index, action, result, in_place, self.began.elapsed());
+        if newly_accepted.is_some() {
+            // Wake the other drivers, but not this one.
             self.changes.send_replace(());
             self.changes_of_others.mark_unchanged();
         }

@@ -1,4 +1,10 @@
-//! Does the work of the actions: it downloads, runs the user's commands, and uses the store on a thread that may block.
+//! Performs the I/O of one follower's actions. The applier decides their order.
+//!
+//! | Action | Method | Work |
+//! | --- | --- | --- |
+//! | `Fetch` | `fetch`, `copy_from_kubelet` | fills the staging folder, and runs the user's check |
+//! | `Disk` | `carry_out` | calls the [`Store`] on a blocking thread |
+//! | `Tell` | `tell` | notifies the program by a POST, a signal or a command |
 
 use std::ffi::OsString;
 use std::io;
@@ -6,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_client::{ObjectName, Value, Values};
 
-use super::action::{DiskAction, Origin, Stored};
+use super::action::{DiskAction, SelectorState, Stored};
 use super::command::ShellCommand;
 use super::download::download;
 use super::failure::{Failure, FollowError};
@@ -22,8 +28,8 @@ use crate::log::Log;
 /// The most that an archive adds to each file: its header, its long name, and padding.
 const ARCHIVE_BYTES_PER_FILE: u64 = 4_096;
 
-/// The path of a follower.
-pub(super) struct Volume<'a> {
+/// Owns the store of one path, and the means to notify its program.
+pub(super) struct Executor<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
     listener: Listener,
@@ -31,11 +37,12 @@ pub(super) struct Volume<'a> {
     turns: &'a Turns,
     /// None until it is known whether the path is a file or a folder.
     kind: Option<PathKind>,
+    /// None while `kind` is unknown, while a blocking thread has the store, and after reopening has failed.
     store: Option<Store>,
     signaller: Signaller,
 }
 
-impl<'a> Volume<'a> {
+impl<'a> Executor<'a> {
     pub(super) async fn open(
         values: &'a Values,
         options: &'a FollowOptions,
@@ -45,13 +52,13 @@ impl<'a> Volume<'a> {
     ) -> Result<Self, FollowError> {
         let path = options.path.clone();
         let kind = blocking(move || PathKind::find(&path)).await.map_err(|error| unusable(options, &error))?;
-        let mut volume =
+        let mut executor =
             Self { values, options, listener, log, turns, kind, store: None, signaller: Signaller::default() };
-        volume.open_store().await.map_err(|error| unusable(options, &error))?;
-        Ok(volume)
+        executor.open_store().await.map_err(|error| unusable(options, &error))?;
+        Ok(executor)
     }
 
-    /// Lets the first value decide what a path becomes that does not exist.
+    /// If the path does not exist yet, the first value decides whether it becomes a file or a folder.
     pub(super) async fn choose_kind(&mut self, value: &Value) -> Result<(), FollowError> {
         if self.kind.is_some() {
             return Ok(());
@@ -60,7 +67,7 @@ impl<'a> Volume<'a> {
         self.open_store().await.map_err(|error| unusable(self.options, &error))
     }
 
-    /// Opens the store, also anew if somebody has removed its folders.
+    /// Opens the store. An open store is reopened if somebody has removed its folders.
     async fn open_store(&mut self) -> io::Result<()> {
         let Some(kind) = self.kind else { return Ok(()) };
         let present = self.store.take();
@@ -79,10 +86,10 @@ impl<'a> Volume<'a> {
         self.store.as_ref().map(Store::stored).unwrap_or_default()
     }
 
-    /// If this fails, the next call tries again.
-    pub(super) async fn remember(&mut self, origin: Origin) {
-        if self.stored().origin != origin {
-            let _ = self.lend_store(move |store| store.remember(origin)).await;
+    /// Saves the selector's state if it has changed. After a failure, the next call tries again.
+    pub(super) async fn remember(&mut self, selector_state: SelectorState) {
+        if self.stored().selector_state != selector_state {
+            let _ = self.lend_store(move |store| store.remember(selector_state)).await;
         }
     }
 
@@ -97,18 +104,20 @@ impl<'a> Volume<'a> {
         Ok(result)
     }
 
-    /// `value` is the one that the watch shows.
+    /// Runs an action on the store. For an inspection, `value` is the mesh's value of the wanted revision.
     pub(super) async fn carry_out(&mut self, action: DiskAction, value: Option<&Value>) -> Result<(), Failure> {
-        let is_new_version = match action {
+        let is_new_write = match action {
             DiskAction::Inspect(Some(wanted)) => self.stored().newest != Some(wanted.version),
             _ => false,
         };
+        // Another follower's `--exec` may have edited our files. Adopt those edits before they count as damage.
         if let (DiskAction::Inspect(_) | DiskAction::Install(_), Some(run)) = (action, self.turns.last_run()) {
             self.lend_store(move |store| store.adopt_edits(|time| time.is_some_and(|time| run.covers(time)))).await?;
         }
         self.lend_store(move |store| store.carry_out(action)).await??;
-        // A file's executable bit is no part of its content, so a change of that alone causes no download.
-        if let Some(value) = value.filter(|_| is_new_version)
+        // A single file's hash does not cover its executable bit, so a change of only that bit causes no download.
+        if is_new_write
+            && let Some(value) = value
             && let Ok(Form::File(mode)) = Form::of(value)
             && self.stored().in_place.is_some_and(|in_place| in_place.content == content_name(value))
         {
@@ -117,12 +126,13 @@ impl<'a> Volume<'a> {
         Ok(())
     }
 
-    /// Downloads a value as the staging, and checks it.
+    /// Downloads a value into the staging folder, and runs the user's check.
     pub(super) async fn fetch(&mut self, value: &Value) -> Result<(), Failure> {
         let form = Form::of(value).map_err(Failure::Refused)?;
         self.admit(value, form)?;
         self.open_store().await?;
         let staging = match self.stage(value, form).await {
+            // The new version matters more than the previous one, which is only kept for slow readers.
             Err(failure) if failure.is_lack_of_space() => {
                 self.lend_store(Store::drop_previous).await??;
                 self.stage(value, form).await?
@@ -132,7 +142,7 @@ impl<'a> Volume<'a> {
         self.check(&staging, content_name(value)).await
     }
 
-    /// Does the same with the kubelet's volume, which has this content.
+    /// Like [`Self::fetch`], for a version that the kubelet's volume has.
     pub(super) async fn copy_from_kubelet(&mut self, content: ObjectName) -> Result<(), Failure> {
         let volume = self.options.own_volume.clone().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.open_store().await?;
@@ -149,7 +159,7 @@ impl<'a> Volume<'a> {
         self.kind == Some(PathKind::File)
     }
 
-    /// Refuses what needs no download to be refused.
+    /// Refuses a value before its download if it is too large, or if it is a folder and the path is a file.
     fn admit(&self, value: &Value, form: Form) -> Result<(), Failure> {
         let limits = self.options.limits;
         let overhead = match form {
@@ -163,7 +173,7 @@ impl<'a> Volume<'a> {
         if value.size() > limits.bytes.saturating_add(overhead) { Err(too_large(limits)) } else { Ok(()) }
     }
 
-    /// Where a value that is one file goes in the staging's folder.
+    /// The path in the staging folder for a value that is a single file.
     fn file_path(&self, staging: &Path) -> Result<PathBuf, Failure> {
         if self.is_file() {
             return Ok(staging.join(self.options.path.file_name().unwrap_or_default()));
@@ -175,7 +185,7 @@ impl<'a> Volume<'a> {
         Ok(staging.join(name))
     }
 
-    /// Writes the staging, and returns its folder.
+    /// Downloads a value into a new staging folder, and returns that folder.
     async fn stage(&mut self, value: &Value, form: Form) -> Result<PathBuf, Failure> {
         let size = value.size();
         let staging = self.lend_store(move |store| store.begin_staging(size)).await??;
@@ -190,6 +200,7 @@ impl<'a> Volume<'a> {
         Ok(staging)
     }
 
+    /// Gives the staged files the names and permissions that the program will see.
     async fn finish_staging(&mut self, staging: &Path) -> Result<(), Failure> {
         if let Some(volume) = self.options.own_volume.clone() {
             let folder = staging.to_owned();
@@ -213,7 +224,7 @@ impl<'a> Volume<'a> {
         let mut command = self.command("the check", script, content);
         command.environment.push(("OVERLAY_CANDIDATE", checked.into()));
         match command.run().await {
-            // The user knows the files by their names in the source_mode.
+            // Remove the staging folder from the message. The user knows the files only by their own names.
             Err(Failure::Refused(reason)) => {
                 let name = self.options.path.file_name().unwrap_or_default().to_string_lossy();
                 let reason = reason.replace(&format!("{}/", staging.display()), "");
@@ -223,7 +234,7 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Tells the program of the content that is in place.
+    /// Notifies the program of the version that is in place.
     pub(super) async fn tell(&mut self, content: ObjectName) -> Result<(), Failure> {
         match &self.options.reload {
             None => Ok(()),
@@ -231,6 +242,7 @@ impl<'a> Volume<'a> {
             Some(Reload::Signal(signal)) => self.signaller.tell(signal, content).await,
             Some(Reload::Exec(script)) => {
                 let answer = self.turns.run(self.command("the command", script, content).run()).await;
+                // The command may edit the files. Undoing its edits would only cause another reload.
                 self.lend_store(|store| store.adopt_edits(|_| true)).await?;
                 answer
             }

@@ -1,4 +1,5 @@
-//! What can go wrong with a follower, and with one version.
+//! The two levels of errors. A [`FollowError`] ends the follower. A [`Failure`] concerns only one version: the follower
+//! logs and reports it, and keeps running.
 
 use std::io;
 
@@ -15,7 +16,7 @@ pub enum FollowError {
     /// The mesh refuses the watch.
     #[error(transparent)]
     Value(#[from] ValueError),
-    /// The one version that was asked for is refused.
+    /// A run with `--once` could not apply its version.
     #[error("{0}")]
     Refused(String),
 }
@@ -23,17 +24,18 @@ pub enum FollowError {
 /// Why a version was not applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The version is bad. The applier gives it no other attempt until it is set again.
+    /// The version is bad. The applier normally makes no further attempt until the key is set again.
     #[error("{0}")]
     Refused(String),
-    /// The mesh or the program is not ready, which is expected to pass.
+    /// The mesh or the program is not ready. The applier retries.
     #[error("{0}")]
     NotReady(String),
-    /// The volume does not take it. It is tried again, but somebody probably has to help.
+    /// Writing to the volume has failed. The applier retries, but the user probably has to help.
     #[error("cannot write the files: {0}{advice}", advice = if is_lack_of_space(.0) { MAKE_ROOM } else { "" })]
     Volume(#[from] io::Error),
 }
 
+// `io::Error` is not `Clone`, so the copy keeps only the kind and the message.
 impl Clone for Failure {
     fn clone(&self) -> Self {
         match self {

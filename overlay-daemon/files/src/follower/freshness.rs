@@ -1,49 +1,54 @@
 //! Decides whether a follower believes the value that its watch shows. Performs no I/O.
 //!
-//! One watch never goes back, but a new one may begin at a daemon that is cut off and has not noticed that yet. So the
-//! follower remembers the newest version that it has seen, also on the disk.
+//! A single watch never goes back in time, but a new watch may. For example, a follower applies write 7, restarts, and
+//! connects to a daemon that is cut off and still has write 6. Applying write 6 would undo a change.
+//!
+//! So the follower saves the newest key version that it has believed. It believes an older write only after the watch
+//! has been current for [`LOST_AFTER`], which means that the mesh has lost the newer write.
 
 use std::time::Duration;
 
 use overlay_client::Version;
 
 use crate::content::Revision;
+use crate::timing::LOST_AFTER;
 
-/// A daemon that lacks a write stops being current within 10 s. If it is current for this long, the mesh has lost that write.
-const LOST_AFTER: Duration = Duration::from_secs(15);
-
-/// What a watch says about itself.
+/// Whether a watch is *current*: its daemon has no reason to think that it misses a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Currency {
-    /// It is beginning.
+    /// The watch has not sent its first state yet.
     #[default]
     Awaited,
+    /// The watch has ended, or may miss writes.
     Doubtful,
-    /// It has been current without a break since this time.
+    /// The watch has been current without a break since this time.
     CurrentSince(Duration),
 }
 
-/// What a watch shows of the key.
+/// The value that is offered to the applier, and how far that value can be trusted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Watched {
     /// None while the key is absent or unknown.
     pub(crate) value: Option<Revision>,
     pub(crate) currency: Currency,
-    /// Whether a target or the original calls for this content, so that its version does not matter.
+    /// Whether a target or the kubelet's volume calls for these files. The age of the write then does not matter.
     pub(crate) is_vouched: bool,
 }
 
-/// What a follower has to lose by an old value.
+/// The follower's knowledge of its files' age, against which a value is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
+    /// There is no record, and nothing to lose: the path has no files, or has the value's files.
     Nothing,
-    /// The path has other files, and there is no record of their version.
+    /// The path has different files, and no record of their key version.
     UndatedFiles,
+    /// The newest key version that the follower has believed.
     Version(Version),
 }
 
 impl Watched {
-    /// From when on the value is believed, if the watch stays as it is. None means never.
+    /// The time from which the value is believed, if the watch stays as it is. Zero means at once, and None
+    /// means never.
     pub(super) fn believed_from(self, known: Known) -> Option<Duration> {
         let value = self.value?;
         match (known, self.currency) {

@@ -1,9 +1,11 @@
 //! Orders the actions of followers that switch their files together. Performs no I/O.
 //!
-//! One commit renames a backend in two ConfigMaps, and the program refuses either change without the other. So a group waits a
-//! moment for further changes, installs all of them, and notifies the program once. The answer counts for each change.
+//! For example, one commit renames a backend in two ConfigMaps, and the program refuses either change without the
+//! other. So a *group* waits up to [`GATHERING_TIME`] for further changes, installs all of them, and notifies the
+//! program once. The program's answer counts for each change.
 //!
-//! Most followers are a group of their own, which waits for nothing.
+//! Most groups have a single member, and never wait. Each member has an [`Applier`], which proposes its next action,
+//! and [`LateInputs`], which schedules the retries of a refused version.
 
 use std::time::Duration;
 
@@ -15,16 +17,14 @@ use super::failure::Failure;
 use super::freshness::Watched;
 use super::late_inputs::{LateInputs, RetryPolicy};
 use crate::report::{ApplyOutcome, ProblemKind, shorten};
-
-/// How long a change waits for those of the other members. The operator writes their targets one after the other.
-pub(crate) const GATHERING_TIME: Duration = Duration::from_secs(2);
+use crate::timing::GATHERING_TIME;
 
 /// What a group does next. Members are named by their index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     /// Carry out an action of one member. It is never [`Action::Tell`].
     Act(usize, Action),
-    /// Notify the program once, and give the answer to each of these members as that to its action.
+    /// Notify the program once. The answer is the result of each listed member's action.
     Tell(Vec<(usize, Action)>),
     /// Notify the program again of files that it already has.
     RepeatSignal,
@@ -46,7 +46,7 @@ impl Member {
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     members: Vec<Member>,
-    /// None while no member has a version to install.
+    /// When the wait for further changes ends. None while no member has a version to install.
     installs_at: Option<Duration>,
 }
 
@@ -59,6 +59,7 @@ impl Group {
         &mut self.members[index].applier
     }
 
+    /// Gives a member its selected value, and starts a retry if one is due.
     pub(crate) fn handle_watch(&mut self, index: usize, watched: Watched, now: Duration) {
         let member = &mut self.members[index];
         member.applier.handle_watch(watched, now);
@@ -70,14 +71,15 @@ impl Group {
         }
     }
 
-    /// Other files of the pod have changed, which may be what a refused version has lacked.
+    /// Retries the refused versions. Call it when other files of the pod change, since a version may have
+    /// needed those files.
     pub(crate) fn retry_refused(&mut self) {
         for member in self.members.iter_mut().filter(|member| member.late_inputs.policy != RetryPolicy::Never) {
             member.applier.retry_refused();
         }
     }
 
-    /// Whether the program may be judging this group's files.
+    /// Whether a member is about to change the program's files or to notify the program. See `Turns`.
     pub(super) fn needs_turn(&self, now: Duration) -> bool {
         self.members.iter().any(|member| {
             let repeats_signal = member.late_inputs.signal_at.is_some_and(|time| time <= now);
@@ -85,9 +87,9 @@ impl Group {
         })
     }
 
-    /// What is to be done now. Installations wait for all downloads, and the notification for all installations. A round
-    /// ends before the next download, so that a new version finds the refused ones.
+    /// The next task. Installations wait for all downloads, and the notification waits for all installations.
     pub(crate) fn poll_task(&mut self, now: Duration) -> Option<Task> {
+        // Sort the members' actions by phase. Any other action needs no coordination, and runs at once.
         let mut fetch = None;
         let mut installs = Vec::new();
         let mut tells = Vec::new();
@@ -100,9 +102,14 @@ impl Group {
                 Some(action) => return Some(Task::Act(index, action)),
             }
         }
+
+        // A pending notification goes before the next download, so that a new version finds out which
+        // versions were refused.
         if fetch.is_some() && tells.is_empty() {
             return fetch;
         }
+
+        // Waiting is pointless if every member has a change, and harmful if the program still lacks files.
         if let Some(&(index, install)) = installs.first() {
             let is_complete = installs.len() == self.members.len();
             let is_starting = installs.iter().any(|(index, _)| !self.members[*index].applier.has_files());
@@ -116,6 +123,7 @@ impl Group {
         if tells.is_empty() { self.take_repeated_signal(now) } else { Some(Task::Tell(tells)) }
     }
 
+    /// Clears the signal timers that have expired. One signal serves all members.
     fn take_repeated_signal(&mut self, now: Duration) -> Option<Task> {
         let mut task = None;
         for member in &mut self.members {
@@ -133,7 +141,7 @@ impl Group {
         self.installs_at.or_else(|| self.members.iter().flat_map(times).flatten().min())
     }
 
-    /// Takes the result of a member's action. Returns the version that the program has thereby newly accepted.
+    /// Handles the result of a member's action. Returns the member's applied version if the action has changed it.
     pub(crate) fn handle_done(
         &mut self,
         index: usize,
@@ -142,12 +150,15 @@ impl Group {
         in_place: Option<InPlace>,
         now: Duration,
     ) -> Option<ObjectName> {
-        // A new version takes the refused ones along. A retry does not, or two refused versions would retry each other forever.
+        // The refused versions are retried together with a new version. A retry must not do the same, or two refused
+        // versions would retry each other for ever.
         if matches!(action, Action::Fetch(_)) && result.is_ok() && self.members[index].late_inputs.is_first_attempt() {
             self.retry_refused();
         }
         let Member { applier, late_inputs } = &mut self.members[index];
-        // A retry that already fails its check counts too, or it would be repeated without a pause.
+
+        // Record a refusal for the retry timer. A retry that fails its check counts too, or it would repeat
+        // without a pause.
         let is_retry = matches!(action, Action::Fetch(_)) && !late_inputs.is_first_attempt();
         if let Some(wanted) = applier.wanted_revision()
             && matches!(result, Err(Failure::Refused(_) | Failure::Volume(_)))
@@ -155,6 +166,7 @@ impl Group {
         {
             late_inputs.handle_refusal(wanted.content, now);
         }
+
         let applied_before = applier.outcome().applied;
         applier.handle_done(action, result, in_place, now);
         let accepted = applier.outcome().applied.filter(|applied| applied_before != Some(*applied))?;
@@ -164,7 +176,7 @@ impl Group {
         Some(accepted)
     }
 
-    /// What a member has to report.
+    /// The outcome that a member reports. A refusal that may be due to a late volume is reported as pending.
     pub(crate) fn outcome(&self, index: usize) -> ApplyOutcome {
         let member = &self.members[index];
         let mut outcome = member.applier.outcome().clone();

@@ -1,4 +1,7 @@
-//! Passes on what the applier says: to the log once, and to the reporter when it changes.
+//! Forwards the applier's results to the log and to the reporter, without repeats.
+//!
+//! A follower may retry a failed download every few seconds for hours. The journal logs the failure once, and wakes the
+//! reporter only when the outcome changes.
 
 use tokio::sync::watch;
 
@@ -26,6 +29,7 @@ impl<'a> Journal<'a> {
         self.outcome.subscribe()
     }
 
+    /// Logs the applier's new failure, and whether the daemon is behind the files.
     pub(super) fn warn(&mut self, applier: &mut Applier) {
         let FollowOptions { key, path, .. } = self.options;
         if let Some(Setback { content, kind, reason }) = applier.take_warning() {
@@ -40,6 +44,7 @@ impl<'a> Journal<'a> {
         }
     }
 
+    /// Sends a changed outcome to the reporter, and logs a newly applied version.
     pub(super) fn publish(&mut self, outcome: &ApplyOutcome) {
         if *self.outcome.borrow() == *outcome {
             return;

@@ -1,4 +1,10 @@
-//! What the kubelet's volumes offer a follower. Performs no I/O.
+//! Says which versions a follower can get from the kubelet's volumes, without the mesh. Performs no I/O.
+//!
+//! Most followers mount one ConfigMap. With `newTemplates: Latest`, a follower mounts three: the operator's *copy* of
+//! the stable version, the user's ConfigMap with the *latest* version, and the [`TemplateList`].
+//!
+//! These three volumes are optional, and the kubelet updates each separately. For example, just after a rollout, the
+//! list may call version B stable while the copy still has A. The list decides, provided that a volume has its version.
 
 use overlay_client::ObjectName;
 
@@ -8,7 +14,7 @@ use crate::target::{TemplateHash, TemplateList};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mounted {
     pub(crate) content: ObjectName,
-    /// The kubelet leaves an optional volume empty while its ConfigMap does not exist.
+    /// Whether the volume may be empty only because its ConfigMap does not exist.
     pub(crate) may_be_missing: bool,
 }
 
@@ -23,7 +29,7 @@ impl Mounted {
 pub(crate) enum KubeletVolumes {
     /// The user's ConfigMap, or with a rollout its stable copy.
     Single(ObjectName),
-    /// With `newTemplates: Latest`, both of these and the list of templates.
+    /// The three volumes of `newTemplates: Latest`. `list` is None if it is missing or unreadable.
     WithLatest { copy: Mounted, latest: Mounted, list: Option<TemplateList> },
 }
 
@@ -40,7 +46,7 @@ impl KubeletVolumes {
         }
     }
 
-    /// The version with which a pod of this template starts, unless that is the stable one.
+    /// The latest version, if a pod of this template starts with it. None if the pod starts with the stable version.
     pub(super) fn pinned_at_start(&self, template: TemplateHash) -> Option<ObjectName> {
         let Self::WithLatest { latest, list: Some(list), .. } = self else { return None };
         if list.listed.contains(&template) || latest.content == list.stable { None } else { latest.existing() }

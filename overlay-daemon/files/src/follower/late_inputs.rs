@@ -1,33 +1,29 @@
-//! Decides when a version is offered to the program again, because something that it needs may have been late. Performs no I/O.
+//! Decides when to offer a version to the program again, because another input may have been late. Performs no I/O.
 //!
-//! One commit adds a certificate to a Secret, and names it in the configuration. The mesh brings the configuration at once,
-//! and the kubelet brings the certificate up to 90 s later. The program's first answer then says nothing about the commit.
+//! For example, one commit adds a certificate to a Secret, and names the certificate in the configuration. The mesh
+//! delivers the configuration at once, and the kubelet delivers the certificate up to 90 s later. The program's first
+//! refusal then says nothing about the commit. So the last attempt comes [`KUBELET_DELAY`] after that refusal.
 
 use std::time::Duration;
 
 use overlay_client::ObjectName;
 
-use crate::target::LAPSE;
-
-/// The kubelet has updated all volumes of a pod after this time.
-const KUBELET_DELAY: Duration = LAPSE;
-/// The pause between two attempts while a refusal does not count yet.
-const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+use crate::timing::{KUBELET_DELAY, REFUSAL_RETRY_INTERVAL};
 
 /// How a follower allows for late inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
     /// A refusal is final until the key is set again.
     Never,
-    /// A refusal counts at once, and the version is retried when the kubelet has caught up.
+    /// A refusal is reported at once. The version is retried when the kubelet has caught up.
     Once,
-    /// A refusal is retried until the kubelet has caught up, and counts only then.
+    /// The version is retried until the kubelet has caught up. Only then is a refusal reported as such.
     Patient,
     /// A program can't refuse a signal, so the signal is repeated when the kubelet has caught up.
     RepeatSignal,
 }
 
-/// The program's refusals of one version.
+/// When the program first and last refused one version.
 #[derive(Clone, Copy, Debug)]
 struct Refusals {
     content: ObjectName,
@@ -49,7 +45,7 @@ impl LateInputs {
         Self { policy, refusals: None, signal_at: None }
     }
 
-    /// Forgets the refusals of other versions than the wanted one.
+    /// Forgets the refusals if a different version is wanted now.
     pub(super) fn handle_wanted(&mut self, content: ObjectName) {
         self.refusals.take_if(|refusals| refusals.content != content);
     }
@@ -59,7 +55,7 @@ impl LateInputs {
         self.refusals = Some(Refusals { content, first, last: now });
     }
 
-    /// The program has taken another version than the one with which it started.
+    /// The applied version has changed. The first version of a path is no change.
     pub(super) fn handle_change(&mut self, now: Duration) {
         if self.policy == RetryPolicy::RepeatSignal {
             self.signal_at = Some(now + KUBELET_DELAY);
@@ -78,11 +74,11 @@ impl LateInputs {
             _ if refusals.last >= caught_up => None,
             RetryPolicy::Never | RetryPolicy::RepeatSignal => None,
             RetryPolicy::Once => Some(caught_up),
-            RetryPolicy::Patient => Some(caught_up.min(refusals.last + RETRY_INTERVAL)),
+            RetryPolicy::Patient => Some(caught_up.min(refusals.last + REFUSAL_RETRY_INTERVAL)),
         }
     }
 
-    /// Whether the program's refusal does not count yet.
+    /// Whether the program's refusal is still reported as pending.
     pub(super) fn excuses_refusal(&self) -> bool {
         self.policy == RetryPolicy::Patient && self.retry_at().is_some()
     }

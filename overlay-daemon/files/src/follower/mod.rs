@@ -1,19 +1,33 @@
 //! Keeps a file or a folder equal to a key.
 //!
-//! A version takes these steps: it is downloaded out of the program's view, checked, installed by one rename, and confirmed by
-//! the program. If the program refuses it, the last good version is put back. What a restart needs of that is on the disk.
+//! A program reads its configuration from the disk, and must never see half a version or be left with a broken one. So
+//! a *follower* downloads each version into a staging folder, checks it, installs it with one rename, and notifies the
+//! program. If nginx, for example, refuses to reload, the follower restores the last good version. The state of these
+//! steps is on the disk, so a restarted follower continues them.
 //!
-//! | Module | Does |
+//! | Term | Meaning |
 //! | --- | --- |
-//! | `options`, `failure` | what the user asks for, and what can go wrong |
-//! | `action`, `freshness`, `kubelet`, `selector` | which version is wanted, without I/O |
-//! | `applier`, `late_inputs`, `group` | what is done next, without I/O |
-//! | `own_volume`, `tracker` | what the kubelet and the mesh have |
-//! | `disk`, `store` | where the versions are, and how they are switched |
-//! | `unpack`, `download` | how a value becomes a candidate |
-//! | `command`, `notify`, `signal`, `turns` | how a candidate is checked, and how the program is told |
-//! | `volume`, `driver` | how the decisions are carried out |
-//! | `journal`, `reporter` | what the log and the mesh are told |
+//! | program | the process that reads the files |
+//! | version | a set of files, identified by its hash. Fields call that hash `content` |
+//! | key version | the mesh's `Version` of one write. Setting the same files again gives a new key version |
+//! | revision | a version together with its key version |
+//! | fallback | the saved version that a rollback restores |
+//! | target | the operator's statement of which version a pod should have. See [`crate::target`] |
+//!
+//! Three futures run side by side: the *tracker* watches the mesh and the kubelet, the *driver* changes the files, and
+//! the *reporter* writes the result to the mesh.
+//!
+//! | Modules | Purpose |
+//! | --- | --- |
+//! | `options`, `failure` | settings and errors |
+//! | `freshness`, `kubelet`, `selector` | select the wanted version, without I/O |
+//! | `action`, `applier`, `late_inputs`, `group` | decide the next action, without I/O |
+//! | `own_volume`, `tracker` | read the kubelet's volumes and the mesh |
+//! | `disk`, `store` | keep versions on the disk, and switch between them |
+//! | `unpack`, `download` | write a value into the staging folder |
+//! | `command`, `notify`, `signal`, `turns` | check a version, and notify the program |
+//! | `executor`, `driver` | carry out the actions |
+//! | `journal`, `reporter` | write the log and the report |
 
 pub(crate) mod failure;
 mod notify;
@@ -63,7 +77,7 @@ pub use unpack::Limits;
 pub struct Follower {
     /// The mesh.
     pub values: Values,
-    /// What is followed, and how.
+    /// The key, the path, and how versions are applied.
     pub options: FollowOptions,
     /// Gets a line for each version and each problem.
     pub log: Log,
@@ -85,12 +99,15 @@ impl Follower {
         report: &ReportOptions,
         stop: &CancellationToken,
     ) -> Result<(), FollowError> {
+        // Lock all paths first, so that an unusable path ends the group before any member reports.
         let mut members = Vec::new();
         for follower in group {
             let channels = driver.add(&follower.values, &follower.options, &follower.log).await?;
             let reporter = Reporter::new(&follower.values, &follower.options, report, &follower.log);
             members.push((follower, channels, reporter));
         }
+
+        // Each member has its own tracker and reporter. All members share the driver.
         let mut connections = Vec::new();
         for (follower, Channels { tracked, outcomes }, reporter) in &mut members {
             let tracker = Tracker::new(&follower.values, &follower.options, &follower.log, driver.began());
@@ -106,6 +123,8 @@ impl Follower {
             ended = driver.run() => ended,
             () = stop.cancelled() => Ok(()),
         };
+
+        // Remove the reports after a failure too, so that no status waits for a follower that has ended.
         let mut withdrawals = Vec::new();
         for (_, _, reporter) in &mut members {
             withdrawals.push(reporter.withdraw());
@@ -114,8 +133,10 @@ impl Follower {
         ended
     }
 
-    /// Runs several followers until `stop` is ready or one of them fails. All then remove their reports. Those with the
-    /// same [`Reload`] change their files one at a time, or together if their rollouts have `newTemplates: Latest`.
+    /// Runs several followers until `stop` is ready or a follower fails. All followers then remove their reports.
+    ///
+    /// Followers with the same [`Reload`] change their files one at a time, or together if their rollouts have
+    /// `newTemplates: Latest`.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -130,8 +151,10 @@ impl Follower {
         let changes = watch::Sender::new(());
         let mut runs = Vec::new();
         for (index, group) in groups.iter().enumerate() {
-            let first = groups.iter().position(|other| other[0].tells_same_program(group[0]));
-            let driver = Driver::new(&all_turns[first.unwrap_or(index)], changes.clone(), Until::Stopped);
+            // Groups that notify the same program share the `Turns` of the first such group.
+            let first_of_program = groups.iter().position(|other| other[0].tells_same_program(group[0]));
+            let turns = &all_turns[first_of_program.unwrap_or(index)];
+            let driver = Driver::new(turns, changes.clone(), Until::Stopped);
             runs.push(async move {
                 let ended = Self::run_group(group, driver, report, stopping).await;
                 stopping.cancel();
@@ -146,7 +169,7 @@ impl Follower {
         results.into_iter().collect()
     }
 
-    /// No group is empty.
+    /// Groups the followers that switch their files together. No group is empty.
     fn groups(followers: &[Self]) -> Vec<Vec<&Self>> {
         let mut groups: Vec<Vec<&Self>> = Vec::new();
         for follower in followers {
@@ -162,16 +185,16 @@ impl Follower {
         self.options.reload.is_some() && self.options.reload == other.options.reload
     }
 
-    /// Waits until the path has the key's content. If the mesh can't tell what that is, a version from an earlier run will do.
-    /// It writes no report.
+    /// Waits until the path has the key's version, and writes no report. If the mesh has no usable value, a version
+    /// from an earlier run is enough.
     ///
     /// # Errors
-    /// As [`Self::run`], or the content is refused.
+    /// As [`Self::run`], or the version is refused.
     pub async fn once(&self) -> Result<(), FollowError> {
         self.run_without_report(Until::FirstVersion).await
     }
 
-    /// The same, but it also ends without files if a current daemon has no value for the key.
+    /// Like [`Self::once`], but also succeeds without files if a current daemon has no value for the key.
     ///
     /// # Errors
     /// As [`Self::once`].

@@ -1,4 +1,7 @@
-//! Tells a program of a new version with a POST. It goes to loopback only, without a proxy and without redirects.
+//! Notifies a program of a new version with a POST, such as Prometheus' `/-/reload`.
+//!
+//! A 2xx status accepts the version. A closed port or a 503 means that the program is not ready, and the follower
+//! retries. Anything else refuses the version. The request goes only to loopback, without a proxy or redirects.
 
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,7 +18,7 @@ use tokio::time::timeout;
 
 use super::failure::Failure;
 
-/// So much of a refusal's body is read.
+/// Only this many bytes of a refusal's body are read.
 const MAX_BODY_BYTES: usize = 4_096;
 
 /// An `http` URL on this machine.
@@ -35,14 +38,18 @@ impl FromStr for NotifyUrl {
 
     fn from_str(text: &str) -> Result<Self, InvalidUrl> {
         let uri: Uri = text.parse().map_err(|_| InvalidUrl)?;
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http")).ok_or(InvalidUrl)?;
+        if uri.scheme_str() != Some("http") {
+            return Err(InvalidUrl);
+        }
+        let authority = uri.authority().ok_or(InvalidUrl)?;
         let host = authority.host();
+        // Only `HOST` and `HOST:PORT` are allowed, without user information.
         let port = match authority.as_str().strip_prefix(host) {
             Some("") => 80,
             Some(_) if !authority.as_str().contains('@') => authority.port_u16().ok_or(InvalidUrl)?,
             _ => return Err(InvalidUrl),
         };
-        // No name is resolved, so none can lead elsewhere.
+        // Names are never resolved, so DNS can't send the request to another machine.
         let hosts: Vec<IpAddr> = if host.eq_ignore_ascii_case("localhost") {
             vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
         } else {
@@ -70,7 +77,7 @@ impl NotifyUrl {
         let body = String::from_utf8_lossy(&body);
         let separator = if body.trim().is_empty() { "" } else { ": " };
         let reason = format!("{path} answered {}{separator}{}", status.as_u16(), body.trim());
-        // Prometheus answers so while it starts.
+        // Prometheus answers 503 while it starts.
         Err(if status == StatusCode::SERVICE_UNAVAILABLE {
             Failure::NotReady(reason)
         } else {
@@ -82,6 +89,7 @@ impl NotifyUrl {
         self.uri.authority().map_or("", |authority| authority.as_str())
     }
 
+    /// Sends the POST. Returns the status and, unless that is 2xx, the start of the body.
     async fn exchange(
         &self,
         stream: TcpStream,
@@ -103,7 +111,7 @@ impl NotifyUrl {
             body.truncate(MAX_BODY_BYTES);
             Ok((response.status(), body))
         };
-        // The request sees every failure of its connection.
+        // hyper's connection must be polled too. Its result is ignored, since the request sees every failure.
         let drive = async {
             let _ = connection.await;
             pending().await

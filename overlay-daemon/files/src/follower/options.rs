@@ -1,4 +1,4 @@
-//! What the user of a follower asks for.
+//! The settings of a follower. They come from the flags of `value follow`, or from the operator.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,37 +11,37 @@ use super::own_volume::{LatestVolumes, OwnVolume};
 use super::signal::ProcessSignal;
 use super::unpack::Limits;
 
-/// What is followed, and how.
+/// The key that a follower watches, the path that it writes, and how it applies a version.
 #[derive(Clone, Debug)]
 pub struct FollowOptions {
     /// The key.
     pub key: Topic,
-    /// The file or folder, as an absolute path. If it is a folder or ends with `/`, and the value is a file, that file is put
-    /// into it under the last part of the key.
+    /// The absolute path of the file or folder. If the path is a folder or ends with `/`, a value that is a single file
+    /// goes into that folder, named after the last segment of the key.
     pub path: PathBuf,
-    /// A shell command that sees each version first, at `$OVERLAY_CANDIDATE`.
+    /// A shell command that may refuse a version before it is installed. `$OVERLAY_CANDIDATE` is the staged version.
     pub check: Option<String>,
-    /// How the program is told of a new version.
+    /// How the program is notified of a new version.
     pub reload: Option<Reload>,
     /// How long a command or a notification may take.
     pub reload_timeout: Duration,
-    /// What a version may take.
+    /// The size limits of a version.
     pub limits: Limits,
-    /// The mode of the files. Without it, each keeps that of the file which it replaces, and a new one gets 644.
+    /// The mode of all files. By default, a file keeps the mode of the file that it replaces, and a new file gets 644.
     pub mode: Option<u32>,
-    /// Whether a folder keeps its previous version for slow readers. By default, only one above 1 MiB does.
+    /// Whether a folder keeps its previous version for slow readers. By default, only folders above 1 MiB do.
     pub keep_previous: Option<bool>,
     /// An absolute path below which the follower keeps its state. By default, that is beside the program's folder.
     pub state_dir: Option<PathBuf>,
-    /// Whether refusals are retried, as in a pod: that of the mesh to let the token read the key, which is otherwise an error at
-    /// the start, and that of the program to take a version.
+    /// Whether to retry when the program refuses a version, and when the mesh refuses the token. Pods set this.
+    /// Otherwise, a token that is refused at the start ends the follower.
     pub retries_refusals: bool,
-    /// The pod's volume whose place the path takes.
+    /// The pod's ConfigMap volume that the path replaces.
     pub own_volume: Option<OwnVolume>,
 }
 
 impl FollowOptions {
-    /// Follows `key` without a check, and tells nobody.
+    /// Options that follow `key` without a check and without notifying a program.
     #[must_use]
     pub fn new(key: Topic, path: PathBuf) -> Self {
         let limits = Limits { bytes: 1 << 30, files: 100_000 };
@@ -60,10 +60,12 @@ impl FollowOptions {
         }
     }
 
+    /// None unless the ConfigMap's rollout has `newTemplates: Latest`.
     pub(super) fn latest_volumes(&self) -> Option<&LatestVolumes> {
         self.own_volume.as_ref()?.latest.as_ref()
     }
 
+    /// How to allow for the program's other files, which the kubelet may deliver later than the mesh delivers this key.
     pub(super) fn retry_policy(&self) -> RetryPolicy {
         let has_other_inputs = self.latest_volumes().is_some_and(|latest| latest.has_other_inputs);
         match self.reload {
@@ -82,7 +84,7 @@ impl FollowOptions {
     }
 }
 
-/// How a program is told of a new version.
+/// How a program is notified of a new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reload {
     /// By a shell command.
@@ -96,10 +98,10 @@ pub enum Reload {
 /// How a follower reports.
 #[derive(Clone, Debug)]
 pub struct ReportOptions {
-    /// Its name in a status, such as that of its pod. It has no `/`.
+    /// The follower's name in a status, such as the pod's name. It contains no `/`.
     pub name: String,
-    /// The client's token, whose right to report names the application.
+    /// The client's token. Its permission to write reports names the application.
     pub token: Token,
-    /// For how long it still counts after it was killed.
+    /// The lifetime of a report. A killed follower stays in the status for up to this long.
     pub ttl: Duration,
 }

@@ -1,7 +1,10 @@
-//! A pod's own volume of a ConfigMap, which the follower has taken over.
+//! Lets a follower stand in for a ConfigMap volume that the pod has declared itself: the pod's *own volume*.
 //!
-//! The follower gets all entries from the kubelet, so that their content has the same name as in the mesh. It then selects
-//! and renames them as the kubelet would have done for the pod's volume.
+//! Such a volume may select and rename keys with `items`, for example `prod.yml` as `app.yml`. Its files then have a
+//! different hash from the whole ConfigMap in the mesh, and the follower could not compare the two.
+//!
+//! So the kubelet mounts the whole ConfigMap for the follower. Whether a version comes from there or from the mesh, the
+//! follower then applies `items` and modes as the kubelet would have done.
 
 use std::fs::{self, File};
 use std::io::{self, Cursor};
@@ -20,10 +23,10 @@ use crate::target::{TemplateHash, TemplateList};
 
 /// The link to the present version, which the kubelet switches.
 const DATA: &str = "..data";
-/// The folder of a candidate that has all entries while the items are selected. No entry's name begins with two dots.
+/// A temporary folder that holds all keys while the items are selected. No ConfigMap key begins with two dots.
 const ENTRIES: &str = "..entries";
 
-/// Where the kubelet keeps a ConfigMap for the follower, and what the pod's volume says about it.
+/// Where the kubelet mounts the whole ConfigMap, and the settings of the volume that the pod has declared.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnVolume {
@@ -33,7 +36,7 @@ pub struct OwnVolume {
     /// Whether an item may be missing.
     optional: bool,
     default_mode: u32,
-    /// Without any, each entry is a file.
+    /// The volume's `items`. If empty, each key of the ConfigMap becomes a file.
     items: Vec<Item>,
     /// Where other volumes are mounted within this one.
     mount_points: Vec<PathBuf>,
@@ -46,8 +49,9 @@ pub struct OwnVolume {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LatestVolumes {
-    /// The user's ConfigMap.
+    /// The mount of the user's ConfigMap, which has the latest version.
     path: PathBuf,
+    /// The mount of the ConfigMap with the [`TemplateList`].
     template_list: PathBuf,
     /// Whether the program also reads a Secret or a ConfigMap that only the kubelet updates.
     pub(super) has_other_inputs: bool,
@@ -55,6 +59,7 @@ pub(super) struct LatestVolumes {
     pub(super) template: Option<TemplateHash>,
 }
 
+/// Kubernetes' `KeyToPath`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 struct Item {
     key: PathBuf,
@@ -72,13 +77,13 @@ impl OwnVolume {
         self
     }
 
-    /// The folder with the present version of each volume. Each change gives another. It blocks.
+    /// The folder to which each volume's `..data` points. It changes with each update, so it is cheap to poll. Blocks.
     pub(super) fn versions(&self) -> Result<Vec<PathBuf>, SyncError> {
         let further = self.latest.iter().flat_map(|latest| [&latest.path, &latest.template_list]);
         further.chain([&self.path]).map(|volume| version_folder(volume)).collect()
     }
 
-    /// Finds out which versions the volumes have. It blocks.
+    /// Hashes the volumes to find out which versions they have. Blocks.
     pub(super) fn read(&self) -> Result<KubeletVolumes, SyncError> {
         let stable = ObjectName::of(&read_archive(&self.path)?);
         let Some(volumes) = &self.latest else { return Ok(KubeletVolumes::Single(stable)) };
@@ -105,12 +110,12 @@ impl OwnVolume {
         Err(Failure::NotReady("the kubelet has just changed the pod's volume".to_owned()))
     }
 
-    /// Turns a folder with all entries into what the program expects. It blocks.
+    /// Turns a folder with all keys of the ConfigMap into the volume that the program expects. Blocks.
     pub(super) fn project(&self, folder: &Path) -> Result<(), Failure> {
         if !self.items.is_empty() {
             self.select_items(folder)?;
         }
-        // As with the kubelet, a mount point takes the place of an entry with its name.
+        // As with the kubelet, a mount point replaces a file of the same name.
         for mount_point in self.mount_points() {
             let name: PathBuf = mount_point.iter().take(1).collect();
             disk::remove(&folder.join(name))?;
@@ -119,12 +124,15 @@ impl OwnVolume {
     }
 
     fn select_items(&self, folder: &Path) -> Result<(), Failure> {
+        // Move all keys aside first, since an item's path may be the name of another key.
         let listed = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
         let entries = folder.join(ENTRIES);
         disk::create_folders(&entries)?;
         for entry in listed {
             disk::rename(&entry.path(), &entries.join(entry.file_name()))?;
         }
+
+        // Copy instead of renaming, since several items may use one key.
         for Item { key, path, .. } in &self.items {
             let refusal = |problem| Failure::Refused(format!("the pod's volume has the item {key:?}, {problem}"));
             let path = relative(path).ok_or_else(|| refusal("whose path leads out of the volume"))?;
@@ -142,7 +150,8 @@ impl OwnVolume {
         Ok(disk::remove(&entries)?)
     }
 
-    /// The container runtime can't create these folders, since the program's mount is read-only.
+    /// The folders that the follower must create for nested mounts. The container runtime can't, since the program's
+    /// mount is read-only.
     pub(super) fn mount_points(&self) -> impl Iterator<Item = PathBuf> {
         self.mount_points.iter().filter_map(|path| relative(path))
     }
@@ -159,15 +168,15 @@ fn version_folder(volume: &Path) -> Result<PathBuf, SyncError> {
     Ok(volume.join(name))
 }
 
-/// A volume as the archive that the key has for the same files. A ConfigMap has at most 1 MiB.
+/// Packs a volume into the same archive that the key has for these files. A ConfigMap's 1 MiB fits in memory.
 fn read_archive(volume: &Path) -> Result<Vec<u8>, SyncError> {
     let version = version_folder(volume)?;
     let archive = Snapshot::scan(&version)?.content()?;
-    // The kubelet deletes the files of a version after it has switched the link.
+    // The kubelet deletes a version after it has switched the link. If the link has moved, the archive may lack files.
     if version_folder(volume).ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(volume.to_owned())) }
 }
 
-/// The path without `.`, unless it is empty or may lead out of its folder.
+/// Removes `.` segments. None if the path is empty, may lead out of its folder, or begins with the reserved `..`.
 fn relative(path: &Path) -> Option<PathBuf> {
     let cleaned: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
     let stays_inside = cleaned.components().all(|part| matches!(part, Component::Normal(_)));

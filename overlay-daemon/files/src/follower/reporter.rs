@@ -1,4 +1,7 @@
-//! Writes a follower's report: when it changes, before it expires, and after the mesh has lost it.
+//! Writes a follower's [`Report`] to the mesh, where `value status` and the operator read it.
+//!
+//! A report has a lifetime, so that a killed follower drops out of the status. The reporter therefore writes when the
+//! report changes, before it expires, and after the mesh has lost its data. A failed write never stops the follower.
 
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
@@ -11,10 +14,10 @@ use super::options::{FollowOptions, Reload, ReportOptions};
 use super::tracker::Tracked;
 use crate::changes::is_mistake;
 use crate::log::Log;
-use crate::report::{Answer, Author, FORMAT, Guidance, ApplyOutcome, Report, application_of, report_right};
+use crate::report::{Answer, ApplyOutcome, Author, FORMAT, Guidance, Report, application_of, report_right};
 use crate::retry::Backoff;
+use crate::timing::LONGEST_REPORT_PAUSE;
 
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// How long a follower that stops tries to remove its report.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -40,13 +43,15 @@ impl<'a> Reporter<'a> {
         Self { values, following, options, log, written: None, since_ms: None, has_warned: false }
     }
 
+    /// Keeps the report current until the future is dropped.
     pub(super) async fn run(
         &mut self,
         mut outcomes: watch::Receiver<ApplyOutcome>,
         mut tracked: watch::Receiver<Tracked>,
     ) -> Infallible {
+        // A write can't succeed before a daemon has answered the watch.
         let mut remembers_since = wait_for(&mut tracked, |tracked| tracked.remembers_since.is_some()).await;
-        let mut backoff = Backoff::up_to(LONGEST_PAUSE);
+        let mut backoff = Backoff::up_to(LONGEST_REPORT_PAUSE);
         loop {
             let outcome = outcomes.borrow_and_update().clone();
             let guidance = tracked.borrow().selector.guidance();
@@ -55,7 +60,7 @@ impl<'a> Reporter<'a> {
                     backoff.reset();
                     self.renewal_interval()
                 }
-                // The tracker says so if the mesh is away.
+                // The tracker already warns about an unreachable mesh.
                 Err(ValueError::Unavailable(_) | ValueError::Unconfirmed(_)) => backoff.next_pause(),
                 Err(error) => {
                     self.warn_once(&error);
@@ -67,7 +72,10 @@ impl<'a> Reporter<'a> {
             tokio::select! {
                 Ok(()) = outcomes.changed() => {}
                 next = wait_for(&mut tracked, has_news) => {
-                    self.since_ms = self.since_ms.filter(|_| next == remembers_since);
+                    let has_lost_data = next != remembers_since;
+                    if has_lost_data {
+                        self.since_ms = None;
+                    }
                     remembers_since = next;
                 }
                 () = sleep(pause) => {}
@@ -75,13 +83,13 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// One renewal may fail before the report expires. The jitter spreads those of followers that started together.
+    /// Less than half the lifetime, so that one renewal may fail. The jitter spreads followers that started together.
     fn renewal_interval(&self) -> Duration {
         self.options.ttl.mul_f64(0.33 + 0.12 * fastrand::f64())
     }
 
     async fn write(&mut self, outcome: ApplyOutcome, guidance: Guidance) -> Result<(), ValueError> {
-        // The next token may have other rights.
+        // Reread the token each time, since a new token may name another prefix for reports.
         let token = self.options.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
         let author = Author { application: &application_of(&token), name: &self.options.name };
         let key = author.report_key(&self.following.key, &self.following.path);
@@ -109,12 +117,14 @@ impl<'a> Reporter<'a> {
     }
 
     fn warn_once(&mut self, error: &ValueError) {
+        // If the mesh rejects the request or the token, it would reject the deletion too.
         if is_mistake(error) {
             self.written = None;
         }
-        if std::mem::replace(&mut self.has_warned, true) {
+        if self.has_warned {
             return;
         }
+        self.has_warned = true;
         let cause = match error {
             ValueError::Rejected(rejection) if rejection.code == 403 => {
                 format!("add '{}' to values.write of its token", report_right("APPLICATION"))
@@ -132,9 +142,9 @@ impl<'a> Reporter<'a> {
     }
 }
 
-/// Waits for a condition, and returns since when the mesh then remembers.
+/// Waits for a condition, and returns [`Tracked::remembers_since`]. Never returns if the tracker has ended.
 async fn wait_for(tracked: &mut watch::Receiver<Tracked>, condition: impl Fn(&Tracked) -> bool) -> Option<SystemTime> {
-    let changed = tracked.wait_for(condition).await.map(|it| it.remembers_since);
+    let changed = tracked.wait_for(condition).await.map(|tracked| tracked.remembers_since);
     match changed {
         Ok(remembers_since) => remembers_since,
         Err(_) => std::future::pending().await,

@@ -1,28 +1,37 @@
 //! Selects the version that a follower should have, from the mesh and the kubelet's volumes. Performs no I/O.
 //!
-//! 1. A follower without files starts from the kubelet's volume, and waits for nobody.
-//! 2. It obeys each target that is written while its watch is current. A target that it finds on connecting may have any age.
+//! A pod gets its ConfigMap in two ways. The key is fast, but goes stale while no operator runs. The kubelet's volume
+//! needs no operator, but lags. If the key has version A and the volume has B, either may be the newer one. So the
+//! operator keeps writing a [`Target`] that names the right version. A target *lapses* after [`LAPSE`].
+//!
+//! 1. A follower without files starts from the kubelet's volume, and does not wait for the mesh.
+//! 2. The follower obeys each target that is written while its watch is current. It ignores the target that it finds on
+//!    connecting, which may have any age.
 //! 3. While a target is in force, only the versions that the target names are accepted, whoever writes the key.
 //! 4. Once the last target has lapsed, the follower follows the kubelet's volume.
-//! 5. The key takes the place of a volume that is missing, immutable, or of another ConfigMap than the last target has named.
-//! 6. The pod of an unlisted template starts with the latest version, and is *pinned* to it. That version stands in for the
-//!    stable one, also in an outage, until a target says otherwise.
+//! 5. The follower uses the key instead if the volume is missing, is immutable, or mounts a different ConfigMap from
+//!    the one in the last target.
+//! 6. With `newTemplates: Latest`, a pod whose template the operator has not listed starts with the latest
+//!    version, and is *pinned* to it. The pinned version replaces the stable version, even in an outage,
+//!    until a target says otherwise.
 
 use std::time::Duration;
 
 use overlay_client::{ObjectName, Version};
 
-use super::action::{Origin, Stored};
+use super::action::{SelectorState, Stored};
 use super::freshness::{Currency, Watched};
 use super::kubelet::KubeletVolumes;
 use crate::content::Revision;
 use crate::report::{Guidance, Targets};
-use crate::target::{FollowerId, LAPSE, RENEWAL_INTERVAL, Target, TemplateHash};
+use crate::target::{FollowerId, Target, TemplateHash};
+use crate::timing::{GROUP_TARGET_SKEW, LAPSE};
 
-/// What the last target has asked of this follower.
+/// The versions that the last target has assigned to this follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Order {
+struct Assignment {
     stable: ObjectName,
+    /// None unless this follower is a canary.
     new_version: Option<ObjectName>,
     lapses_at: Duration,
 }
@@ -30,36 +39,41 @@ struct Order {
 /// Call the `handle_*` methods as things happen, and give [`VersionSelector::choose`] to the applier.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VersionSelector {
+    /// The followed key. With a rollout, it has the stable version.
     key: Watched,
     has_seen_key: bool,
+    /// The value of the key from which canaries get the new version.
     new_version: Option<Revision>,
     /// The ConfigMap of the volume with the stable version.
     config_map: Option<String>,
-    /// None unless the pod mounts the latest version too.
+    /// The pod's template. None unless the pod mounts the latest version too.
     template: Option<TemplateHash>,
     volumes: Option<KubeletVolumes>,
-    origin: Origin,
-    /// The files of an earlier run. They may be ahead of the kubelet, so they stay as if a target had just named them.
+    state: SelectorState,
+    /// The version that an earlier run has left. It may be ahead of the kubelet, so it stays as if a target
+    /// had just named it.
     inherited: Option<ObjectName>,
     /// None while the token grants no targets.
     targets: Option<Targets>,
-    order: Option<Order>,
+    assignment: Option<Assignment>,
 }
 
 impl VersionSelector {
     pub(crate) fn new(config_map: Option<String>, template: Option<TemplateHash>, stored: Stored) -> Self {
         let inherited = stored.in_place.map(|in_place| in_place.content);
-        Self { config_map, template, origin: stored.origin, inherited, ..Self::default() }
+        Self { config_map, template, state: stored.selector_state, inherited, ..Self::default() }
     }
 
+    /// The token now permits reading targets.
     pub(crate) fn expect_targets(&mut self) {
         self.targets = Some(Targets::Awaited);
     }
 
+    /// The token no longer permits reading targets.
     pub(crate) fn forget_targets(&mut self) {
         self.targets = None;
-        self.order = None;
-        self.origin.pinned = None;
+        self.assignment = None;
+        self.state.pinned = None;
     }
 
     pub(crate) fn handle_current(&mut self, now: Duration) {
@@ -68,46 +82,53 @@ impl VersionSelector {
         }
     }
 
+    /// The watch may miss writes, so the follower needs a fresh target.
     pub(crate) fn handle_doubt(&mut self) {
         self.key.currency = Currency::Doubtful;
-        self.targets = self.targets.and(Some(Targets::Awaited));
+        if self.targets.is_some() {
+            self.targets = Some(Targets::Awaited);
+        }
     }
 
     pub(crate) fn handle_values(&mut self, key: Option<Revision>, new_version: Option<Revision>) {
         self.key.value = key;
         self.has_seen_key |= key.is_some();
         self.new_version = new_version;
+        // A new pod without a kubelet's volume gets its first version from the key.
         if self.config_map.is_none() && self.inherited.is_none() && self.targets.is_some() {
-            self.origin.first = self.origin.first.or(key.map(|key| key.content));
+            self.state.first = self.state.first.or(key.map(|key| key.content));
         }
     }
 
     pub(crate) fn handle_volumes(&mut self, volumes: KubeletVolumes) {
-        if self.origin.initial.is_none() {
-            self.origin.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
-            if let Some(first) = self.origin.pinned.or(volumes.stable(None)) {
+        // The first usable read in the pod's life decides the version with which the pod starts (rules 1 and 6).
+        if self.state.initial.is_none() {
+            self.state.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
+            if let Some(first) = self.state.pinned.or(volumes.stable(None)) {
                 let initial = volumes.of_sub_paths();
-                self.origin.initial = Some(initial);
-                self.origin.first = (first != initial).then_some(first);
+                self.state.initial = Some(initial);
+                self.state.first = (first != initial).then_some(first);
             }
         }
         self.volumes = Some(volumes);
     }
 
     pub(crate) fn handle_target(&mut self, target: &Target, follower: FollowerId, now: Duration) {
+        // Rule 2.
         if !self.is_current() {
             return;
         }
         let new_version = target.new_version_for(follower);
-        self.order = Some(Order { stable: target.content, new_version, lapses_at: now + LAPSE });
-        self.origin.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.config_map);
-        self.origin.is_frozen |= target.immutable && !self.origin.is_superseded;
-        self.origin.pinned = self.pinned_after(target, follower);
-        self.origin.stable = Some(target.content);
-        self.origin.failed = target.failed;
+        self.assignment = Some(Assignment { stable: target.content, new_version, lapses_at: now + LAPSE });
+        self.state.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.config_map);
+        self.state.is_frozen |= target.immutable && !self.state.is_superseded;
+        self.state.pinned = self.pinned_after(target, follower);
+        self.state.stable = Some(target.content);
+        self.state.failed = target.failed;
         self.targets = Some(Targets::Heard);
     }
 
+    /// The pinned version once `target` is obeyed. Listing a template unpins its pods.
     fn pinned_after(&self, target: &Target, follower: FollowerId) -> Option<ObjectName> {
         let new_templates = target.new_templates.as_ref()?;
         if new_templates.listed.contains(&self.template?) {
@@ -115,86 +136,100 @@ impl VersionSelector {
         } else if new_templates.starting.contains(&follower) {
             Some(new_templates.latest)
         } else {
-            self.origin.pinned
+            self.state.pinned
         }
     }
 
-    /// The value that the follower should have. If it has none, the files stay as they are.
+    /// The value that the follower should have. If the result has no value, the files stay as they are.
     pub(crate) fn choose(&self, now: Duration) -> Watched {
-        let order = self.order.filter(|order| now < order.lapses_at);
-        if let Some(content) = order.and_then(|order| order.new_version) {
+        let assignment = self.assignment.filter(|assignment| now < assignment.lapses_at);
+
+        // A canary takes the new version, as soon as the mesh has exactly that version.
+        if let Some(content) = assignment.and_then(|assignment| assignment.new_version) {
             return self.vouch(self.new_version.filter(|new_version| new_version.content == content));
         }
-        if let Some(pinned) = self.origin.pinned {
+
+        // Rule 6.
+        if let Some(pinned) = self.state.pinned {
             // If neither the mesh nor a volume has this version any more, the store's fallback has it.
             let of_mesh = self.key.value.into_iter().chain(self.new_version).find(|value| value.content == pinned);
             let version = of_mesh.map(|value| value.version).unwrap_or_default();
             return self.vouch(Some(Revision::new(version, pinned)));
         }
-        let content = match (order, self.trusted_volume(), self.inherited) {
-            (Some(order), ..) => order.stable,
+
+        // Rules 3 to 5.
+        let content = match (assignment, self.trusted_volume(), self.inherited) {
+            (Some(assignment), ..) => assignment.stable,
             (None, Some(_), Some(inherited)) if now < LAPSE => inherited,
             (None, Some(of_kubelet), _) => of_kubelet,
             (None, None, _) => return self.follow_key(),
         };
-        // The key comes first, since a status counts reports by its version.
+        // If both have the files, prefer the key: a status counts a report only if it names the key version.
         let of_key = self.key.value.filter(|key| key.content == content);
         let of_kubelet = self.is_mounted(content).then(|| Revision::new(Version::default(), content));
         self.vouch(of_key.or(of_kubelet))
     }
 
     fn follow_key(&self) -> Watched {
-        // The key is older than a canary's version that is withdrawn, so the applier would not believe the key by itself.
-        let is_named = self.key.value.zip(self.order).is_some_and(|(key, order)| key.content == order.stable);
+        // After a rollback, the key's write is older than the canary's files. The applier believes it at once only if a
+        // target vouches for it.
+        let is_named =
+            self.key.value.zip(self.assignment).is_some_and(|(key, assignment)| key.content == assignment.stable);
         Watched { is_vouched: is_named, ..self.key }
     }
 
-    /// The time to give to [`Self::choose`] for followers that switch their files together. Their last targets came some seconds
-    /// apart, and must lapse at once, or a canary would have one new version without the other. So once the first target
-    /// has lapsed, this time runs ahead far enough for the others.
+    /// The time to pass to [`Self::choose`] for followers that switch their files together.
+    ///
+    /// Their last targets arrived some seconds apart, but must lapse together. Otherwise a canary would have the new
+    /// version of one ConfigMap without that of the other. So when the first target lapses, the result jumps ahead far
+    /// enough for the other targets to lapse too.
     pub(crate) fn time_of_group<'a>(selectors: impl Iterator<Item = &'a Self>, now: Duration) -> Duration {
-        let of_canaries = selectors.filter_map(|selector| selector.order).filter(|order| order.new_version.is_some());
-        match of_canaries.map(|order| order.lapses_at).min() {
-            Some(first) if first <= now => now.max(first + 2 * RENEWAL_INTERVAL),
+        let of_canaries =
+            selectors.filter_map(|selector| selector.assignment).filter(|assignment| assignment.new_version.is_some());
+        match of_canaries.map(|assignment| assignment.lapses_at).min() {
+            Some(first_lapse) if first_lapse <= now => now.max(first_lapse + GROUP_TARGET_SKEW),
             _ => now,
         }
     }
 
     /// When the choice may change without an event.
     pub(crate) fn poll_timeout(&self, now: Duration) -> Option<Duration> {
-        Some(self.order.map_or(LAPSE, |order| order.lapses_at)).filter(|time| now < *time)
+        let lapses_at = self.assignment.map_or(LAPSE, |assignment| assignment.lapses_at);
+        (now < lapses_at).then_some(lapses_at)
     }
 
-    /// Whether this content can be had without the mesh.
+    /// Whether a kubelet's volume has this version, so that no download is needed.
     pub(crate) fn is_mounted(&self, content: ObjectName) -> bool {
         self.volumes.as_ref().is_some_and(|volumes| volumes.has(content))
     }
 
-    /// What the store has to keep for the next run.
-    pub(crate) fn origin(&self) -> Origin {
-        self.origin
+    /// The state that the store saves for the next run.
+    pub(crate) fn state(&self) -> SelectorState {
+        self.state
     }
 
-    /// What the operator has to know.
+    /// The selector's part of the report.
     pub(crate) fn guidance(&self) -> Guidance {
-        let Origin { initial, first, pinned, stable, failed, .. } = self.origin;
+        let SelectorState { initial, first, pinned, stable, failed, .. } = self.state;
         Guidance { targets: self.targets, initial, first, pinned, stable, failed }
     }
 
-    /// The kubelet's stable version, if the follower may fall back to it. A follower without targets only starts from it.
+    /// The kubelet's stable version, if the follower may fall back to it. A follower without targets only
+    /// starts from it.
     fn trusted_volume(&self) -> Option<ObjectName> {
         let is_starting = self.inherited.is_none() && !self.has_seen_key;
-        let is_outdated = self.origin.is_superseded || self.origin.is_frozen;
+        let is_outdated = self.state.is_superseded || self.state.is_frozen;
         if is_outdated || (self.targets.is_none() && !is_starting) {
             return None;
         }
-        self.volumes.as_ref()?.stable(self.origin.failed)
+        self.volumes.as_ref()?.stable(self.state.failed)
     }
 
     fn is_current(&self) -> bool {
         matches!(self.key.currency, Currency::CurrentSince(_))
     }
 
+    /// Marks a value as right whatever the age of its write.
     fn vouch(&self, value: Option<Revision>) -> Watched {
         Watched { value, currency: self.key.currency, is_vouched: true }
     }

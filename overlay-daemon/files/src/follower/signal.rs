@@ -1,4 +1,8 @@
-//! Tells a program of a new version with a signal. The program is found by its name among the processes in `/proc`.
+//! Notifies a program of a new version with a signal. The program is found by its name in `/proc`.
+//!
+//! A signal kills a process that has no handler for it. For example, nginx's master reloads on SIGHUP, but a worker, a
+//! helper with the same name, or a master that is still starting may die. So a process gets the signal only if no
+//! ancestor has the same name, if it has a handler, and if it is at least [`MIN_AGE`] old.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,12 +17,12 @@ use serde::Deserialize;
 use super::failure::Failure;
 use crate::blocking::blocking;
 
-/// The runtimes of Go and Java catch signals from their first moment, but end on one until the program has asked for it. So a
-/// handler proves nothing in a process that is younger than this.
+/// A handler proves nothing in a process that is younger than this. The runtimes of Go and Java install handlers at
+/// once, but still exit on a signal until the program has subscribed to it.
 const MIN_AGE: Duration = Duration::from_secs(5);
 /// The unit of times in `/proc`, on amd64 and arm64.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
-/// The kernel cuts the name of a process to so many bytes.
+/// The kernel truncates the name of a process to this many bytes.
 const MAX_KERNEL_NAME: usize = 15;
 
 /// A signal, and the program that gets it.
@@ -27,14 +31,15 @@ const MAX_KERNEL_NAME: usize = 15;
 pub struct ProcessSignal {
     name: SignalName,
     process: String,
-    /// The user says that the program takes the signal. `/proc` shows no handler for one that uses `sigwait`.
+    /// Skips the check for a handler. `/proc` shows no handler for a program that uses `sigwait`.
     #[serde(default)]
     assume_handler: bool,
 }
 
 impl ProcessSignal {
     fn is_handled_by(&self, process: &Process) -> bool {
-        self.assume_handler || (process.caught >> (self.name.signal().as_raw() - 1)) & 1 == 1
+        let signal_bit = 1 << (self.name.signal().as_raw() - 1);
+        self.assume_handler || process.caught & signal_bit != 0
     }
 }
 
@@ -56,21 +61,21 @@ impl SignalName {
     }
 }
 
-/// What `/proc` says about a process. Every user may read all of it.
+/// A process as `/proc` shows it. Reading these fields needs no privileges.
 #[derive(Debug)]
 struct Process {
     pid: Pid,
     parent: i32,
     names: Vec<String>,
     user: u32,
-    /// The signals for which it has a handler. The lowest bit stands for signal 1.
+    /// The mask of signals that have a handler. The lowest bit stands for signal 1.
     caught: u64,
-    /// Its start, since the machine's.
+    /// The machine's uptime when the process started.
     started: Duration,
 }
 
 impl Process {
-    /// None if it has ended.
+    /// None if the process has ended.
     fn read(pid: i32) -> Option<Self> {
         let read = |name| Some(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{name}")).ok()?).into_owned());
         let status = read("status")?;
@@ -78,8 +83,10 @@ impl Process {
         if field("State:")?.starts_with(['Z', 'X']) {
             return None;
         }
-        // The start is field 22. The second one is the name, which may have any character.
-        let ticks: f64 = read("stat")?.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
+        // The start time is field 22. Field 2 is the name, which may contain spaces, so count from its closing bracket.
+        let stat = read("stat")?;
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let ticks: f64 = after_name.split_whitespace().nth(19)?.parse().ok()?;
         Some(Self {
             pid: Pid::from_raw(pid)?,
             parent: field("PPid:")?.parse().ok()?,
@@ -92,7 +99,8 @@ impl Process {
     }
 }
 
-/// The kernel's name for a process, the file name of its program, and that of its script if the kernel has cut it.
+/// The names by which a user may know a process: the kernel's name, the file name in `argv[0]`, and the full name of a
+/// script whose name the kernel has truncated.
 fn names(kernel_name: &str, command_line: &str) -> Vec<String> {
     let mut file_names = command_line.split('\0').filter_map(|argument| argument.rsplit('/').next());
     let mut names = vec![kernel_name];
@@ -106,7 +114,7 @@ fn names(kernel_name: &str, command_line: &str) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// The other processes at one time.
+/// A snapshot of all processes except this one.
 struct Processes {
     by_pid: BTreeMap<i32, Process>,
     uptime: Duration,
@@ -121,7 +129,7 @@ impl Processes {
         Ok(Self { by_pid, uptime: Duration::from_secs(seconds.ok_or(io::ErrorKind::InvalidData)?) })
     }
 
-    /// The processes with this name that descend from no other such. A worker may end on the signal for its master.
+    /// The processes with this name that have no ancestor with this name. A worker may die of its master's signal.
     fn topmost(&self, name: &str) -> Vec<&Process> {
         let has_name = |process: &Process| process.names.iter().any(|own| own == name);
         let parent = |process: &&Process| self.by_pid.get(&process.parent);
@@ -134,7 +142,8 @@ impl Processes {
 /// Sends the signals of one follower. A signal can't be refused, so every failure is tried again.
 #[derive(Debug, Default)]
 pub(super) struct Signaller {
-    /// The content that was in place while the program did not run. It has then started with it, and needs no signal.
+    /// The version that was in place while the program was not running. The program reads that version when it starts,
+    /// and needs no signal for it.
     predates_program: Option<ObjectName>,
 }
 
@@ -156,6 +165,7 @@ impl Signaller {
                 "no process is called {name} yet: if that lasts, set signal.process to its name in ps"
             ));
         }
+
         // A helper may have the program's name. Without a handler, it would end on the signal.
         let receivers: Vec<&Process> = named.iter().copied().filter(|process| signal.is_handled_by(process)).collect();
         // A process that is older than every receiver may be the program, so the signal must not count as delivered.
@@ -165,12 +175,15 @@ impl Signaller {
                 "{name} has no handler for the signal yet: if that lasts, correct signal.name, or set signal.assumeHandler"
             ));
         }
+
+        // Check permissions even if no signal is needed now, so that a wrong user shows at the pod's start.
         for Process { pid, user, .. } in &receivers {
             if test_kill_process(*pid) == Err(Errno::PERM) {
                 return Err(format!("{name} runs as user {user}: set signal.user to {user}, and restart the pod"));
             }
         }
-        if self.predates_program.take().is_some() {
+        let has_started_with_version = self.predates_program.take().is_some();
+        if has_started_with_version {
             return Ok(());
         }
         // A young process without a handler may be the program, and may have read the previous files.

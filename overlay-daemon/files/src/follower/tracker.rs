@@ -1,4 +1,10 @@
-//! Watches the key, its target and the kubelet's volumes, and says when the files may be old.
+//! Feeds the [`VersionSelector`] from the mesh and the kubelet, and warns when the files may be stale.
+//!
+//! The driver may spend a minute on one download or reload, and the watch must be read meanwhile. So the tracker runs
+//! beside the driver, and publishes its latest knowledge as [`Tracked`].
+//!
+//! The tracker watches the followed key. If the token permits, it also watches the operator's target and the new
+//! version of a rollout: see [`crate::target`]. The kubelet's volumes and the token are files, which the tracker polls.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -17,15 +23,14 @@ use crate::log::{LastWarning, Log};
 use crate::report::application_of;
 use crate::source::SyncError;
 use crate::target::{FollowerId, Target, TargetKeys};
+use crate::timing::KUBELET_POLL_INTERVAL;
 
-/// The pause between two looks at what the kubelet writes: the volumes and the token.
-const KUBELET_INTERVAL: Duration = Duration::from_secs(5);
-
-/// What the mesh and the kubelet offer.
+/// The tracker's latest knowledge, for the driver and the reporter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tracked {
-    /// None while the key is absent or unknown.
+    /// The value of the followed key. None while the key is absent or unknown.
     value: Option<Value>,
+    /// The value that a rollout offers to its canaries.
     new_version: Option<Value>,
     pub(super) selector: VersionSelector,
     /// Since when the mesh has lost no write. None until a daemon has answered.
@@ -43,7 +48,7 @@ impl Tracked {
     }
 }
 
-/// The targets that a token grants, and the follower's id in them.
+/// The target keys that the token may read, and the id by which targets address this follower.
 #[derive(Debug, PartialEq, Eq)]
 struct Subscription {
     keys: TargetKeys,
@@ -54,16 +59,16 @@ pub(super) struct Tracker<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
     log: &'a Log,
-    /// The selector's time has begun at this instant.
+    /// The zero of the selector's clock.
     began: Instant,
     tracked: Tracked,
     subscription: Option<Subscription>,
-    /// The versions of the kubelet's volumes that were last read.
+    /// The folders to which the kubelet's `..data` links pointed at the last read.
     volume_versions: Vec<PathBuf>,
     /// None until the present watch has sent a state.
     state: Option<ValueState>,
-    /// A watch keeps a value that the mesh has lost.
-    forgotten: Option<Version>,
+    /// The key version of a value from before the mesh's last data loss. An open watch still shows such a value.
+    possibly_lost: Option<Version>,
     mesh_warning: LastWarning,
     volume_warning: LastWarning,
 }
@@ -79,7 +84,7 @@ impl<'a> Tracker<'a> {
             subscription: None,
             volume_versions: Vec::new(),
             state: None,
-            forgotten: None,
+            possibly_lost: None,
             mesh_warning: LastWarning::default(),
             volume_warning: LastWarning::default(),
         }
@@ -100,12 +105,14 @@ impl<'a> Tracker<'a> {
         if self.options.retries_refusals {
             changes.retry_refusals();
         }
-        let mut looks_at = Instant::now();
+        let mut next_poll = Instant::now();
         loop {
-            if looks_at <= Instant::now() {
-                looks_at = Instant::now() + KUBELET_INTERVAL;
+            // The first poll comes before the first event, so that a pod can start without the mesh.
+            if next_poll <= Instant::now() {
+                next_poll = Instant::now() + KUBELET_POLL_INTERVAL;
                 self.read_volumes().await;
-                if self.update_subscription(report) {
+                let needs_new_watch = self.update_subscription(report);
+                if needs_new_watch {
                     self.handle_end_of_watch();
                     changes = self.watch();
                     changes.retry_refusals();
@@ -116,7 +123,7 @@ impl<'a> Tracker<'a> {
             }
             tokio::select! {
                 event = changes.next() => self.handle_event(event?),
-                () = sleep_until(looks_at) => {}
+                () = sleep_until(next_poll) => {}
             }
         }
     }
@@ -127,7 +134,7 @@ impl<'a> Tracker<'a> {
         Changes::new(self.values.clone(), keys)
     }
 
-    /// Returns whether the token has gained or lost the right to targets.
+    /// Rereads the token, which the kubelet may have replaced. Returns whether the subscription has changed.
     fn update_subscription(&mut self, report: Option<&ReportOptions>) -> bool {
         let Some(report) = report else { return false };
         let Ok(token) = report.token.read() else { return false };
@@ -145,6 +152,7 @@ impl<'a> Tracker<'a> {
         true
     }
 
+    /// Hashes the kubelet's volumes if the kubelet has switched any of them.
     async fn read_volumes(&mut self) {
         let Some(volume) = self.options.own_volume.clone() else { return };
         let known = self.volume_versions.clone();
@@ -158,6 +166,7 @@ impl<'a> Tracker<'a> {
                 self.tracked.selector.handle_volumes(volumes);
                 self.volume_warning.clear();
             }
+            // A volume that has changed during the read is read again at the next poll.
             Ok(None) | Err(SyncError::Changed(_)) => {}
             Err(error) => self.volume_warning.raise(self.log, format!("the kubelet's volume is unusable: {error}")),
         }
@@ -174,15 +183,22 @@ impl<'a> Tracker<'a> {
                 self.handle_end_of_watch();
             }
         }
-        match self.state.as_ref().map(|state| self.why_old(state)) {
-            Some(Some(cause)) => self.warn(&cause),
-            Some(None) if self.mesh_warning.clear() => {
-                self.log.info(format!("the mesh has a current value for {}", self.options.key));
-            }
-            _ => {}
+        self.log_staleness();
+    }
+
+    /// Warns when the files may become stale, and logs the recovery.
+    fn log_staleness(&mut self) {
+        let Some(state) = &self.state else { return };
+        if let Some(cause) = self.staleness_cause(state) {
+            return self.warn(&cause);
+        }
+        let had_warned = self.mesh_warning.clear();
+        if had_warned {
+            self.log.info(format!("the mesh has a current value for {}", self.options.key));
         }
     }
 
+    /// Handles a change of any of the three watched keys. `value` is None if the key was deleted or has expired.
     fn handle_value(&mut self, key: &str, value: Option<&Value>) {
         let tracked = &mut self.tracked;
         match &self.subscription {
@@ -202,8 +218,10 @@ impl<'a> Tracker<'a> {
 
     fn handle_state(&mut self, state: ValueState) {
         let tracked = &mut self.tracked;
-        if tracked.remembers_since.is_some() && state.remembers_since() > tracked.remembers_since {
-            self.forgotten = tracked.value.as_ref().filter(|value| is_older(value, &state)).map(Value::version);
+        let has_lost_data = tracked.remembers_since.is_some() && state.remembers_since() > tracked.remembers_since;
+        if has_lost_data {
+            self.possibly_lost =
+                tracked.value.as_ref().filter(|value| predates_loss(value, &state)).map(Value::version);
         }
         tracked.remembers_since = tracked.remembers_since.max(state.remembers_since());
         match state.doubt() {
@@ -229,13 +247,13 @@ impl<'a> Tracker<'a> {
         self.mesh_warning.raise(self.log, format!("{} {consequence}: {cause}", self.options.path.display()));
     }
 
-    fn why_old(&self, state: &ValueState) -> Option<String> {
+    fn staleness_cause(&self, state: &ValueState) -> Option<String> {
         let key = &self.options.key;
         match (state.doubt(), state.unknown(), &self.tracked.value) {
             (Some(doubt), ..) => Some(doubt.to_string()),
             (None, Some(unknown), _) => Some(unknown.to_string()),
             (None, None, None) => Some(format!("{key} has no value")),
-            (None, None, Some(value)) if self.forgotten == Some(value.version()) => {
+            (None, None, Some(value)) if self.possibly_lost == Some(value.version()) => {
                 Some(format!("the mesh may have lost {key}"))
             }
             (None, None, Some(_)) => None,
@@ -243,7 +261,8 @@ impl<'a> Tracker<'a> {
     }
 }
 
-/// Whether a value was written before the time since which the mesh remembers.
-fn is_older(value: &Value, state: &ValueState) -> bool {
-    Some(SystemTime::UNIX_EPOCH + Duration::from_millis(value.version().unix_ms())) < state.remembers_since()
+/// Whether a value was written before the mesh last lost data.
+fn predates_loss(value: &Value, state: &ValueState) -> bool {
+    let written_at = SystemTime::UNIX_EPOCH + Duration::from_millis(value.version().unix_ms());
+    state.remembers_since().is_some_and(|since| written_at < since)
 }

@@ -1,30 +1,38 @@
-//! What the followers of one program share.
+//! Lets the followers of one program take turns.
+//!
+//! A program reloads all its files at once. If one follower installs a good `rules.yml` while another installs a broken
+//! `alerts.yml`, the reload fails and both would roll back. So a follower holds the *turn* from its installation until
+//! the program has answered.
+//!
+//! The followers also share the time of the last `--exec`. That command may edit the files of any of them, and such
+//! edits must not count as damage.
 
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
-/// The times of files come from a clock that may be behind by this much.
+/// The kernel stamps files with a coarse clock, which may be behind by this much.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 
 /// When a command ran.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
+pub(super) struct CommandRun {
     began: SystemTime,
     /// None while it runs.
     ended: Option<SystemTime>,
 }
 
-impl Run {
-    /// Whether it can have written a file with this time.
+impl CommandRun {
+    /// Whether the command can have written a file with this modification time.
     pub(super) fn covers(self, modified: SystemTime) -> bool {
         self.began - FILE_CLOCK_LAG <= modified && self.ended.is_none_or(|ended| modified <= ended)
     }
 }
 
+/// The state that the followers of one program share.
 pub(super) struct Turns {
     turn: Semaphore,
-    last_run: watch::Sender<Option<Run>>,
+    last_run: watch::Sender<Option<CommandRun>>,
 }
 
 impl Turns {
@@ -32,21 +40,21 @@ impl Turns {
         Self { turn: Semaphore::new(1), last_run: watch::Sender::default() }
     }
 
-    /// They change their files one at a time, so that the program never refuses those of one because of another's.
+    /// Waits for the turn, which lasts until the permit is dropped. Never None, since the semaphore is never closed.
     pub(super) async fn take(&self) -> Option<SemaphorePermit<'_>> {
         self.turn.acquire().await.ok()
     }
 
-    /// Runs their `--exec`, which may edit the files of all of them.
+    /// Runs the `--exec` command, and records when it ran.
     pub(super) async fn run<T>(&self, command: impl Future<Output = T>) -> T {
         let began = SystemTime::now();
-        self.last_run.send_replace(Some(Run { began, ended: None }));
+        self.last_run.send_replace(Some(CommandRun { began, ended: None }));
         let result = command.await;
-        self.last_run.send_replace(Some(Run { began, ended: Some(SystemTime::now()) }));
+        self.last_run.send_replace(Some(CommandRun { began, ended: Some(SystemTime::now()) }));
         result
     }
 
-    pub(super) fn last_run(&self) -> Option<Run> {
+    pub(super) fn last_run(&self) -> Option<CommandRun> {
         *self.last_run.borrow()
     }
 }

@@ -1,7 +1,8 @@
 //! Writes a file or an archive from a stream to the disk.
 //!
-//! Anybody who may write the key chooses the archive. So only files and folders are created, never links. Each name is
-//! relative and has no `..`, and the folder is new, so nothing is written outside it.
+//! An archive is untrusted, since anybody who may write the key chooses it. It could contain `../../etc/passwd`, or a
+//! link that leads there. So only files and folders are created, never links. Each name must be relative and free of
+//! `..`, and the destination is a new folder. [`Limits`] bound the use of the disk.
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
@@ -13,19 +14,19 @@ use super::disk;
 use super::failure::Failure;
 use crate::content::Mode;
 
-/// The most bytes between two files. The library holds a long name or an extended header in memory.
+/// The limit for the headers between two files. The `tar` crate holds a long name or an extended header in memory.
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 /// The most bytes of a path in an archive, which also bounds its depth.
 const MAX_PATH_BYTES: usize = 1_024;
 /// A download gives one piece for each read, so a larger buffer would only be zeroed.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What one version may take.
+/// The size limits of one version.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The bytes of all its files.
+    /// The total size of the files.
     pub bytes: u64,
-    /// The number of its files and folders.
+    /// The number of files and folders.
     pub files: u64,
 }
 
@@ -42,7 +43,7 @@ pub(super) fn write_file(content: impl Read, path: &Path, mode: Mode) -> Result<
     copy(content, disk::create_file(path, mode)?, &mut vec![0; BUFFER_BYTES])
 }
 
-/// Unlike `io::copy`, this tells a bad source from a bad volume.
+/// Like `io::copy`, but a read error refuses the version, and a write error blames the volume.
 fn copy(mut content: impl Read, mut file: impl Write, buffer: &mut [u8]) -> Result<u64, Failure> {
     let mut size = 0;
     loop {
@@ -57,6 +58,7 @@ fn copy(mut content: impl Read, mut file: impl Write, buffer: &mut [u8]) -> Resu
 
 /// Unpacks an archive into an empty folder, and returns the bytes of its files.
 pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Result<u64, Failure> {
+    // The budget alternates between the limit for headers and the size of the file that is being read.
     let budget = Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Budgeted { content, budget: &budget, has_ended: false });
     let mut writer = TreeWriter { folder, limits, bytes: 0, files: 0, buffer: vec![0; BUFFER_BYTES] };
@@ -77,14 +79,14 @@ pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Resul
                 writer.add_file(&name, mode, size, entry)?;
             }
             EntryType::Directory => writer.add_folder(&name)?,
-            // `git archive` begins with one.
+            // `git archive` begins with a global header.
             EntryType::XGlobalHeader => {}
             _ => return Err(invalid(format_args!("{name:?} is neither a file nor a folder"))),
         }
         budget.set(MAX_HEADER_BYTES);
     }
     let rest = archive.into_inner();
-    // The library stops at a block of zeros, and also if the input ends between two entries.
+    // The `tar` crate stops at a block of zeros, but also accepts an input that ends between two entries.
     if rest.has_ended {
         return Err(invalid("it is empty or cut short, since it lacks the zeros that end an archive"));
     }
@@ -92,14 +94,16 @@ pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Resul
     Ok(writer.bytes)
 }
 
-/// In the PAX formats, a sparse file looks like a regular one, but its content lacks the holes and may begin with their map.
+/// In the PAX formats, a sparse file looks like a regular one, but its content lacks the holes and may
+/// begin with their map.
 fn is_sparse(entry: &mut Entry<'_, impl Read>) -> io::Result<bool> {
     let has_sparse_type = entry.header().entry_type().is_gnu_sparse();
     let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
     Ok(has_sparse_type || records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")))
 }
 
-/// Reads what follows the end of an archive. Files in there would be missing from the folder.
+/// Fails unless only zeros follow the end of the archive. The files of a second, appended archive would be
+/// lost silently.
 fn require_zeros(mut rest: impl Read, buffer: &mut [u8]) -> Result<(), Failure> {
     loop {
         let count = rest.read(buffer).map_err(invalid)?;
@@ -112,6 +116,7 @@ fn require_zeros(mut rest: impl Read, buffer: &mut [u8]) -> Result<(), Failure> 
     }
 }
 
+/// Creates an archive's entries below `folder`, and counts them against the limits.
 struct TreeWriter<'a> {
     folder: &'a Path,
     limits: Limits,
@@ -121,6 +126,7 @@ struct TreeWriter<'a> {
 }
 
 impl TreeWriter<'_> {
+    /// The path for an entry. Names that begin with `..` lead outside, or are reserved like `..data`.
     fn resolve(&self, name: &Path) -> Result<PathBuf, Failure> {
         if name.as_os_str().len() > MAX_PATH_BYTES {
             return Err(invalid(format_args!("a name has more than {MAX_PATH_BYTES} bytes")));
@@ -175,6 +181,7 @@ impl TreeWriter<'_> {
     }
 }
 
+/// Decides whether the archive or the volume is to blame for an entry that can't be created.
 fn creation_failure(error: io::Error, name: &Path) -> Failure {
     match error.kind() {
         io::ErrorKind::AlreadyExists => invalid(format_args!("{name:?} collides with an earlier name")),

@@ -11,8 +11,8 @@ use super::canary_health::Verdict;
 use super::cohort::Cohort;
 use super::facts::{Facts, Pod, Policy};
 use super::listing::Templates;
-use super::partners::Partners;
 use super::outcome::{Outcome, obstacle};
+use super::partners::Partners;
 use super::template::Template;
 use super::timing::{DEADLINE, PROGRESS_DEADLINE, SAME_COMMIT};
 use super::trial::{Failure, Trial};
@@ -119,9 +119,7 @@ impl Failures {
             return Outcome::RolledBack(reason.to_owned());
         }
         let waiting = |outlook: &str| {
-            Outcome::Waiting(format!(
-                "{reason}. The canaries get the previous version back, and the rollout {outlook}"
-            ))
+            Outcome::Waiting(format!("{reason}. The canaries get the previous version back, and the rollout {outlook}"))
         };
         let lasting = counting(trial, cohorts, facts.policy)
             .filter(|(template, _)| !self.may_be_replaced(**template, trial, cohorts, facts.now));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::facts::Request;
 use super::template::Template;
 use super::trial::Trial;
-use crate::target::{NewVersion, NewTemplates, Target, TemplateList};
+use crate::target::{NewTemplates, NewVersion, Target, TemplateList};
 
 /// The version of [`State`]. Members may be added without a new one.
 const FORMAT: u32 = 1;
@@ -22,7 +22,7 @@ pub struct State {
     /// The last values of the annotation that skips. One that Git puts back in place of one from kubectl does nothing.
     skips: Vec<ObjectName>,
     retry: Option<ObjectName>,
-    /// None while the ConfigMap has the stable content.
+    /// None while the ConfigMap has the stable version.
     pub(super) trial: Option<Trial>,
     /// The templates whose pods start with the stable version. None if all do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,7 +30,7 @@ pub struct State {
 }
 
 impl State {
-    /// The state in which this content is stable, and the present annotations of `request` are old.
+    /// The state in which this version is stable, and the present annotations of `request` are old.
     #[must_use]
     pub fn new(stable: ObjectName, request: &Request) -> Self {
         Self {
@@ -66,13 +66,13 @@ impl State {
         self.stable
     }
 
-    /// Changes whenever the key is to be written again. Each write gives a refused content another attempt.
+    /// Changes whenever the key is to be written again. Each write gives a refused version another attempt.
     #[must_use]
     pub fn stamp(&self) -> String {
         [Some(self.stable), self.skips.last().copied(), self.retry].iter().flatten().map(ToString::to_string).collect()
     }
 
-    /// The content that is being tried, or has failed.
+    /// The version that is being tried, or has failed.
     #[must_use]
     pub fn new_version(&self) -> Option<ObjectName> {
         self.trial.as_ref().map(|trial| trial.content)
@@ -103,7 +103,7 @@ impl State {
         self.trial.as_ref().is_some_and(|trial| trial.canaries.contains_key(uid))
     }
 
-    /// What the followers are told, if the ConfigMap `config_map` has the stable content.
+    /// The target for the followers. `config_map` names the ConfigMap with the stable version.
     #[must_use]
     pub fn target(&self, config_map: &str) -> Target {
         let new_version = self.trial.as_ref().filter(|trial| trial.rollback.is_none()).map(|trial| NewVersion {

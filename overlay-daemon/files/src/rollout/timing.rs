@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::follower::group::GATHERING_TIME;
-use crate::target::LAPSE;
+use crate::timing::{GATHERING_TIME, KUBELET_DELAY};
 
 /// The least time of a step, unless the user has chosen one.
 pub const MIN_OBSERVATION: Duration = Duration::from_secs(30);
@@ -19,6 +18,6 @@ pub const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 // A canary in a crash loop starts at least once with the new version.
 const _: () = assert!(LONGEST_BACKOFF.as_secs() < DEADLINE.as_secs());
 // A follower that retries a refusal until the kubelet has caught up gives its answer in time.
-const _: () = assert!(LAPSE.as_secs() < DEADLINE.as_secs());
+const _: () = assert!(KUBELET_DELAY.as_secs() < DEADLINE.as_secs());
 // A follower can try one ConfigMap of a commit, and then both, before its refusal counts.
 const _: () = assert!(2 * GATHERING_TIME.as_secs() < SAME_COMMIT.as_secs());

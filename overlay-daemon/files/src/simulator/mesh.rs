@@ -6,8 +6,9 @@ use std::time::Duration;
 use overlay_client::Version;
 
 use crate::content::Revision;
-use crate::report::{DEFAULT_REPORT_TTL, Report};
+use crate::report::Report;
 use crate::status::tally::Tally;
+use crate::timing::DEFAULT_REPORT_TTL;
 
 pub(super) const KEY: &str = "conf";
 /// A daemon that is cut off calls itself current for this long.

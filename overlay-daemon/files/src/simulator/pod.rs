@@ -21,7 +21,7 @@ use crate::follower::disk::{self, faults::DiskFaults};
 use crate::follower::failure::Failure;
 use crate::follower::freshness::{Currency, Watched};
 use crate::follower::store::{Listener, PathKind, Store};
-use crate::report::{FORMAT, ApplyOutcome, Report};
+use crate::report::{ApplyOutcome, FORMAT, Report};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(25);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);

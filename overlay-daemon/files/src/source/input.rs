@@ -5,7 +5,7 @@ use overlay_client::ObjectName;
 use super::error::SyncError;
 use super::snapshot::Snapshot;
 
-/// The input of some keys.
+/// The files that a source writes to its keys, such as a folder or a ConfigMap.
 pub trait Input: Send {
     /// Whether a source of one key writes it again when it has other content. Two such sources would fight.
     const OWNS_ITS_KEY: bool = false;

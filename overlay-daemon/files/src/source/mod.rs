@@ -26,6 +26,6 @@ mod schedule;
 pub use error::SyncError;
 pub use exclude::Exclude;
 pub use input::Input;
-pub use path_input::{DEFAULT_WRITER_TIMEOUT, Empty, PathOptions, PathInput};
+pub use path_input::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOptions};
 pub use publish::{Source, Synced};
 pub use snapshot::Snapshot;

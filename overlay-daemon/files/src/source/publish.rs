@@ -180,7 +180,7 @@ impl Destination for Source {
         let files = snapshot.count_files();
         let keys = self.keys.clone();
         let drafts = blocking(move || read_drafts(&keys, &snapshot)).await?;
-        let content = drafts.first().filter(|_| key.is_some()).map(|draft| draft.digest.name);
+        let content = if key.is_some() { drafts.first().map(|draft| draft.digest.name) } else { None };
 
         let (set, uploaded_bytes) = self.collect(drafts).await?;
         let ttl = self.ttl.map(|ttl| if key.is_some() { lifetime_from_version(ttl, taken.at.elapsed()) } else { ttl });

@@ -104,7 +104,7 @@ impl Source {
     ///
     /// # Errors
     /// The mesh refuses the token or the request before any sync has worked. Every other failure is logged and retried.
-    pub async fn keep_synced<O: Input>(&self, input: &mut O) -> Result<Infallible, SyncError> {
+    pub async fn keep_synced<I: Input>(&self, input: &mut I) -> Result<Infallible, SyncError> {
         let mut changes = Changes::new(self.values.clone(), vec![self.keys.clone()]);
         let mut schedule = Schedule { ttl: self.ttl, ..Schedule::default() };
         let mut backoff = Backoff::up_to(LONGEST_PAUSE);
@@ -115,7 +115,8 @@ impl Source {
             let synced = self.sync(input).await;
             let content = synced.as_ref().map(|synced| synced.content);
             input.handle_result(content);
-            schedule.drift.handle_written(content.ok().flatten().filter(|_| O::OWNS_ITS_KEY), Instant::now());
+            let owned_content = if I::OWNS_ITS_KEY { content.ok().flatten() } else { None };
+            schedule.drift.handle_written(owned_content, Instant::now());
             schedule.handle_attempt(Instant::now());
             match synced {
                 Ok(synced) => {

@@ -1,4 +1,12 @@
-//! The followers of one key, and what their reports add up to.
+//! The status of one key's followers, as a verdict for pipelines and a summary for people. Performs no I/O.
+//!
+//! One refusal fails a wait at once. Success needs more: enough followers have reported, all have applied the key's
+//! version, and there is no *doubt*, which is a reason to think that the value is stale or reports are missing.
+//!
+//! ```text
+//! 1 of 3 has applied a8a8a8a8, and 2 keep 5e5e5e5e
+//! edge-1 and 1 more: the check failed
+//! ```
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,7 +17,7 @@ use serde::Serialize;
 use crate::content::short_name;
 use crate::report::{Answer, Guidance};
 
-/// A summary names so many different reasons.
+/// The most reasons that a summary lists.
 const MAX_REASONS: usize = 5;
 
 /// The followers of a key at one time.
@@ -17,51 +25,52 @@ const MAX_REASONS: usize = 5;
 pub struct KeyStatus {
     /// The key.
     pub key: String,
-    /// Its present content. None if it is absent or unknown.
+    /// The hash of the key's present version. None if the key is absent or unknown.
     pub content: Option<ObjectName>,
-    /// The version of that value. Setting the same content again gives a new one.
+    /// Identifies the write. Setting the same files again changes this field, but not `content`.
     #[serde(skip)]
     pub version: Option<Version>,
     /// Why the value may be old, or followers may be missing. None if neither is to be expected.
     pub doubt: Option<String>,
-    /// Those that have a report, in the order of their applications and names.
+    /// The followers that have reported, ordered by application and name.
     pub followers: Vec<FollowerStatus>,
 }
 
 /// What one follower has reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FollowerStatus {
-    /// Its name, which by default is that of its host or pod.
+    /// The follower's name, by default the name of its host or pod.
     pub name: String,
-    /// The application under whose prefix it reports.
+    /// The application under whose prefix the follower reports.
     pub application: String,
-    /// How it stands to the present content.
+    /// Whether the follower has applied the key's present version.
     pub state: FollowerState,
-    /// The last content that it has applied.
+    /// The hash of the last version that the follower has applied.
     pub content: Option<ObjectName>,
-    /// Why it has not applied the present content, in its own words.
+    /// Why the follower has not applied the present version.
     pub reason: Option<String>,
-    /// What its program has said to the content. None unless that is applied, and for a follower of version 0.4.
+    /// How the program has confirmed the version. None unless the state is `Applied`, and for a follower of
+    /// release 0.4.
     pub answer: Option<Answer>,
-    /// What it says to the operator.
+    /// The part of the report that is meant for the operator.
     #[serde(skip)]
     pub guidance: Guidance,
 }
 
-/// How a follower stands to the present content.
+/// Whether a follower has applied the key's present version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FollowerState {
-    /// It has applied it.
+    /// The version is in place, and accepted.
     Applied,
-    /// It has not applied it yet.
+    /// The follower has neither applied nor refused the version yet.
     Pending,
-    /// It has refused it.
+    /// The follower, its check or its program has refused the version.
     Refused,
 }
 
 impl FollowerState {
-    /// The word for it, as in JSON.
+    /// The state's name, as in JSON.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -72,27 +81,27 @@ impl FollowerState {
     }
 }
 
-/// What somebody waits for.
+/// The condition for which a caller waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Goal {
-    /// The least number of followers. There must always be one.
+    /// The minimum number of followers. Zero counts as one.
     pub followers: usize,
-    /// The content that the key must have. Without it, the present one counts.
+    /// The hash that the key must have. None accepts whichever version the key has.
     pub content: Option<ObjectName>,
 }
 
 /// Whether a goal is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// All followers have applied the content.
+    /// All followers have applied the version.
     Applied,
-    /// At least one has refused it.
+    /// At least one follower has refused the version.
     Refused,
     /// It is too early to say, for this reason.
     Pending(String),
 }
 
-/// A key's content, and the number of its followers in each state. A verdict needs no more than these.
+/// A key's hash, and the number of followers in each state. That is enough for a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) content: Option<ObjectName>,
@@ -102,7 +111,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// One of the followers that it counts has changed its state.
+    /// Moves one follower from the count of `before` to the count of `after`.
     pub(super) fn handle_change(&mut self, before: FollowerState, after: FollowerState) {
         *self.count_mut(after) += 1;
         *self.count_mut(before) -= 1;
@@ -117,6 +126,7 @@ impl Totals {
     }
 
     pub(super) fn verdict(self, key: &str, doubt: Option<&str>, goal: Goal) -> Verdict {
+        // Reports count only once the key has the right version. A refusal of another version must not fail the wait.
         let Some(content) = self.content else {
             return Verdict::Pending(doubt.map_or_else(|| format!("{key} has no value"), str::to_owned));
         };
@@ -128,13 +138,17 @@ impl Totals {
         }
         let pending = self.pending;
         let total = self.applied + pending;
-        Verdict::Pending(match doubt {
-            _ if total == 0 => format!("no follower of {key} has reported"),
-            _ if total < goal.followers => format!("only {total} of {} followers have reported", goal.followers),
-            _ if pending > 0 => format!("{pending} of {total} have not applied it yet"),
-            Some(doubt) => doubt.to_owned(),
-            None => return Verdict::Applied,
-        })
+        if total == 0 {
+            Verdict::Pending(format!("no follower of {key} has reported"))
+        } else if total < goal.followers {
+            Verdict::Pending(format!("only {total} of {} followers have reported", goal.followers))
+        } else if pending > 0 {
+            Verdict::Pending(format!("{pending} of {total} have not applied it yet"))
+        } else if let Some(doubt) = doubt {
+            Verdict::Pending(doubt.to_owned())
+        } else {
+            Verdict::Applied
+        }
     }
 }
 
@@ -160,7 +174,7 @@ impl KeyStatus {
         }
     }
 
-    /// Says who has what in one line, and then gives a line for each of the most common reasons.
+    /// A headline with the counts, and then one line for each of the main reasons why followers lag.
     #[must_use]
     pub fn summary(&self) -> Vec<String> {
         let mut names_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -170,8 +184,11 @@ impl KeyStatus {
                 names_by_reason.entry(reason).or_default().push(&follower.name);
             }
         }
+
+        // Refusals come first, since they need action. After that, the most common reasons come first.
         let is_refusal = |reason: &str| {
-            self.followers.iter().any(|it| it.state == FollowerState::Refused && it.reason.as_deref() == Some(reason))
+            let mut refusing = self.followers.iter().filter(|follower| follower.state == FollowerState::Refused);
+            refusing.any(|follower| follower.reason.as_deref() == Some(reason))
         };
         let mut groups = Vec::from_iter(names_by_reason);
         groups.sort_by_cached_key(|(reason, names)| Reverse((is_refusal(reason), names.len())));
@@ -198,6 +215,8 @@ impl KeyStatus {
             }
             None => format!("{} has no value", self.key),
         };
+
+        // Say which versions the other followers still run.
         let mut kept: BTreeMap<ObjectName, usize> = BTreeMap::new();
         for follower in self.followers.iter().filter(|follower| follower.state != FollowerState::Applied) {
             if let Some(content) = follower.content.filter(|content| Some(*content) != self.content) {

@@ -1,7 +1,14 @@
-//! Which follower has applied which content.
+//! Finds out which followers have applied the present version of a key.
 //!
-//! A [`Survey`] watches some keys and all reports. It gives a [`KeyStatus`] for each key, which judges whether a [`Goal`] is
-//! reached.
+//! Each follower writes a *report* to the mesh. A [`Survey`] watches some keys and all reports, and gives a
+//! [`KeyStatus`] for each key. A caller such as `value status` then checks that status against its [`Goal`].
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `key_status` | the result, its verdict and its summary |
+//! | `settling` | decides whether reports may still be missing after a data loss |
+//! | `tally` | compares reports with values |
+//! | `survey` | runs the watch |
 
 mod key_status;
 mod settling;

@@ -1,38 +1,48 @@
-//! Whether followers have had time to report to a mesh that has lost its data.
+//! Decides whether the followers have had time to report after the mesh has started or lost its data.
 //!
-//! A mesh may remember for a while before anybody can reach it. So the time counts from the first report that it has got. All
-//! times are the mesh's, so the clock of this machine may be wrong.
+//! A data loss removes all reports. If the first of ten followers then reports again, the status reads "1 of 1 has
+//! applied", and a wait would succeed too early. So the status is in doubt until the reports have *settled*.
+//!
+//! A mesh may run for a while before any follower can reach it, so [`SETTLING_TIME`] counts from the first report. All
+//! times are durations since 1970 by the mesh's clock, so this machine's wall clock may be wrong.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::report::DEFAULT_REPORT_TTL;
+use crate::timing::{DEFAULT_REPORT_TTL, SETTLING_TIME};
 
-/// All followers report within this time of the first. It covers two of their longest pauses between connections.
-const SETTLING_TIME: Duration = Duration::from_secs(10);
+/// A timestamp from the mesh, and when this process saw it.
+#[derive(Clone, Copy, Debug)]
+struct ClockReading {
+    mesh_time: Duration,
+    seen_at: Instant,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Settling {
-    /// The mesh's time was at least this at that instant.
-    clock: Option<(Duration, Instant)>,
+    /// The reading that gives the best lower bound for the mesh's clock.
+    clock: Option<ClockReading>,
+    /// When the mesh started, or last lost data.
     remembers_since: Duration,
+    /// The earliest time since which any follower has been reporting.
     first_report: Option<Duration>,
 }
 
 impl Settling {
-    /// The mesh's time is at least this, since 1970.
+    /// A lower bound for the mesh's clock.
     fn mesh_time(&self, now: Instant) -> Duration {
-        self.clock.map_or(Duration::ZERO, |(time, at)| time + now.duration_since(at))
+        self.clock.map_or(Duration::ZERO, |reading| reading.mesh_time + now.duration_since(reading.seen_at))
     }
 
-    /// Something has happened at this time of the mesh.
+    /// Advances the estimate of the mesh's clock with a timestamp, such as that of a write.
     pub(super) fn handle_time(&mut self, time: Duration, now: Instant) {
         if time > self.mesh_time(now) {
-            self.clock = Some((time, now));
+            self.clock = Some(ClockReading { mesh_time: time, seen_at: now });
         }
     }
 
+    /// Records when the mesh started, or last lost data.
     pub(super) fn handle_memory(&mut self, remembers_since: Duration, now: Instant) {
         self.remembers_since = remembers_since;
         self.handle_time(remembers_since, now);
@@ -43,7 +53,7 @@ impl Settling {
         self.first_report = Some(self.first_report.map_or(since, |first| first.min(since)));
     }
 
-    /// How much longer followers may need. None once they have had their time.
+    /// The time until the reports have settled. None once they have.
     pub(super) fn remaining(&self, now: Instant) -> Option<Duration> {
         // By then, every follower would have renewed its report anyway.
         let at_the_latest = self.remembers_since + DEFAULT_REPORT_TTL;

@@ -1,4 +1,8 @@
-//! Keeps a copy of some keys and of their followers' reports.
+//! Watches some keys and their followers' reports, and says how far the result can be trusted.
+//!
+//! The [`Tally`] counts the reports, but counts alone can mislead: a daemon that is cut off may show that all followers
+//! have applied a value which is no longer the newest. So the survey adds a *doubt* to the status while the watch is
+//! not current or reports may be missing. No wait succeeds while there is a doubt.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,10 +18,13 @@ use crate::content::Revision;
 use crate::report::{Report, report_keys};
 use crate::retry::wait_until;
 
-/// So many changes that have arrived are taken at once.
+/// A watch has at most 64 filters, and the reports need one.
+const MAX_KEYS: usize = 63;
+/// The most queued events that are handled in one batch.
 const MAX_BATCH: usize = 4_096;
 
-/// Watches up to 63 keys and the reports of their followers, in one session. The mesh's room for reports bounds its memory.
+/// Watches up to 63 keys and their followers' reports in one session. The mesh's capacity for reports
+/// bounds the memory.
 ///
 /// Call [`Self::changed`] in a loop, and [`Self::verdict`] or [`Self::status`] after each return. The token must allow
 /// reading the keys, and [`report_keys`].
@@ -32,7 +39,7 @@ pub struct Survey {
 /// How far the present watch can be trusted.
 #[derive(Default)]
 struct WatchState {
-    /// None until all values have come.
+    /// None until the watch has sent its first state, which follows the initial values.
     state: Option<ValueState>,
     /// Why the last watch has ended.
     interruption: Option<ValueError>,
@@ -45,15 +52,17 @@ impl Survey {
     /// # Errors
     /// There are more than 63 keys.
     pub fn new(values: Values, keys: &[Topic]) -> Result<Self, ValueError> {
-        let reports = report_keys().parse().ok().filter(|_| keys.len() < 64);
-        let reports = reports.ok_or_else(|| ValueError::Invalid("a survey has at most 63 keys".to_owned()))?;
+        let reports: TopicFilter = match report_keys().parse() {
+            Ok(reports) if keys.len() <= MAX_KEYS => reports,
+            _ => return Err(ValueError::Invalid(format!("a survey has at most {MAX_KEYS} keys"))),
+        };
         let watched: Vec<TopicFilter> = keys.iter().map(TopicFilter::from).chain([reports]).collect();
         let changes = Changes::new(values.clone(), watched.clone());
         Ok(Self { values, watched, changes, watch: WatchState::default(), tally: Tally::default() })
     }
 
-    /// Goes on counting a follower whose report expires before it has applied the content. A wait needs that, or it would
-    /// succeed because those that lag have fallen silent.
+    /// Keeps counting a follower whose report expires before it has applied the version. Otherwise a wait would succeed
+    /// as soon as the lagging followers have died.
     pub fn keep_silent_followers(&mut self) {
         self.tally.keep_silent_followers();
     }
@@ -64,17 +73,23 @@ impl Survey {
     /// The token doesn't allow reading the keys or the reports.
     pub async fn changed(&mut self) -> Result<(), ValueError> {
         loop {
+            // The doubt about missing reports ends without an event, so it needs a timer.
             let now = Instant::now();
-            let settled_at = self.watch.settling.remaining(now).filter(|_| self.has_answer()).map(|rest| now + rest);
+            let settles_in = if self.has_answer() { self.watch.settling.remaining(now) } else { None };
+            let settled_at = settles_in.map(|remaining| now + remaining);
             let event = tokio::select! {
                 event = self.changes.next() => event?,
                 () = wait_until(settled_at) => return Ok(()),
             };
             self.handle_event(event);
+
+            // A change causes a report from every follower. Batch them, so that the caller computes fewer statuses.
             for _ in 0..MAX_BATCH {
                 let Some(event) = self.changes.next().now_or_never() else { break };
                 self.handle_event(event?);
             }
+
+            // Don't wake the caller while the initial values are still arriving.
             if self.watch.state.is_some() || self.watch.interruption.is_some() {
                 return Ok(());
             }
@@ -96,22 +111,7 @@ impl Survey {
             Event::Change(Change::Set(value)) => self.handle_value(&value),
             Event::Change(Change::Removed(key)) => self.tally.handle_deleted(&key),
             Event::Expired(key) => self.tally.handle_expired(&key),
-            // An open watch keeps what the mesh has lost, and a new one does not.
-            Event::Change(Change::State(state))
-                if self.has_answer() && state.remembers_since() > self.remembers_since() =>
-            {
-                self.changes = Changes::new(self.values.clone(), self.watched.clone());
-                self.watch = WatchState::default();
-                self.tally.handle_new_watch();
-            }
-            Event::Change(Change::State(state)) => {
-                if let Some(since) =
-                    state.remembers_since().and_then(|it| it.duration_since(SystemTime::UNIX_EPOCH).ok())
-                {
-                    self.watch.settling.handle_memory(since, Instant::now());
-                }
-                self.watch.state = Some(state);
-            }
+            Event::Change(Change::State(state)) => self.handle_state(state),
             Event::Change(_) => {}
             Event::Interrupted(error) => {
                 self.watch = WatchState { interruption: Some(error), ..WatchState::default() };
@@ -120,12 +120,31 @@ impl Survey {
         }
     }
 
+    fn handle_state(&mut self, state: ValueState) {
+        // An open watch still shows values that the mesh has lost, so a data loss needs a new watch.
+        let has_lost_data = self.has_answer() && state.remembers_since() > self.remembers_since();
+        if has_lost_data {
+            self.changes = Changes::new(self.values.clone(), self.watched.clone());
+            self.watch = WatchState::default();
+            self.tally.handle_new_watch();
+            return;
+        }
+        if let Some(since) = state.remembers_since()
+            && let Ok(since_epoch) = since.duration_since(SystemTime::UNIX_EPOCH)
+        {
+            self.watch.settling.handle_memory(since_epoch, Instant::now());
+        }
+        self.watch.state = Some(state);
+    }
+
     fn handle_value(&mut self, value: &Value) {
         let written_ms = value.version().unix_ms();
         self.watch.settling.handle_time(Duration::from_millis(written_ms), Instant::now());
         if self.is_surveyed(value.key()) {
             return self.tally.handle_value(value.key(), Revision::of(value));
         }
+
+        // Any report shows that followers can reach the mesh. Only reports about the surveyed keys are kept.
         let report = value.bytes().and_then(|content| Report::decode(&content));
         if let Some(report) = &report {
             self.watch.settling.handle_report(Duration::from_millis(report.since_ms.unwrap_or(written_ms)));
@@ -140,7 +159,7 @@ impl Survey {
         self.watched.iter().any(|watched| watched.as_str() == key)
     }
 
-    /// The verdict of [`Self::status`]. It needn't look at every follower, so a wait can ask after each report.
+    /// The verdict of [`Self::status`], from cached totals. It is cheap enough to call after each report.
     pub fn verdict(&mut self, key: &Topic, goal: Goal) -> Verdict {
         if !self.has_answer() {
             return self.status(key).verdict(goal);
@@ -155,7 +174,7 @@ impl Survey {
         self.status_against(key, key)
     }
 
-    /// How the followers of `key` stand to the value of another of the keys, such as its candidate.
+    /// Compares the followers of `key` with the value of the surveyed key `other`, such as a rollout's new version.
     #[must_use]
     pub fn status_against(&self, key: &Topic, other: &Topic) -> KeyStatus {
         let empty = Tally::default();
@@ -164,6 +183,7 @@ impl Survey {
         KeyStatus { doubt: self.doubt(status.content), ..status }
     }
 
+    /// Why the status of a key with this hash may be stale or incomplete.
     fn doubt(&self, content: Option<ObjectName>) -> Option<String> {
         let Some(state) = &self.watch.state else {
             return Some(
@@ -173,6 +193,7 @@ impl Survey {
         if let Some(doubt) = state.doubt() {
             return Some(doubt.to_string());
         }
+        // Unknown keys matter if the surveyed key is among them, or if a full mesh may have dropped reports.
         if let Some(unknown) = state.unknown().filter(|unknown| content.is_none() || **unknown == Unknown::Full) {
             return Some(unknown.to_string());
         }

@@ -1,15 +1,20 @@
-//! Judges reports against the values of their keys. Performs no I/O.
+//! Compares the followers' reports with the values of their keys. Performs no I/O.
+//!
+//! A missing report can hide a failure. For example, version B kills one of three pods, whose report then expires. The
+//! other two reports would read "2 of 2 have applied B". So on request, the tally keeps such a *silent* follower as
+//! pending, until the follower reports again or its report is deleted.
 
 use std::collections::BTreeMap;
 
 use super::key_status::{FollowerState, FollowerStatus, KeyStatus, Totals};
 use crate::content::Revision;
-use crate::report::{Author, FORMAT, ApplyOutcome, Report, is_superseded, shorten};
+use crate::report::{ApplyOutcome, Author, FORMAT, Report, is_superseded, shorten};
 
-/// So many silent followers are kept. Further ones are dropped, since one is enough to hold up a wait.
+/// The most silent followers that are kept. Dropping the rest is safe, since a single one blocks a wait.
 const MAX_SILENT: usize = 10_000;
 const SILENT: &str = "it has stopped reporting without having applied this";
 
+/// The latest values and reports that a watch has delivered.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     values: BTreeMap<String, Revision>,
@@ -17,9 +22,10 @@ pub(crate) struct Tally {
     reports: BTreeMap<String, Report>,
     /// The last reports of followers that have fallen silent while they lagged.
     silent: BTreeMap<String, Report>,
+    /// Zero unless the caller has asked to keep silent followers.
     max_silent: usize,
-    /// A cache of the totals of each key. A report that replaces another adjusts it, since a rollout causes one from every
-    /// follower. Any other change clears it.
+    /// A cache of each key's totals. A rollout updates every follower's report, so an updated report adjusts the cache
+    /// in place. Any other change clears the cache.
     totals: BTreeMap<String, Totals>,
 }
 
@@ -39,6 +45,7 @@ impl Tally {
         self.reports.insert(report_key.to_owned(), report);
     }
 
+    /// Updates the cached totals for a report that is about to be stored.
     fn adjust_totals(&mut self, report_key: &str, report: &Report) {
         let Some(replaced) = self.reports.get(report_key).filter(|replaced| replaced.key == report.key) else {
             return self.totals.clear();
@@ -58,7 +65,7 @@ impl Tally {
         let was_value = self.values.remove(key).is_some();
         let was_report = self.reports.remove(key).is_some();
         let was_silent = self.silent.remove(key).is_some();
-        // The reports on all other keys come here too.
+        // The survey passes reports about other keys as deletions. Those must not clear the cache.
         if was_value || was_report || was_silent {
             self.totals.clear();
         }
@@ -72,7 +79,7 @@ impl Tally {
         }
     }
 
-    /// A new watch sends everything again, except for what has expired or is lost.
+    /// Treats all values and reports as expired. The new watch sends those that still exist again.
     pub(crate) fn handle_new_watch(&mut self) {
         self.totals.clear();
         for (report_key, report) in std::mem::take(&mut self.reports) {
@@ -81,6 +88,7 @@ impl Tally {
         self.values.clear();
     }
 
+    /// Keeps a vanished report if its follower had not applied the key's value.
     fn handle_silence(&mut self, report_key: String, report: Report) {
         let lags = |value: &Revision| state(&report.outcome, *value) != FollowerState::Applied;
         if self.silent.len() < self.max_silent && self.values.get(&report.key).is_some_and(lags) {
@@ -98,19 +106,21 @@ impl Tally {
         totals
     }
 
-    /// How the followers of `key` stand to the value of `other`, if the watch has no doubt. That is the same key or its candidate.
+    /// Compares the followers of `key` with the value of `other`, which is `key` itself or a rollout's new version. The
+    /// caller fills in `doubt`.
     pub(crate) fn status_against(&self, key: &str, other: &str) -> KeyStatus {
         let value = self.values.get(other).copied();
-        let mut reports: Vec<_> = self.reports.iter().chain(&self.silent).filter(|(_, it)| it.key == key).collect();
+        let all_reports = self.reports.iter().chain(&self.silent);
+        let mut reports: Vec<_> = all_reports.filter(|(_, report)| report.key == key).collect();
         reports.retain(|(report_key, _)| !is_superseded(report_key, &self.reports));
         reports.sort_by_key(|(report_key, _)| *report_key);
         let mut followers = Vec::new();
         for (report_key, report) in reports {
             let Some(author) = Author::of_report_key(report_key) else { continue };
             followers.push(if self.silent.contains_key(report_key) {
-                FollowerStatus { reason: Some(SILENT.to_owned()), ..judge(author, report, None) }
+                FollowerStatus { reason: Some(SILENT.to_owned()), ..follower_status(author, report, None) }
             } else {
-                judge(author, report, value)
+                follower_status(author, report, value)
             });
         }
         let content = value.map(|value| value.content);
@@ -118,19 +128,22 @@ impl Tally {
     }
 }
 
-/// A report counts only for the version that it names. After the contents A, B and A, an old report of A may be the last
-/// word of a follower that B has killed.
+/// The state of a follower with respect to one write.
+///
+/// A report counts only for the write that it names. If the key goes from A to B and back to A, an old report of A may
+/// come from a follower that B has killed.
 fn state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
     let is_of_version = outcome.applied_version.as_ref().is_none_or(|version| *version == value.version.to_string());
     match &outcome.problem {
         Some(problem) if problem.refuses(value.version) => FollowerState::Refused,
         None if is_of_version && outcome.applied == Some(value.content) => FollowerState::Applied,
-        // With a problem for another version, that one may be in place.
+        // A follower that reports a problem with another write may have that write's files in place.
         _ => FollowerState::Pending,
     }
 }
 
-fn judge(author: Author<'_>, report: &Report, value: Option<Revision>) -> FollowerStatus {
+/// Turns a report into a follower's status. Without a `value`, the follower is pending.
+fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>) -> FollowerStatus {
     let state = value.map_or(FollowerState::Pending, |value| state(&report.outcome, value));
     let version = value.map(|value| value.version.to_string());
     let problem = report.outcome.problem.as_ref().filter(|problem| Some(&problem.version) == version.as_ref());
@@ -144,7 +157,7 @@ fn judge(author: Author<'_>, report: &Report, value: Option<Revision>) -> Follow
         state,
         content: report.outcome.applied,
         reason,
-        answer: report.answer.filter(|_| state == FollowerState::Applied),
+        answer: if state == FollowerState::Applied { report.answer } else { None },
         guidance: report.guidance,
     }
 }

@@ -1,6 +1,10 @@
 //! The rules that the simulator's checker can't see: when the applier gives up, and what it leaves undone.
 
+use super::attempts::MAX_RESTORES;
 use super::*;
+use crate::follower::action::InPlace;
+use crate::follower::failure::Failure;
+use crate::timing::{INSPECTION_INTERVAL, SPREADING_TIME, STABLE_AFTER, STARTUP_GRACE};
 
 const A: ObjectName = ObjectName([0xa; 32]);
 const B: ObjectName = ObjectName([0xb; 32]);

@@ -1,57 +1,66 @@
-//! Decides which version a follower goes back to if the program refuses the next one. Performs no I/O.
+//! Decides which version is the *fallback*, which a follower restores after a refusal. Performs no I/O.
+//!
+//! The previous version is not always the right one. For example, the program accepts A and goes down. B and C are
+//! installed meanwhile, and the program then refuses C. It has never run B, so the fallback must still be A.
+//!
+//! The rule is that the fallback is the version that the program most likely runs.
 
 use overlay_client::ObjectName;
 use serde::{Deserialize, Serialize};
 
-/// Who answers for a new version.
+/// How a follower learns whether the program accepts a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Listener {
-    /// `--exec`, which can't tell a program that is down from one that refuses.
+    /// By `--exec`. A failure may mean either that the program refuses or that it is down.
     Command,
-    /// `--notify` or a signal, which can.
+    /// By `--notify` or a signal. Both can tell when the program is down.
     Endpoint,
-    /// This follower tells nobody and then ends, so the next one may still ask the program.
+    /// This follower notifies nobody and then ends, as with `--once`. A later follower may still ask the program.
     NextFollower,
+    /// This follower keeps running, and never asks the program.
     Nobody,
 }
 
 impl Listener {
+    /// Whether this follower gets an answer from the program.
     pub(crate) fn answers(self) -> bool {
         matches!(self, Self::Command | Self::Endpoint)
     }
 }
 
-/// What the program has said to a version.
+/// Whether the program has accepted a version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Acceptance {
-    /// Nobody has told it, as after `--once`. It has probably started with this version.
+    /// The program was not notified, as after `--once`. It has probably started with this version.
     Unasked,
-    /// It was told, and has not accepted the version. That may be what has killed it.
+    /// The program was notified or is about to be, and has not accepted the version. The version may have killed it.
     #[default]
     Asked,
     Accepted,
 }
 
-/// The version to go back to.
+/// The saved version that a rollback restores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Fallback {
     pub(super) content: ObjectName,
     #[serde(rename = "standing")]
     pub(super) acceptance: Acceptance,
-    /// The name under which the layout retains it. Without one, it is an archive.
+    /// The name under which the layout keeps the files as they are. None if they were packed into an archive.
     pub(super) retained: Option<String>,
 }
 
-/// Whether the version that is about to be replaced becomes the fallback.
+/// Whether the version that is about to be replaced becomes the fallback. `fallback` describes the present fallback.
 pub(super) fn becomes_fallback(replaced: Acceptance, fallback: Option<Acceptance>, listener: Listener) -> bool {
     match (replaced, listener) {
         (_, Listener::Nobody) => false,
         (Acceptance::Accepted, _) => true,
-        // A path whose program is never asked needs none. Otherwise it must not grow old through many runs of `--once`.
+        // If the program is never asked, no fallback is needed. But an existing fallback must not grow old through many
+        // runs of `--once`.
         (Acceptance::Unasked, Listener::NextFollower) => fallback.is_some(),
         (Acceptance::Unasked, _) => fallback != Some(Acceptance::Accepted),
-        // If it has killed the program, a command fails on the correction too, and would so undo it.
+        // If the replaced version has killed the program, a command fails on the correction too. The rollback would
+        // then restore the fatal version.
         (Acceptance::Asked, _) => listener == Listener::Endpoint && fallback.is_none(),
     }
 }

@@ -1,4 +1,7 @@
-//! A single file, which is replaced by a rename. A reader keeps the previous version by having it open.
+//! The [`Layout`] of a path that is a single file.
+//!
+//! A switch renames the new file over the old file, so a reader sees either version in full. A reader that has the old
+//! file open keeps it. This layout therefore needs no previous version, and no repair after a crash.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,12 +14,13 @@ use super::layout::{FileSet, Layout, Previous};
 use super::state_folder::{StateFolder, unique_name};
 use crate::follower::disk;
 
-/// What the record calls a last good version that is the file itself, and no archive.
+/// The name in the record for a fallback that is the file itself, and not an archive.
 pub(super) const RETAINED_FILE: &str = "file";
 
 pub(super) struct FileLayout {
     path: PathBuf,
-    good: PathBuf,
+    /// Where the retained fallback is, in the state folder.
+    fallback: PathBuf,
 }
 
 pub(super) fn hash(file: &File) -> io::Result<ObjectName> {
@@ -25,7 +29,7 @@ pub(super) fn hash(file: &File) -> io::Result<ObjectName> {
 
 impl FileLayout {
     pub(super) fn new(path: &Path, state: &StateFolder) -> Self {
-        Self { path: path.to_owned(), good: state.fallback() }
+        Self { path: path.to_owned(), fallback: state.fallback() }
     }
 
     fn name(&self) -> &Path {
@@ -75,13 +79,13 @@ impl Layout for FileLayout {
     }
 
     fn retain(&self) -> io::Result<String> {
-        fs::hard_link(&self.path, &self.good)?;
+        fs::hard_link(&self.path, &self.fallback)?;
         Ok(RETAINED_FILE.to_owned())
     }
 
     fn restore(&self, _: &str) -> io::Result<Inventory> {
-        disk::touch(&self.good);
-        self.replace_with(&self.good)?;
+        disk::touch(&self.fallback);
+        self.replace_with(&self.fallback)?;
         Ok(Inventory::of_file(self.name(), &fs::metadata(&self.path)?))
     }
 

@@ -1,4 +1,8 @@
-//! A folder that looks and changes like a ConfigMap volume. A switch takes the kubelet's steps, in the kubelet's order.
+//! The [`Layout`] of a folder, which looks and changes like a ConfigMap volume.
+//!
+//! No system call replaces several files at once. So each version has its own subfolder, the program's names lead
+//! through the link `..data`, and a switch renames that one link. Programs that watch a ConfigMap volume rely on the
+//! kubelet's sequence of events, so a switch takes the same steps in the same order.
 //!
 //! | Name | Is |
 //! | --- | --- |
@@ -60,6 +64,7 @@ fn entry_names(folder: &Path) -> io::Result<Vec<PathBuf>> {
 impl FolderLayout {
     pub(super) fn open(path: &Path, state: &StateFolder, keep_previous: Option<bool>) -> io::Result<Self> {
         let layout = Self { path: path.to_owned(), trash: state.trash(), lock: disk::lock(File::open(path)?)? };
+        // Release a previous version that an earlier run has kept, unless this run would keep it too.
         let sizes = [DATA, PREVIOUS].map(|link| linked_version(path, link).map_or(0, |version| version.bytes));
         if sizes.iter().all(|bytes| Previous::decide(keep_previous, *bytes) == Previous::Delete) {
             layout.release_previous()?;
@@ -75,18 +80,19 @@ impl FolderLayout {
         disk::rename(&scratch, &self.path.join(name))
     }
 
+    /// Whether `name` is our link to `..data/NAME`.
     fn is_own_link(&self, name: &Path) -> bool {
         fs::read_link(self.path.join(name)).is_ok_and(|target| target == Path::new(DATA).join(name))
     }
 
-    /// A cache that the program has made for itself stays in the place of one that comes with a version.
+    /// Whether `name` still needs its link. The program's own `__pycache__` stays, even if the version has one too.
     fn lacks_link(&self, name: &Path) -> bool {
         let is_programs_cache = is_cache(name) && self.path.join(name).is_dir();
         !self.is_own_link(name) && !is_programs_cache
     }
 
-    /// Fails if somebody else has an entry with one of these names. A file that has replaced our link is a damaged one of
-    /// ours, since editors save that way.
+    /// Fails if a foreign file or folder has one of these names. A file that has replaced our link is not foreign, but
+    /// damage that may be overwritten: editors save files that way.
     fn require_free(&self, names: &[PathBuf]) -> io::Result<()> {
         for name in names.iter().filter(|name| self.lacks_link(name)) {
             let path = self.path.join(name);
@@ -110,13 +116,15 @@ impl FolderLayout {
         Ok(())
     }
 
-    /// Makes a version with these entries the present one.
+    /// Points `..data` at the folder `version`, whose top-level entries are `names`.
     fn switch_to(&self, version: &str, names: &[PathBuf], previous: Previous) -> io::Result<()> {
         let old_names = entry_names(&self.path.join(DATA)).unwrap_or_default();
         match (previous, link_target(&self.path, DATA)) {
             (Previous::Keep, Some(present)) => self.replace_link(PREVIOUS.as_ref(), present.as_ref())?,
             _ => self.release_previous()?,
         }
+
+        // This rename is the switch. Afterwards, new names get links, and names that the version lacks are removed.
         self.replace_link(DATA.as_ref(), version.as_ref())?;
         self.link_entries(names)?;
         for name in old_names {
@@ -128,10 +136,10 @@ impl FolderLayout {
         Ok(())
     }
 
-    /// Deletes a version where it is, as the kubelet does. What another user has left in it goes to the trash.
+    /// Deletes a version in place, as the kubelet does. Files of another user go to the trash.
     fn delete_version(&self, name: &Path) -> io::Result<()> {
         let version = self.path.join(name);
-        // Where readers are expected in old versions, none finds a part of one under its name.
+        // If slow readers are expected, move the version away first, so that no reader finds it half deleted.
         if self.path.join(PREVIOUS).is_symlink() && disk::move_to_trash(&version, &self.trash).is_ok() {
             return Ok(());
         }
@@ -189,7 +197,7 @@ impl Layout for FolderLayout {
     }
 
     fn tidy(&self, retained: Option<&str>) -> io::Result<()> {
-        // The last good version takes the place of the previous one, so that there are never more than three.
+        // A retained fallback displaces the previous version. With the next version, the folder then has at most three.
         let second = retained.map(str::to_owned).or_else(|| link_target(&self.path, PREVIOUS));
         let needed = [link_target(&self.path, DATA), second];
         let mut result = disk::remove(&self.path.join(SCRATCH));
@@ -202,6 +210,7 @@ impl Layout for FolderLayout {
                 disk::remove(&path)?;
             }
         }
+        // `exists` follows the link, so this removes a link whose version is gone.
         if !self.path.join(PREVIOUS).exists() {
             self.release_previous()?;
         }

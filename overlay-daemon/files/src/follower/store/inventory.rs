@@ -1,4 +1,8 @@
-//! The files of one version, with what shows that one was changed. Files that others add, such as a cache, are not in it.
+//! The *inventory* lists the files of one version, so that a follower notices damage.
+//!
+//! Somebody may edit or delete a followed file, but hashing a large folder every few seconds costs too much. So the
+//! follower compares each file's size and modification time with the inventory. Files that others add, such as a cache,
+//! are not listed and do not count as damage.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -11,7 +15,7 @@ use walkdir::WalkDir;
 
 use super::permissions::Permissions;
 
-/// The limit for the files of a version bounds it.
+/// The files and folders of one version, by relative path. `Limits::files` bounds their number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
     files: BTreeMap<PathBuf, FileFacts>,
@@ -41,19 +45,22 @@ impl FileFacts {
     }
 }
 
-/// Python rewrites its compiled files whenever their sources have a new time, even if they came with the version.
+/// Whether a path is in Python's cache, where changes are no damage. Python rewrites its compiled files whenever their
+/// sources have a new time, even if the compiled files came with the version.
 pub(super) fn is_cache(name: &Path) -> bool {
     name.iter().any(|part| part == "__pycache__")
 }
 
 impl Inventory {
-    /// Lists the files below a folder. It leaves out links, and what it may not read.
+    /// Lists the files below a folder. Links and unreadable entries are left out.
     pub(super) fn scan(root: &Path) -> Self {
         let mut inventory = Self::default();
         for entry in WalkDir::new(root).min_depth(1).into_iter().flatten() {
             let name = entry.path().strip_prefix(root).unwrap_or(entry.path()).to_owned();
             match entry.metadata() {
-                Ok(file) if file.is_file() => drop(inventory.files.insert(name, FileFacts::of(&file))),
+                Ok(file) if file.is_file() => {
+                    inventory.files.insert(name, FileFacts::of(&file));
+                }
                 Ok(folder) if folder.is_dir() => inventory.folders.push(name),
                 _ => {}
             }
@@ -65,7 +72,7 @@ impl Inventory {
         Self { files: BTreeMap::from([(name.to_owned(), FileFacts::of(file))]), ..Self::default() }
     }
 
-    /// The files that nobody has written after this time.
+    /// A copy without the files that were modified after `time`.
     pub(super) fn until(&self, time: SystemTime) -> Self {
         let mut earlier = self.clone();
         earlier.files.retain(|_, file| file.modified <= Some(time));
@@ -93,21 +100,24 @@ impl Inventory {
         self.files.iter().all(|(name, known)| is_cache(name) || known.is_same_as(FileFacts::read(&root.join(name))))
     }
 
-    /// Takes the changed files below `root` as they are now, if `accepts` their time. Returns whether there were any.
+    /// Adopts the changes below `root` whose modification time passes `accepts`. That time is None for a deleted file.
+    /// Returns whether any change was adopted.
     pub(super) fn refresh(&mut self, root: &Path, accepts: impl Fn(Option<SystemTime>) -> bool) -> bool {
         let mut has_changed = false;
         for (name, known) in std::mem::take(&mut self.files) {
-            let now = FileFacts::read(&root.join(&name));
-            let is_taken = !known.is_same_as(now) && accepts(now.and_then(|file| file.modified));
-            has_changed |= is_taken;
-            if let Some(facts) = if is_taken { now } else { Some(known) } {
+            let on_disk = FileFacts::read(&root.join(&name));
+            let is_adopted = !known.is_same_as(on_disk) && accepts(on_disk.and_then(|file| file.modified));
+            has_changed |= is_adopted;
+            if !is_adopted {
+                self.files.insert(name, known);
+            } else if let Some(facts) = on_disk {
                 self.files.insert(name, facts);
             }
         }
         has_changed
     }
 
-    /// Takes the permissions that the files below `root` have now. Returns whether any have changed.
+    /// Rereads the permissions of the files below `root`. Returns whether any have changed.
     pub(super) fn refresh_permissions(&mut self, root: &Path) -> bool {
         let mut has_changed = false;
         for (name, known) in &mut self.files {
@@ -130,7 +140,7 @@ impl Inventory {
     }
 }
 
-/// Unpacks what [`Inventory::pack`] has written. The files get the present time, since some programs ignore older ones.
+/// Unpacks an archive from [`Inventory::pack`]. The files get the present time, since some programs ignore older files.
 pub(super) fn unpack(archive: &Path, folder: &Path) -> io::Result<()> {
     let mut archive = tar::Archive::new(File::open(archive)?);
     archive.set_preserve_mtime(false);

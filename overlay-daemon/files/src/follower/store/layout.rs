@@ -1,4 +1,10 @@
-//! How the versions of a path are switched in front of the program.
+//! A *layout* arranges the files at a path so that one rename switches the version.
+//!
+//! A single file is renamed itself (`file_layout`). A folder is switched by a link, like a ConfigMap volume
+//! (`folder_layout`). The store uses both through [`Layout`].
+//!
+//! Two old versions may outlive a switch: the *previous* version, for readers that are still in it, and a *retained*
+//! version, which is kept for a rollback.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +16,7 @@ use super::inventory::Inventory;
 /// The most bytes that a ConfigMap holds.
 pub(super) const MAX_CONFIG_MAP_BYTES: u64 = 1 << 20;
 
-/// A version that is whole.
+/// A complete version on the disk: its hash and its files.
 #[derive(Debug)]
 pub(super) struct FileSet {
     pub(super) content: ObjectName,
@@ -21,12 +27,12 @@ pub(super) struct FileSet {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Previous {
     Delete,
-    /// It stays until the next switch, for a reader that is still in it.
+    /// The version stays until the next switch, for slow readers.
     Keep,
 }
 
 impl Previous {
-    /// Decides for a version of so many bytes, unless the user has.
+    /// Applies the user's setting. By default, a version that would fit into a ConfigMap is deleted, as by the kubelet.
     pub(super) fn decide(keep_previous: Option<bool>, bytes: u64) -> Self {
         if keep_previous.unwrap_or(bytes > MAX_CONFIG_MAP_BYTES) { Self::Keep } else { Self::Delete }
     }
@@ -43,13 +49,13 @@ pub(super) trait Layout: Send + Sync {
     /// The files that a switch takes from the folder `staging`.
     fn scan(&self, staging: &Path) -> io::Result<Inventory>;
 
-    /// Whether the folder that it has opened is still at its path.
+    /// Whether the program's folder is still at its path. Somebody may have removed it.
     fn is_attached(&self) -> bool;
 
     /// Puts the files of the folder `staging` in place with one rename.
     fn switch(&self, staging: &Path, files: &FileSet, previous: Previous) -> io::Result<()>;
 
-    /// Keeps the present version without a copy, and returns a name for it.
+    /// Keeps the present version for a rollback, without copying it. Returns the name to pass to `restore` and `tidy`.
     fn retain(&self) -> io::Result<String>;
 
     /// Puts a retained version back.

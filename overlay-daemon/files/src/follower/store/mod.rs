@@ -1,7 +1,17 @@
-//! The versions of a path on the disk. What is there is valid wherever the process is killed.
+//! Keeps the versions of one path on the disk, in a state that is valid wherever the process is killed.
 //!
-//! The *view* is the folder that the program reads: the path itself, or the folder of a single file. It has only the present
-//! version. Everything else is in the state folder.
+//! The *view* is the folder that the program reads: the path itself, or the parent of a single file. A program may load
+//! every file in there. So the staged version, the *fallback* for a rollback, and the *record* of the follower's state
+//! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. A layout may
+//! keep an old version in the view, by default only for a large folder.
+//!
+//! | Modules | Purpose |
+//! | --- | --- |
+//! | `permissions`, `inventory` | describe the files of a version |
+//! | `fallback`, `state_folder`, `staging` | hold the state that the program must not see |
+//! | `layout`, `file_layout`, `version_folder`, `folder_layout`, `path_kind` | arrange the view |
+//! | `takeover`, `recovery` | continue from an earlier release or run |
+//! | `switching` | installs, confirms and rolls back |
 
 mod permissions;
 mod inventory;
@@ -15,6 +25,7 @@ mod folder_layout;
 mod path_kind;
 mod takeover;
 mod recovery;
+mod switching;
 
 use std::fs;
 use std::io;
@@ -23,18 +34,18 @@ use std::time::SystemTime;
 
 use overlay_client::ObjectName;
 
-use super::action::{DiskAction, InPlace, Origin, Stored};
+use super::action::{DiskAction, InPlace, SelectorState, Stored};
 use super::disk;
 use super::options::FollowOptions;
 use crate::content::{Mode, Revision};
 use crate::log::{LastWarning, Log};
-use staging::StagingFolder;
-use fallback::{Fallback, Acceptance, becomes_fallback};
+use fallback::Acceptance;
 use file_layout::FileLayout;
 use folder_layout::FolderLayout;
 use inventory::Inventory;
-use layout::{FileSet, Layout, MAX_CONFIG_MAP_BYTES, Previous};
+use layout::{FileSet, Layout};
 use permissions::{Permissions, chosen_mode, inherited_group};
+use staging::StagingFolder;
 use state_folder::{Record, StateFolder};
 use takeover::OldState;
 
@@ -45,9 +56,11 @@ pub use path_kind::has_version;
 /// The version that was last in place.
 #[derive(Debug, Default)]
 struct Present {
-    /// None if there is none, or its files are damaged.
+    /// None if the path has no version, or the files are damaged.
     content: Option<ObjectName>,
+    /// Kept after damage too, so that restored files get their permissions back.
     inventory: Inventory,
+    /// See [`Stored::has_edited_file`].
     is_edited_file: bool,
 }
 
@@ -59,7 +72,8 @@ impl From<FileSet> for Present {
 
 /// A path that this follower has locked. Every method blocks.
 ///
-/// For a new version, call `begin_staging`, write the files, call `finish_staging`, and carry out the applier's actions.
+/// For a new version, call `begin_staging`, write the files, call `finish_staging`, and carry out the
+/// applier's actions.
 pub(crate) struct Store {
     options: FollowOptions,
     kind: PathKind,
@@ -71,15 +85,20 @@ pub(crate) struct Store {
     present: Present,
     staging: Option<StagingFolder>,
     log: Log,
+    /// Whether the log has explained why the previous version stays in the view.
     has_mentioned_previous: bool,
+    /// The warning about old files that can't be removed.
     leftovers: LastWarning,
 }
 
 impl Store {
-    /// Locks the path, and mends what a crash or an earlier release has left there.
+    /// Locks the path, and recovers from a crash or from an earlier release.
     pub(crate) fn open(options: FollowOptions, kind: PathKind, listener: Listener, log: Log) -> io::Result<Self> {
         let path = options.path.clone();
-        let view = path.parent().filter(|_| kind == PathKind::File).unwrap_or(&path).to_owned();
+        let view = match kind {
+            PathKind::File => path.parent().unwrap_or(&path).to_owned(),
+            PathKind::Folder => path.clone(),
+        };
         disk::create_folders(&view)?;
         disk::require_writable(&view)?;
         for mount_point in options.own_volume.iter().flat_map(|volume| volume.mount_points()) {
@@ -109,11 +128,12 @@ impl Store {
         Ok(store)
     }
 
-    /// Whether its folders are still at their paths. If not, open it anew.
+    /// Whether the view and the state folder are still at their paths. If not, the caller must reopen the store.
     pub(crate) fn is_attached(&self) -> bool {
         self.layout.is_attached() && self.state.is_attached()
     }
 
+    /// Describes the path for the applier, without reading the disk.
     pub(crate) fn stored(&self) -> Stored {
         let fallback = self.record.fallback.as_ref();
         let in_place = |content| InPlace {
@@ -128,34 +148,42 @@ impl Store {
             in_place: self.present.content.map(in_place),
             has_edited_file: self.present.is_edited_file,
             newest,
-            origin: self.record.origin,
+            selector_state: self.record.selector_state,
         }
     }
 
-    pub(crate) fn remember(&mut self, origin: Origin) -> io::Result<()> {
-        if origin == self.record.origin { Ok(()) } else { self.save(Record { origin, ..self.record.clone() }) }
+    /// Saves the selector's state for the next run.
+    pub(crate) fn remember(&mut self, selector_state: SelectorState) -> io::Result<()> {
+        if selector_state == self.record.selector_state {
+            Ok(())
+        } else {
+            self.save(Record { selector_state, ..self.record.clone() })
+        }
     }
 
     /// Returns an empty folder for the files of a value of this size.
     pub(crate) fn begin_staging(&mut self, size: u64) -> io::Result<PathBuf> {
         self.tidy();
-        // A check takes time and may refuse, so its staging leaves the view even if the state can't.
+        // A check takes time and may refuse. So if the state folder is inside the view, try to stage in `$TMPDIR`.
         let would_be_seen = self.options.check.is_some() && self.state.path().starts_with(&self.view);
-        let staging = match would_be_seen.then(|| StagingFolder::create_temporary(&self.options.path, size)) {
-            Some(Ok(temporary)) => temporary,
-            _ => StagingFolder::create(&self.state, size)?,
+        let staging = if would_be_seen && let Ok(temporary) = StagingFolder::create_temporary(&self.options.path, size)
+        {
+            temporary
+        } else {
+            StagingFolder::create(&self.state, size)?
         };
         Ok(self.staging.insert(staging).folder())
     }
 
-    /// Makes the staging look as it will in place.
+    /// Makes the staged files look as they will in the view.
     pub(crate) fn finish_staging(&mut self) -> io::Result<()> {
         let staging = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?;
         staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
         if self.kind == PathKind::File && self.options.check.is_some() {
             staging.link_neighbours(&self.view)?;
         }
-        // The folders above protect it as they do the view. A temporary one has none of them, and stays private.
+        // The state folder's ancestors protect the files as they protect the view. A folder in `$TMPDIR` lacks that
+        // protection, and stays private.
         if staging.root.starts_with(self.state.path()) {
             disk::set_mode(&staging.root, Mode::Executable.bits())?;
         }
@@ -166,15 +194,7 @@ impl Store {
         match action {
             DiskAction::Inspect(wanted) => {
                 self.inspect();
-                let mut record = self.record.clone();
-                record.newest = wanted.map(|wanted| wanted.version.to_string()).or(record.newest);
-                if let Some(wanted) = wanted.filter(|wanted| self.present.content == Some(wanted.content)) {
-                    record.is_on_trial = wanted.is_on_trial;
-                }
-                if record.acceptance == Acceptance::Unasked {
-                    record.acceptance = self.initial_acceptance();
-                }
-                self.save(record)
+                self.record_wanted(wanted)
             }
             DiskAction::Install(revision) => self.install(revision),
             DiskAction::Confirm => self.confirm(),
@@ -186,23 +206,44 @@ impl Store {
         }
     }
 
-    /// Takes files as `--exec` has left them, since to undo its edits would cause another reload. `is_edit` judges by the
-    /// time of a changed file, which is None if it is gone.
+    /// Updates the record at an inspection. The wanted revision may have changed although the files have not.
+    fn record_wanted(&mut self, wanted: Option<Revision>) -> io::Result<()> {
+        let mut record = self.record.clone();
+        if let Some(wanted) = wanted {
+            record.newest = Some(wanted.version.to_string());
+            // This is how a canary's files become stable.
+            if self.present.content == Some(wanted.content) {
+                record.is_on_trial = wanted.is_on_trial;
+            }
+        }
+        if record.acceptance == Acceptance::Unasked {
+            record.acceptance = self.initial_acceptance();
+        }
+        self.save(record)
+    }
+
+    /// Accepts the files as `--exec` has left them, since undoing its edits would cause another reload. `is_edit` gets
+    /// the modification time of each changed file, or None for a deleted file.
     pub(crate) fn adopt_edits(&mut self, is_edit: impl Fn(Option<SystemTime>) -> bool) {
-        if self.present.content.is_some() && self.present.inventory.refresh(&self.view, is_edit) {
+        if self.present.content.is_none() {
+            return;
+        }
+        let has_edits = self.present.inventory.refresh(&self.view, is_edit);
+        if has_edits {
             self.present.inventory.is_edited = true;
             self.save_inventory();
         }
     }
 
-    /// Makes room by deleting the previous version, which is only kept for slow readers.
+    /// Frees space by deleting the previous version, which is only kept for slow readers.
     pub(crate) fn drop_previous(&mut self) -> io::Result<()> {
         self.layout.release_previous()?;
         self.tidy();
         Ok(())
     }
 
-    /// Gives the files in place the chosen mode, and the executable bit of their `source_mode` if that is known.
+    /// Gives the files in place the mode that the user has chosen, and the executable bit of `source_mode`
+    /// if that is known.
     pub(crate) fn update_modes(&mut self, source_mode: Option<Mode>) {
         let group = inherited_group(&self.view);
         for name in self.present.inventory.names() {
@@ -226,160 +267,31 @@ impl Store {
         Ok(())
     }
 
+    /// Forgets the present version if its files are damaged.
     fn inspect(&mut self) {
         if !self.layout.is_attached() || !self.present.inventory.is_intact(&self.view) {
             self.present.content = None;
         }
     }
 
-    fn previous(&self, bytes: u64) -> Previous {
-        Previous::decide(self.options.keep_previous, bytes)
-    }
-
-    /// The acceptance of files that the program does not know. If this follower tells it, that comes next.
+    /// The acceptance of files that are new to the program. It is recorded before the notification, in case of a crash.
     fn initial_acceptance(&self) -> Acceptance {
         if self.listener.answers() { Acceptance::Asked } else { Acceptance::Unasked }
     }
 
-    /// If this fails, a restart examines the files itself.
+    /// A failure is ignored: without a saved inventory, the next run examines the files themselves.
     fn save_inventory(&self) {
         if let Some(content) = self.present.content {
             let _ = self.state.write_files(content, &self.present.inventory);
         }
     }
 
-    fn install(&mut self, revision: Revision) -> io::Result<()> {
-        let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
-        let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
-        let previous = self.previous(files.inventory.bytes().max(self.present.inventory.bytes()));
-        self.inspect();
-        let fallback = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
-        // Nobody else keeps the version of a pinned pod, so a canary saves it even if its program can't refuse.
-        let is_pinned_canary = revision.is_on_trial && self.record.origin.pinned.is_some();
-        let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
-        // A fallback that is in place is saved again, since a rollback uses a retained file up.
-        let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
-        if let Some(acceptance) = fallback.filter(|_| is_fallback) {
-            self.save_fallback(acceptance)?;
-        } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback, listener) {
-            self.save_fallback(self.record.acceptance)?;
-        }
-
-        // The record comes first, so that the program is told even if this process ends during the switch.
-        let before = self.record.clone();
-        self.save(Record {
-            key: before.key.clone(),
-            newest: Some(revision.version.to_string()),
-            content: Some(files.content),
-            acceptance: self.initial_acceptance(),
-            is_on_trial: revision.is_on_trial,
-            origin: before.origin,
-            fallback: if listener == Listener::Nobody { None } else { before.fallback.clone() },
-        })?;
-        if let Err(error) = self.layout.switch(&folder, &files, previous) {
-            self.inspect();
-            if self.present.content.is_some() && self.layout.tidy(self.retained()).is_ok() {
-                self.save(before)?;
-            }
-            return Err(error);
-        }
-        self.handle_switch(files, previous);
-        Ok(())
-    }
-
-    /// Makes the present version the one to go back to, unless it is damaged.
-    fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
-        let Some(content) = self.present.content.filter(|_| self.options.path.exists()) else { return Ok(()) };
-        let archived = Fallback { content, acceptance, retained: None };
-        let has_new_permissions = self.present.inventory.refresh_permissions(&self.view);
-        if self.record.fallback.as_ref() == Some(&archived) && !has_new_permissions {
-            return Ok(());
-        }
-        self.save(Record { fallback: None, ..self.record.clone() })?;
-        disk::remove(&self.state.fallback())?;
-        let may_stay = self.previous(self.present.inventory.bytes()) == Previous::Keep;
-        let retained = may_stay.then(|| self.layout.retain().ok()).flatten();
-        if retained.is_none() {
-            // This is a copy, since a watch on a file fires only when its last link is deleted.
-            self.present.inventory.pack(&self.view, disk::create_private_file(&self.state.fallback())?)?;
-        }
-        self.save(Record { fallback: Some(Fallback { retained, ..archived }), ..self.record.clone() })
-    }
-
-    fn roll_back(&mut self) -> io::Result<()> {
-        let fallback = self.record.fallback.clone().filter(|_| self.is_attached());
-        let Fallback { content, acceptance, retained } = fallback.ok_or(io::ErrorKind::NotFound)?;
-        self.save(Record { acceptance: Acceptance::Asked, ..self.record.clone() })?;
-        let restored = match &retained {
-            Some(name) => self.layout.restore(name),
-            None => self.restore_archive(content),
-        };
-        let inventory = restored.inspect_err(|_| self.inspect())?;
-        self.record.is_on_trial = false;
-        // A fallback that the program has never accepted gets this one chance.
-        if acceptance != Acceptance::Accepted {
-            self.record.fallback = None;
-            let _ = self.state.write(&self.record);
-        }
-        let previous = if retained.is_some() { Previous::Keep } else { Previous::Delete };
-        self.handle_switch(FileSet { content, inventory }, previous);
-        Ok(())
-    }
-
-    fn restore_archive(&mut self, content: ObjectName) -> io::Result<Inventory> {
-        let staging = StagingFolder::create(&self.state, 0)?;
-        let folder = staging.folder();
-        inventory::unpack(&self.state.fallback(), &folder)?;
-        staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
-        let files = FileSet { content, inventory: self.layout.scan(&folder)? };
-        self.layout.switch(&folder, &files, Previous::Delete)?;
-        Ok(files.inventory)
-    }
-
-    fn handle_switch(&mut self, files: FileSet, previous: Previous) {
-        self.present = files.into();
-        self.present.inventory.refresh(&self.view, |_| true);
-        self.save_inventory();
-        if previous == Previous::Delete {
-            // The old files go before the program is told. Those of a large folder go afterwards, since that takes long.
-            return self.tidy();
-        }
-        if self.kind == PathKind::Folder && self.options.keep_previous.is_none() && !self.has_mentioned_previous {
-            self.has_mentioned_previous = true;
-            self.log.info(format!(
-                "{} has more than 1 MiB, so its previous version stays in it for slow readers. If the program watches \
-                 a file or reads the whole folder, set --keep-previous=false or keepPrevious: false",
-                self.view.display()
-            ));
-        }
-    }
-
-    fn confirm(&mut self) -> io::Result<()> {
-        if !self.listener.answers() {
-            return Ok(());
-        }
-        self.inspect();
-        let Some(content) = self.present.content else { return Ok(()) };
-        self.record.content = Some(content);
-        self.record.acceptance = Acceptance::Accepted;
-        if self.record.is_on_trial {
-            return self.state.write(&self.record);
-        }
-        self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
-        self.state.write(&self.record)?;
-        // A small version is saved at once, so that no damage can take the way back.
-        let bytes = self.present.inventory.bytes();
-        if bytes <= MAX_CONFIG_MAP_BYTES && self.previous(bytes) == Previous::Delete {
-            self.save_fallback(Acceptance::Accepted)?;
-        }
-        Ok(())
-    }
-
+    /// The layout's name for the fallback. None if there is no fallback, or it is an archive.
     fn retained(&self) -> Option<&str> {
         self.record.fallback.as_ref()?.retained.as_deref()
     }
 
-    /// Removes what nobody needs any more. What has to stay holds up no version.
+    /// Removes the staging folder, unused versions and the trash. A failure is only logged, and blocks no version.
     fn tidy(&mut self) {
         let staging = self.staging.take().map_or(self.state.staging(), |staging| staging.root);
         let mut result = disk::remove_or_move(&staging, &self.state.trash());

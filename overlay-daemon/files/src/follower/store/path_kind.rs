@@ -1,4 +1,7 @@
-//! Whether a followed path is a file or a folder.
+//! Finds out whether a followed path is a file or a folder.
+//!
+//! An existing path keeps its kind. A missing path becomes a folder if it ends with `/`, and otherwise takes the kind
+//! of the first value.
 
 use std::fs;
 use std::io;
@@ -32,7 +35,8 @@ impl PathKind {
     }
 }
 
-/// Whether a path has a whole version, even one that the program has yet to accept. It takes no lock and changes nothing.
+/// Whether a path has a whole version, even one that the program has yet to accept. It takes no lock and
+/// changes nothing.
 ///
 /// # Errors
 /// The path cannot be read, or is neither a file nor a folder.

@@ -1,4 +1,8 @@
-//! Decides who may read a followed file.
+//! Decides the mode, owner and group of a followed file.
+//!
+//! A value says only whether a file is executable. If the user has made `secrets.yml` private with `chmod 600`, the
+//! next version must not make it public. So a file keeps the permissions of the file that it replaces, unless `--mode`
+//! or the pod's volume chooses a mode.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -24,11 +28,11 @@ impl Permissions {
         Self { mode: file.mode() & 0o777, user: file.uid(), group: file.gid() }
     }
 
-    /// These permissions for a file whose source_mode has the mode `source_mode`, if the user has asked for the mode `chosen`.
-    /// Whoever may read an executable may run it.
+    /// Applies the user's `chosen` mode and the source file's executable bit to these permissions.
     pub(super) fn for_file(self, source_mode: Mode, chosen: Option<u32>) -> Self {
         let mode = chosen.unwrap_or(self.mode);
         let mode = match (source_mode, Mode::of_bits(mode)) {
+            // Whoever may read an executable may run it.
             (Mode::Executable, Mode::Plain) => mode | (mode & 0o444) >> 2,
             (Mode::Plain, Mode::Executable) if chosen.is_none() => mode & !0o111,
             _ => mode,
@@ -36,7 +40,7 @@ impl Permissions {
         Self { mode, ..self }
     }
 
-    /// Gives them to a file as far as this process may, and returns what the file has then.
+    /// Sets these permissions on a file as far as this process may. Returns the file's resulting permissions.
     pub(super) fn give_to(self, path: &Path) -> io::Result<Self> {
         let mut given = Self::of(&fs::metadata(path)?);
         if given.mode != self.mode {
@@ -58,8 +62,10 @@ pub(super) fn inherited_group(folder: &Path) -> Option<u32> {
     fs::metadata(folder).ok().filter(|folder| folder.mode() & disk::SET_GROUP_ID != 0).map(|folder| folder.gid())
 }
 
-/// The mode that the user has asked for, for the file at this relative path. The follower must be able to read its own files,
-/// and the kubelet lets the `group` of a pod with `fsGroup` read them too.
+/// The mode that `--mode` or the pod's volume asks for, for the file at this relative path.
+///
+/// A volume's mode gains read bits: the follower must read its own files, and with `fsGroup` the kubelet lets the
+/// `group` read them too.
 pub(super) fn chosen_mode(options: &FollowOptions, path: &Path, group: Option<u32>) -> Option<u32> {
     let readers = if group.is_some() { 0o440 } else { 0o400 };
     options.mode.or_else(|| Some(options.own_volume.as_ref()?.mode(path) | readers))

@@ -1,4 +1,8 @@
-//! Finds out what an earlier run has left at a path.
+//! Reconciles the saved record with the files on the disk when a store is opened.
+//!
+//! The two may disagree. For example, a follower records version B and is killed before the switch, so the path still
+//! has A. The files decide which version is present. If the record names a different version, the program is notified
+//! again. Damaged files count as no version, and are fetched again.
 
 use std::io;
 
@@ -12,10 +16,13 @@ use super::takeover::OldState;
 use super::{PathKind, Present, Store};
 
 impl Store {
+    /// Sets `present` and `record`. `old` is the state that release 0.4 may have left.
     pub(super) fn recover(&mut self, old: &OldState<'_>) -> io::Result<()> {
         let record = self.state.read()?;
         let expected = record.as_ref().and_then(|record| record.content);
         self.find_present(expected)?;
+
+        // Correct the record. Key versions and a fallback are useless if they belong to another key.
         let mut record = record.unwrap_or_else(|| self.first_record());
         if record.key != self.options.key.as_str() {
             record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
@@ -27,7 +34,9 @@ impl Store {
             record.acceptance = Acceptance::Asked;
         }
         self.record = record;
-        // On a full volume, the follower starts all the same, and the next version says what is wrong.
+
+        // Change the view only once the record is safe. On a full volume, the follower starts anyway, and reports the
+        // error with the next version.
         if self.state.write(&self.record).is_ok() {
             old.remove(&self.state);
             if self.present.content.is_none() && self.layout.mend() {
@@ -39,15 +48,15 @@ impl Store {
         Ok(())
     }
 
-    /// The saved inventory knows the present version. The files have to speak for themselves only if that is missing or
-    /// does not fit, as after version 0.4, a crash or a copy. The record has the `expected` content.
+    /// Finds out which version is in place. `expected` is the version that the record names.
     fn find_present(&mut self, expected: Option<ObjectName>) -> io::Result<()> {
         let saved = self.state.read_files();
-        // A single file is hashed unless a reload has edited it, since a power loss can leave zeros in it.
+        // Usually, the saved inventory has the answer. But a power loss can leave zeros in a single file, so such a
+        // file is hashed unless a reload has edited it.
         let is_conclusive = |saved: &FileSet| {
             let is_linked = linked_version(&self.view, DATA).is_some_and(|version| version.content == saved.content);
-            (is_linked || self.kind == PathKind::File && saved.inventory.is_edited)
-                && saved.inventory.is_intact(&self.view)
+            let is_edited_file = self.kind == PathKind::File && saved.inventory.is_edited;
+            (is_linked || is_edited_file) && saved.inventory.is_intact(&self.view)
         };
         let saved = match saved {
             Some(saved) if is_conclusive(&saved) => {
@@ -56,6 +65,8 @@ impl Store {
             }
             saved => saved,
         };
+
+        // The inventory is missing or does not fit, as after release 0.4, a crash or a copy. Examine the files.
         let Some(found) = self.layout.find()? else {
             self.present.inventory = saved.map(|saved| saved.inventory).unwrap_or_default();
             return Ok(());
@@ -75,10 +86,12 @@ impl Store {
         Ok(())
     }
 
-    /// Files from before the first record count as accepted. A version whose record is lost does not.
+    /// The record for a path that has none. If this follower notifies the program, files that predate records count as
+    /// accepted. Files whose record was lost do not.
     fn first_record(&self) -> Record {
         let had_record = linked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
-        let acceptance = if self.listener.answers() && !had_record { Acceptance::Accepted } else { Acceptance::Unasked };
+        let acceptance =
+            if self.listener.answers() && !had_record { Acceptance::Accepted } else { Acceptance::Unasked };
         Record { content: self.present.content, acceptance, ..Record::default() }
     }
 }

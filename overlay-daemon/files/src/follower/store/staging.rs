@@ -1,4 +1,8 @@
-//! The folder in which the next version is downloaded and checked.
+//! The *staging folder*, in which the next version is downloaded and checked.
+//!
+//! The program must not see a version that is incomplete or unchecked. But a check such as `nginx -t` must see the
+//! files as the program will. So the staged files get their final permissions, and a single file gets links to its
+//! future neighbours. `view` is the folder that the program reads.
 
 use std::fs;
 use std::io;
@@ -12,14 +16,14 @@ use crate::follower::disk;
 use crate::follower::options::FollowOptions;
 use crate::log::Log;
 
-/// The most bytes of a value that goes to the folder for temporary files, which may be small.
+/// The largest value that is staged in `$TMPDIR`, which may be small.
 const MAX_TEMPORARY_BYTES: u64 = 16 << 20;
-/// A check finds so many neighbours of a single file.
+/// The most neighbours that are linked from one folder.
 const MAX_NEIGHBOURS: usize = 10_000;
 
 #[derive(Debug)]
 pub(super) struct StagingFolder {
-    /// The files are in a folder below it.
+    /// The parent of [`Self::folder`]. For a check, it stands in for the parent of the view.
     pub(super) root: PathBuf,
 }
 
@@ -31,7 +35,8 @@ impl StagingFolder {
         Self::create_at(&state.staging())
     }
 
-    /// Does the same in the folder for temporary files. A follower of the same path reuses what a killed one has left.
+    /// Like [`Self::create`], but in `$TMPDIR`. The name depends only on `path`, so a restart removes the
+    /// leftovers of a crash.
     pub(super) fn create_temporary(path: &Path, size: u64) -> io::Result<Self> {
         if size > MAX_TEMPORARY_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -49,11 +54,13 @@ impl StagingFolder {
         Ok(staging)
     }
 
+    /// The folder that holds the staged files.
     pub(super) fn folder(&self) -> PathBuf {
         self.root.join("candidate")
     }
 
-    /// Gives each file the permissions of the one that it replaces in `view`. If that was deleted, `present` has them.
+    /// Gives each staged file the permissions of the file that it replaces. If that file was deleted, the inventory
+    /// `present` still has its permissions.
     pub(super) fn set_permissions(
         &self,
         view: &Path,
@@ -64,12 +71,15 @@ impl StagingFolder {
         let files = Inventory::scan(&self.folder());
         let group = inherited_group(view);
         let mut warning = None;
-        for (name, own) in files.names().filter_map(|name| Some((name, files.permissions(name)?))) {
-            let replaced = fs::metadata(view.join(name)).ok().filter(fs::Metadata::is_file);
-            let replaced = replaced.as_ref().map(Permissions::of).or_else(|| present.permissions(name));
-            let model = replaced.unwrap_or(Permissions { group: group.unwrap_or(own.group), ..own });
-            let wanted = model.for_file(Mode::of_bits(own.mode), chosen_mode(options, name, group));
-            if wanted == own {
+        for name in files.names() {
+            let Some(staged) = files.permissions(name) else { continue };
+            let replaced_file = fs::metadata(view.join(name)).ok().filter(fs::Metadata::is_file);
+            let of_replaced = replaced_file.as_ref().map(Permissions::of).or_else(|| present.permissions(name));
+            // A new file gets the group that it would get if it were created in the view.
+            let of_new_file = Permissions { group: group.unwrap_or(staged.group), ..staged };
+            let base = of_replaced.unwrap_or(of_new_file);
+            let wanted = base.for_file(Mode::of_bits(staged.mode), chosen_mode(options, name, group));
+            if wanted == staged {
                 continue;
             }
             let given = wanted.give_to(&self.folder().join(name))?;
@@ -83,7 +93,7 @@ impl StagingFolder {
         Ok(())
     }
 
-    /// Links to the entries of `view` and of the folder above, so that a check can resolve a single file's relative paths.
+    /// Links to the entries of `view` and of its parent, so that a check can resolve a path such as `../mime.types`.
     pub(super) fn link_neighbours(&self, view: &Path) -> io::Result<()> {
         for (real_folder, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
             for entry in fs::read_dir(real_folder).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {

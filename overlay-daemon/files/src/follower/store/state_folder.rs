@@ -1,12 +1,16 @@
-//! The folder in which a follower keeps what its program must not see.
+//! The *state folder*, in which a follower keeps the files that its program must not see.
+//!
+//! A program may load everything in its own folder, the *view*. So the state is beside the view if possible: for
+//! `/etc/nginx/live`, it is in `/etc/nginx/..live.overlay`. If the view is a volume of its own, or its parent is not
+//! writable, the state is a hidden folder inside the view.
 //!
 //! | Name | Is |
 //! | --- | --- |
 //! | `record` | the [`Record`]. The follower holds a lock on it |
-//! | `candidate/` | the next version |
+//! | `candidate/` | the staging folder, with the next version |
 //! | `files` | the inventory of the present version |
-//! | `fallback` | the version to go back to |
-//! | `trash/` | what the follower may not delete of old versions |
+//! | `fallback` | the version that a rollback restores |
+//! | `trash/` | old files that are yet to be deleted, or that the follower may not delete |
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -17,14 +21,14 @@ use std::path::{Path, PathBuf};
 use overlay_client::ObjectName;
 use serde::{Deserialize, Serialize};
 
-use super::fallback::{Fallback, Acceptance};
+use super::fallback::{Acceptance, Fallback};
 use super::inventory::Inventory;
 use super::layout::FileSet;
 use crate::content::short_name;
-use crate::follower::action::Origin;
+use crate::follower::action::SelectorState;
 use crate::follower::disk;
 
-/// The version of [`Record`]. Members may be added without a new one.
+/// The format number of [`Record`]. Adding a member does not change the number.
 const FORMAT: u32 = 1;
 const RECORD: &str = "record";
 const FILES: &str = "files";
@@ -33,7 +37,7 @@ const RECORD_BYTES: usize = 2_048;
 /// A longer name is replaced by a hash, since a file's name has at most 255 bytes.
 const MAX_LABEL_BYTES: usize = 200;
 
-/// What a follower needs to know after a restart.
+/// The state that a follower needs after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
@@ -41,15 +45,17 @@ pub(super) struct Record {
     pub(super) key: String,
     /// The last version of the key that the follower has believed.
     pub(super) newest: Option<String>,
-    /// The content that was last installed or accepted, and what the program has said to it.
+    /// The hash of the version that was last installed or accepted. The next two fields describe that version.
     pub(super) content: Option<ObjectName>,
     #[serde(rename = "standing")]
     pub(super) acceptance: Acceptance,
-    /// Whether that content is the staging of a rollout. It is none to go back to, or it could outlast its own failure.
+    /// Whether the pod has the version as a canary. Such a version never becomes the fallback, or a later rollback
+    /// could restore a rejected version.
     #[serde(rename = "is_candidate")]
     pub(super) is_on_trial: bool,
     pub(super) fallback: Option<Fallback>,
-    pub(super) origin: Origin,
+    #[serde(rename = "origin")]
+    pub(super) selector_state: SelectorState,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,17 +77,18 @@ pub(super) fn unique_name(path: &Path) -> String {
     format!("overlay-{}", short_name(ObjectName::of(normal.as_os_str().as_bytes())))
 }
 
-/// The name of the state of `path` in a folder above it. No usual pattern matches it, and `value sync` leaves it out.
+/// The name of the state folder for `path` inside its ancestor `folder`. No usual glob matches the name, and
+/// `value sync` skips it.
 fn hidden_name(path: &Path, folder: &Path) -> String {
     let parts = path.strip_prefix(folder).unwrap_or(path).iter();
     let label: String = parts.map(|part| format!("{}.", part.to_string_lossy())).collect();
     if label.len() > MAX_LABEL_BYTES { format!("..{}", unique_name(path)) } else { format!("..{label}overlay") }
 }
 
-/// Where the state may be, best first. It is on the files' volume, so that it lasts as long as they do.
-fn default_places(path: &Path, view: &Path) -> Vec<PathBuf> {
+/// The possible state folders, best first. All are on the view's volume, so that the state lasts as long as the files.
+fn default_locations(path: &Path, view: &Path) -> Vec<PathBuf> {
     let inside = view.join(hidden_name(path, view));
-    // No program takes all of a folder such as /etc or /tmp for its own.
+    // A single file in a top-level folder such as /etc keeps its state there. No program loads all of such a folder.
     let is_shared = |above: &Path| path != view && above.parent().is_none();
     match view.parent() {
         Some(above) if !inside.exists() && !is_shared(above) && disk::is_same_mount(above, view) => {
@@ -92,21 +99,26 @@ fn default_places(path: &Path, view: &Path) -> Vec<PathBuf> {
 }
 
 impl StateFolder {
-    /// Opens and locks the state of `path`. The program reads the folder `view`, and the user has chosen `parent`.
+    /// Opens and locks the state folder for `path`. `parent` is the user's `--state-dir`.
     pub(super) fn open(path: &Path, view: &Path, parent: Option<&Path>) -> io::Result<Self> {
-        let places = match parent {
+        let locations = match parent {
             Some(parent) => {
                 let explain = |error| io::Error::other(format!("--state-dir {}: {error}", parent.display()));
                 disk::create_folders(parent).and_then(|()| disk::require_writable(parent)).map_err(explain)?;
                 vec![parent.join(unique_name(path))]
             }
-            None => default_places(path, view),
+            None => default_locations(path, view),
         };
-        // A program that walks its folder may fail at one that it can't list.
+        // If anybody may list the view, the same goes for the state. A program that walks its folder may
+        // otherwise fail.
         let is_public = parent.is_none() && fs::metadata(view)?.mode() & 0o005 == 0o005;
+        let mode = if is_public { 0o755 } else { 0o700 };
         let mut created = Err(io::ErrorKind::NotFound.into());
-        for place in places {
-            created = created.or_else(|_| disk::own_folder(&place, if is_public { 0o755 } else { 0o700 }));
+        for location in locations {
+            created = disk::own_folder(&location, mode);
+            if created.is_ok() {
+                break;
+            }
         }
         let path = created?;
         let mut options = File::options();
@@ -131,12 +143,13 @@ impl StateFolder {
         self.path.join("trash")
     }
 
-    /// Whether it is still at its path.
+    /// Whether the locked record is still at its path. Somebody may have removed the folder.
     pub(super) fn is_attached(&self) -> bool {
         disk::is_at(self.record.file(), &self.path.join(RECORD))
     }
 
-    /// None if no record was ever written. One that a power loss has damaged says nothing.
+    /// Reads the record. None if no record was ever written. A damaged record, as after a power loss, reads
+    /// as the default.
     pub(super) fn read(&self) -> io::Result<Option<Record>> {
         #[derive(Deserialize)]
         struct Unread {}
@@ -144,6 +157,7 @@ impl StateFolder {
         if self.record.file().take(RECORD_BYTES as u64).read_to_end(&mut bytes)? == 0 {
             return Ok(None);
         }
+        // Check the format alone first, since a later format may not parse as a `Record`.
         if let Ok(Versioned { format, record: Unread {} }) = serde_json::from_slice(&bytes)
             && format != FORMAT
         {
@@ -153,6 +167,7 @@ impl StateFolder {
         Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 
+    /// Reads the saved inventory. None if it is missing or damaged.
     pub(super) fn read_files(&self) -> Option<FileSet> {
         let file = File::open(self.path.join(FILES)).ok()?;
         let (content, inventory) = serde_json::from_reader(BufReader::new(file)).ok()?;

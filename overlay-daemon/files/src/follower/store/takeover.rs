@@ -1,4 +1,7 @@
-//! Takes a path over from a follower of version 0.4, which kept its state in the program's view.
+//! Takes a path over from a follower of release 0.4, which kept its state among the program's files.
+//!
+//! An upgrade may happen while the program has yet to accept a version, and a rollback must still work afterwards. So
+//! the old follower's last good version becomes the fallback in the state folder, before these files are removed:
 //!
 //! | In a folder | Beside a file | Was |
 //! | --- | --- | --- |
@@ -12,7 +15,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::fallback::{Fallback, Acceptance};
+use super::fallback::{Acceptance, Fallback};
 use super::file_layout::{RETAINED_FILE, hash};
 use super::inventory::Inventory;
 use super::layout::Previous;
@@ -21,14 +24,15 @@ use super::state_folder::StateFolder;
 use super::version_folder::VersionName;
 use crate::follower::disk;
 
-/// What version 0.4 may have left at a path.
+/// The state files that release 0.4 may have left at a path.
 pub(super) struct OldState<'a> {
     path: &'a Path,
     kind: PathKind,
 }
 
 impl<'a> OldState<'a> {
-    /// Fails if such a follower still keeps the file. For a folder, both versions take the same lock.
+    /// Fails if an old follower still locks the file. A folder needs no check here, since both releases
+    /// lock it in the same way.
     pub(super) fn open(path: &'a Path, kind: PathKind) -> io::Result<Self> {
         let old = Self { path, kind };
         if let Ok(lock) = File::open(old.companion("lock")) {
@@ -37,6 +41,7 @@ impl<'a> OldState<'a> {
         Ok(old)
     }
 
+    /// The path of one of the state files in the table above.
     fn companion(&self, role: &str) -> PathBuf {
         if self.kind == PathKind::Folder {
             return self.path.join(format!("..{role}"));
@@ -50,7 +55,7 @@ impl<'a> OldState<'a> {
         self.companion("unconfirmed").exists()
     }
 
-    /// Brings the last good version into today's form. The old one stays, so this can be repeated after a crash.
+    /// Saves the last good version as the fallback. The old files stay, so this can be repeated after a crash.
     pub(super) fn save_fallback(
         &self,
         state: &StateFolder,
@@ -69,7 +74,11 @@ impl<'a> OldState<'a> {
         }
         let name = fs::read_to_string(self.companion("unconfirmed"))?;
         let folder = self.path.join(&name);
-        let Some(version) = VersionName::parse(&name).filter(|_| folder.is_dir()) else { return Ok(None) };
+        let Some(version) = VersionName::parse(&name) else { return Ok(None) };
+        if !folder.is_dir() {
+            return Ok(None);
+        }
+        // Pack a version that is to leave the program's folder. If packing fails, the version is retained in place.
         let pack = |archive| Inventory::scan(&folder).pack(&folder, archive);
         let is_packed = Previous::decide(keep_previous, version.bytes) == Previous::Delete
             && disk::create_private_file(&state.fallback()).and_then(pack).is_ok();
@@ -80,7 +89,7 @@ impl<'a> OldState<'a> {
         }))
     }
 
-    /// Removes it from the program's view, as far as this process may.
+    /// Removes the old state files, as far as this process may.
     pub(super) fn remove(&self, state: &StateFolder) {
         for role in ["unconfirmed", "good", "candidate", "copy", "trash", "lock"] {
             let _ = disk::remove_or_move(&self.companion(role), &state.trash());

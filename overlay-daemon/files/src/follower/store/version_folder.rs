@@ -1,6 +1,8 @@
-//! The folder of one version. Its name says enough to tell whether it is whole, without the follower's state.
+//! Names and verifies the subfolder that holds one version of a followed folder.
 //!
-//! The name is `..v1_CONTENT_BYTES_RANDOM_r`. Version 0.4 does not write the last part, and ignores it.
+//! The follower's state may be missing, for example after somebody has copied the folder. So the subfolder's name says
+//! enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`. The final `_r` means that the follower kept a record.
+//! Release 0.4 does not write that part, and ignores it.
 
 use std::fs::File;
 use std::path::Path;
@@ -19,7 +21,7 @@ pub(super) const PREFIX: &str = "..v1_";
 pub(super) struct VersionName {
     pub(super) content: ObjectName,
     pub(super) bytes: u64,
-    /// Its follower has kept a record, which one of version 0.4 has not.
+    /// Whether the follower that installed this version kept a record.
     pub(super) has_record: bool,
 }
 
@@ -39,16 +41,18 @@ impl VersionName {
 
     /// The version in `folder`, unless it is damaged. A file that was written after `installed` is changed or foreign.
     pub(super) fn verify(&self, folder: &Path, installed: SystemTime) -> Option<FileSet> {
+        // If the files from before the installation add up to the right size, no hashing is needed.
         let all = Inventory::scan(folder);
         let unchanged = all.until(installed);
         if folder.is_dir() && self.bytes == unchanged.bytes() {
             return Some(FileSet { content: self.content, inventory: unchanged });
         }
-        // A folder that was copied has other times.
-        (self.bytes == all.bytes() && self.has_content(folder, &all))
-            .then_some(FileSet { content: self.content, inventory: all })
+        // Copying a folder changes its times, so only the hash can tell.
+        let is_intact = self.bytes == all.bytes() && self.has_content(folder, &all);
+        is_intact.then_some(FileSet { content: self.content, inventory: all })
     }
 
+    /// Whether the files have this version's hash. The value was either a single file or an archive of the folder.
     fn has_content(&self, folder: &Path, inventory: &Inventory) -> bool {
         let is_the_value = |name| File::open(folder.join(name)).and_then(|file| hash(&file)).ok() == Some(self.content);
         inventory.names().next().is_some_and(is_the_value)

@@ -136,7 +136,7 @@ impl Follower {
         let mut has_accepted = false;
         for _ in 0..MAX_ACTIONS_PER_TICK {
             for (index, member) in self.members.iter_mut().enumerate() {
-                member.store.remember(member.selector.origin()).unwrap();
+                member.store.remember(member.selector.state()).unwrap();
                 self.group.handle_watch(index, member.selector.choose(group_time), time);
             }
             let (actions, result) = match self.group.poll_task(time) {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::platform::{NEW_VERSION_KEYS, CONFIG_MAP, KEYS, STABLE_COPY};
+use super::platform::{CONFIG_MAP, KEYS, NEW_VERSION_KEYS, STABLE_COPY};
 use super::pod::{Kind, Node, Pod};
 use super::program::Context;
 use crate::rollout::{self, Facts, Judge, OtherRollout, Phase, PodReport, Policy, Request, State};

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use overlay_client::{ObjectName, Version};
 
 use crate::content::Revision;
-use crate::report::{DEFAULT_REPORT_TTL, Report};
+use crate::report::Report;
 use crate::rollout::{Request, State};
 use crate::status::tally::Tally;
 use crate::target::{Target, TemplateList};
+use crate::timing::DEFAULT_REPORT_TTL;
 
 pub(super) const APPLICATION: &str = "app";
 /// The keys of the two ConfigMaps.

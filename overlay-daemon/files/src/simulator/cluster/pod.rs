@@ -109,7 +109,8 @@ impl Pod {
             program: Program::new(reader, spec.image, spec.behaviour, mounts, cx.now + cx.random.u64(1..8)),
             followers: Vec::new(),
             cut_until: cx.now + cx.random.u64(..4),
-            mounted_name: matches!(spec.kind, Kind::OwnVolume | Kind::Job).then(|| cx.api.config_maps[0].mounted_name()),
+            mounted_name: matches!(spec.kind, Kind::OwnVolume | Kind::Job)
+                .then(|| cx.api.config_maps[0].mounted_name()),
             volumes: Vec::new(),
             syncs_at: cx.now + cx.random.u64(1..90),
             spec,

@@ -1,0 +1,171 @@
+//! Installs, confirms and rolls back versions, in an order that survives a crash.
+//!
+//! For example, a follower installs version B and is killed before it notifies the program. The next run must still
+//! notify the program, and must be able to restore A. So an installation first saves A as the *fallback*, then writes B
+//! to the record as not yet accepted, and only then switches the files.
+
+use std::io;
+
+use overlay_client::ObjectName;
+
+use super::Store;
+use super::fallback::{Acceptance, Fallback, Listener, becomes_fallback};
+use super::inventory::{self, Inventory};
+use super::layout::{FileSet, MAX_CONFIG_MAP_BYTES, Previous};
+use super::path_kind::PathKind;
+use super::staging::StagingFolder;
+use super::state_folder::Record;
+use crate::content::Revision;
+use crate::follower::disk;
+
+impl Store {
+    /// Puts the staged version in place.
+    pub(super) fn install(&mut self, revision: Revision) -> io::Result<()> {
+        let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
+        let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
+        let previous = self.previous(files.inventory.bytes().max(self.present.inventory.bytes()));
+
+        // Save the outgoing version first, if a rollback would need it.
+        self.inspect();
+        let fallback = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
+        // A pod that is pinned to an old version can't fetch it again. So such a canary saves it even if
+        // its program can't refuse.
+        let is_pinned_canary = revision.is_on_trial && self.record.selector_state.pinned.is_some();
+        let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
+        // A fallback that is in place is saved again, since a rollback consumes a retained file.
+        let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
+        if is_fallback && let Some(acceptance) = fallback {
+            self.save_fallback(acceptance)?;
+        } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback, listener) {
+            self.save_fallback(self.record.acceptance)?;
+        }
+
+        // Write the record before the switch, so that the program is notified even after a crash in between.
+        let before = self.record.clone();
+        self.save(Record {
+            key: before.key.clone(),
+            newest: Some(revision.version.to_string()),
+            content: Some(files.content),
+            acceptance: self.initial_acceptance(),
+            is_on_trial: revision.is_on_trial,
+            selector_state: before.selector_state,
+            fallback: if listener == Listener::Nobody { None } else { before.fallback.clone() },
+        })?;
+        if let Err(error) = self.layout.switch(&folder, &files, previous) {
+            // If the old files are still intact, the old record is still true.
+            self.inspect();
+            if self.present.content.is_some() && self.layout.tidy(self.retained()).is_ok() {
+                self.save(before)?;
+            }
+            return Err(error);
+        }
+        self.handle_switch(files, previous);
+        Ok(())
+    }
+
+    /// Saves the present version as the fallback, unless it is damaged.
+    fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
+        let Some(content) = self.present.content else { return Ok(()) };
+        if !self.options.path.exists() {
+            return Ok(());
+        }
+        let archived = Fallback { content, acceptance, retained: None };
+        let has_new_permissions = self.present.inventory.refresh_permissions(&self.view);
+        if self.record.fallback.as_ref() == Some(&archived) && !has_new_permissions {
+            return Ok(());
+        }
+
+        // Drop the old fallback from the record first, so that the record never names a half-written archive.
+        self.save(Record { fallback: None, ..self.record.clone() })?;
+        disk::remove(&self.state.fallback())?;
+        let may_stay = self.previous(self.present.inventory.bytes()) == Previous::Keep;
+        let retained = if may_stay { self.layout.retain().ok() } else { None };
+        if retained.is_none() {
+            // Copy instead of linking: a program's watch on a file fires only when the file's last link is deleted.
+            self.present.inventory.pack(&self.view, disk::create_private_file(&self.state.fallback())?)?;
+        }
+        self.save(Record { fallback: Some(Fallback { retained, ..archived }), ..self.record.clone() })
+    }
+
+    /// Puts the fallback in place. The program must then accept it like any other version.
+    pub(super) fn roll_back(&mut self) -> io::Result<()> {
+        let Fallback { content, acceptance, retained } = self.record.fallback.clone().ok_or(io::ErrorKind::NotFound)?;
+        if !self.is_attached() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        self.save(Record { acceptance: Acceptance::Asked, ..self.record.clone() })?;
+        let restored = match &retained {
+            Some(name) => self.layout.restore(name),
+            None => self.restore_archive(content),
+        };
+        let inventory = restored.inspect_err(|_| self.inspect())?;
+        self.record.is_on_trial = false;
+        // A fallback that the program has never accepted gets this one chance.
+        if acceptance != Acceptance::Accepted {
+            self.record.fallback = None;
+            let _ = self.state.write(&self.record);
+        }
+        let previous = if retained.is_some() { Previous::Keep } else { Previous::Delete };
+        self.handle_switch(FileSet { content, inventory }, previous);
+        Ok(())
+    }
+
+    fn restore_archive(&mut self, content: ObjectName) -> io::Result<Inventory> {
+        let staging = StagingFolder::create(&self.state, 0)?;
+        let folder = staging.folder();
+        inventory::unpack(&self.state.fallback(), &folder)?;
+        staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
+        let files = FileSet { content, inventory: self.layout.scan(&folder)? };
+        self.layout.switch(&folder, &files, Previous::Delete)?;
+        Ok(files.inventory)
+    }
+
+    /// Records the files that a switch has put in place.
+    fn handle_switch(&mut self, files: FileSet, previous: Previous) {
+        self.present = files.into();
+        // Copying or touching the files has changed their times.
+        self.present.inventory.refresh(&self.view, |_| true);
+        self.save_inventory();
+        if previous == Previous::Delete {
+            // Delete the old files before the program is notified. A large folder is tidied afterwards,
+            // since that takes long.
+            return self.tidy();
+        }
+        if self.kind == PathKind::Folder && self.options.keep_previous.is_none() && !self.has_mentioned_previous {
+            self.has_mentioned_previous = true;
+            self.log.info(format!(
+                "{} has more than 1 MiB, so its previous version stays in it for slow readers. If the program watches \
+                 a file or reads the whole folder, set --keep-previous=false or keepPrevious: false",
+                self.view.display()
+            ));
+        }
+    }
+
+    /// Records that the program has accepted the version in place.
+    pub(super) fn confirm(&mut self) -> io::Result<()> {
+        if !self.listener.answers() {
+            return Ok(());
+        }
+        self.inspect();
+        let Some(content) = self.present.content else { return Ok(()) };
+        self.record.content = Some(content);
+        self.record.acceptance = Acceptance::Accepted;
+        // A canary keeps its old fallback, since the rollout may still reject this version.
+        if self.record.is_on_trial {
+            return self.state.write(&self.record);
+        }
+        self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
+        self.state.write(&self.record)?;
+        // Save a small version at once, so that there is a fallback even if the files are damaged later.
+        let bytes = self.present.inventory.bytes();
+        if bytes <= MAX_CONFIG_MAP_BYTES && self.previous(bytes) == Previous::Delete {
+            self.save_fallback(Acceptance::Accepted)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a replaced version of this size stays in the view.
+    fn previous(&self, bytes: u64) -> Previous {
+        Previous::decide(self.options.keep_previous, bytes)
+    }
+}

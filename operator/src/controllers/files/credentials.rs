@@ -1,7 +1,10 @@
 //! The certificate and the tokens with which the operator is a client of one mesh.
 //!
-//! They are files in memory, since a client reads its files again whenever it needs them. So they are renewed without
-//! interrupting the link. Each source and each survey has a token for its own keys only.
+//! Credentials expire, but renewing them should not interrupt the operator's sessions. The client library reads its
+//! files again whenever it needs them. So the credentials are files on a tmpfs, and a renewal only replaces those
+//! files.
+//!
+//! All clients of a mesh share one certificate. Each client has its own token, which names only the keys that it needs.
 
 use std::borrow::Cow;
 use std::fs;
@@ -36,7 +39,7 @@ pub(super) enum CredentialsError {
     Io(#[from] io::Error),
 }
 
-/// The folders of this process begin with this. In a container, each run has the same process id.
+/// The prefix of this process's folders. In a container, each run has the same process id, and so the same prefix.
 fn folder_prefix() -> String {
     format!("overlay-operator-{}-", std::process::id())
 }
@@ -45,23 +48,25 @@ fn folder_prefix() -> String {
 pub(super) fn remove_leftovers() {
     for entry in fs::read_dir(SHARED_MEMORY).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(&folder_prefix()) {
-            // One of another user is not ours to remove.
+            // This fails for the folder of another user, which should stay anyway.
             fs::remove_dir_all(entry.path()).ok();
         }
     }
 }
 
-/// The files of one link. Dropping it removes them.
+/// A private folder with the credentials for one mesh. Dropping the value removes the folder.
 pub(super) struct Credentials {
     folder: TempDir,
     mesh: SpiffeId,
     tenant: TenantId,
-    /// What each token allows.
+    /// The permissions of each token, by the number in its file name.
     tokens: Vec<ValuePermissions>,
+    /// None until the files of all clients are written.
     issued: Option<Issued>,
 }
 
 struct Issued {
+    /// Identifies the installation's keys at the time of issue.
     keys: TrustStatus,
     renew_at: SystemTime,
 }
@@ -75,10 +80,10 @@ impl Credentials {
         Ok(Self { folder, mesh, tenant, tokens: Vec::new(), issued: None })
     }
 
-    /// A client of the mesh of `plan` that has a token of its own, with these rights.
-    pub(super) fn add_client(&mut self, plan: &Plan, rights: ValuePermissions) -> Client {
+    /// Creates a client with its own token. The next [`Self::renew_if_due`] writes that token.
+    pub(super) fn add_client(&mut self, plan: &Plan, allowed: ValuePermissions) -> Client {
         let token = TokenFile { label: "the operator's token", path: self.token_path(self.tokens.len()) };
-        self.tokens.push(rights);
+        self.tokens.push(allowed);
         self.issued = None;
         let tls = Tls {
             certificate: self.folder.path().join(BUNDLE),
@@ -102,8 +107,8 @@ impl Credentials {
         let bundle = Zeroizing::new([leaf.key_pem.as_str(), &leaf.cert_pem].concat());
         self.replace(self.folder.path().join(TLS_CA), &keys.ca_bundle)?;
         self.replace(self.folder.path().join(BUNDLE), &bundle)?;
-        for (index, rights) in self.tokens.iter().enumerate() {
-            let permissions = Permissions { values: rights.clone(), ..Permissions::default() };
+        for (index, allowed) in self.tokens.iter().enumerate() {
+            let permissions = Permissions { values: allowed.clone(), ..Permissions::default() };
             let client = trust::Client { id: id.clone(), permissions: Cow::Owned(permissions) };
             let minted = ClientToken::mint(&keys.tokens, &self.mesh, &[self.tenant], &client, now)?;
             self.replace(self.token_path(index), &minted.token)?;
@@ -116,6 +121,7 @@ impl Credentials {
         self.folder.path().join(format!("token-{index}"))
     }
 
+    /// Replaces a file atomically, so that a client never reads half of it.
     fn replace(&self, path: PathBuf, text: &str) -> io::Result<()> {
         let mut file = NamedTempFile::new_in(self.folder.path())?;
         file.write_all(text.as_bytes())?;

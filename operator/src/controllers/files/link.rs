@@ -1,8 +1,20 @@
-//! One link: its sources, surveys and lists of pods run side by side in one task, and their census is published.
+//! Runs one *link*: the task in which the operator is a client of one mesh.
+//!
+//! The parts of a link are futures that run side by side, and communicate through [`Observed`]:
+//!
+//! | Part | One for each | Does |
+//! | --- | --- | --- |
+//! | source | ConfigMap, and two with a rollout | writes the ConfigMap to the mesh |
+//! | director | ConfigMap with one key | runs its rollout, if it has one |
+//! | target writer | ConfigMap with one key | tells the pods which version to have |
+//! | survey | group of keys | reads the reports in which pods say which version they have |
+//! | watch of pods | application | lists the pods that should report |
+//! | publisher | link | computes the [`FilesStatus`], and asks for a reconciliation to write it |
+//!
+//! No part ever returns. Each retries its own errors, so one broken ConfigMap does not stop the others.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::future::select_all;
@@ -16,49 +28,56 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::credentials::{Credentials, CredentialsError};
-use super::observed::Observed;
-use super::observed::pods;
+use super::observed::{Observed, SourceState, pods};
 use super::plan::Plan;
 use super::rollout::{Director, RolloutContext};
 use super::status::pacing::Pacing;
-use super::status::summary::Census;
+use super::status::summary::FilesStatus;
 use super::sync::config_maps::{ConfigMapPool, ConfigMaps};
-use super::sync::source;
-use super::sync::source::Feed;
+use super::sync::source::{self, Feed};
 use super::sync::targets::TargetWriter;
+use super::timing::{REFUSED_PAUSE, REVIEW_INTERVAL, STATUS_BATCH_TIME, WARM_UP};
 use crate::api::{FileState, OverlayNode, ValuePermissions};
 use crate::log_target;
-
-/// Each census and each look at a survey goes through all pods. Changes within this time are handled together.
-const BATCH_TIME: Duration = Duration::from_millis(100);
-/// A new link publishes nothing until all its parts have heard something, but at most for this long. So a new leader
-/// confirms the status of the old one instead of clearing it.
-const WARM_UP: Duration = Duration::from_secs(5);
-/// While a key is not applied, a census is taken this often, since a pod recovers from a crash without any event.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after the mesh has refused a survey.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// A link that is ready to run.
 pub(super) struct Link {
     plan: Plan,
     cluster: kube::Client,
     config_maps: ConfigMaps,
-    /// The client for each ConfigMap of the plan, in their order.
-    sources: Vec<Values>,
+    /// One client for each ConfigMap of the plan, in the same order.
+    source_clients: Vec<Values>,
     surveys: Vec<SurveyedKeys>,
 }
 
+/// The keys of one survey, and a client that may read them and the reports.
 struct SurveyedKeys {
-    /// For each watched key, the followed key whose reports are judged against it. They differ for a candidate.
+    /// Maps each watched key to the key under which pods report about it. Most keys map to themselves. The key of a
+    /// rollout's new version maps to the key of the stable version.
     keys: BTreeMap<Topic, Topic>,
     values: Values,
 }
 
-/// Where a link's census goes.
+impl SurveyedKeys {
+    fn new(plan: &Plan, followed: &[TopicFilter], credentials: &mut Credentials) -> Result<Self, CredentialsError> {
+        let mut keys = BTreeMap::new();
+        for key in followed.iter().filter_map(TopicFilter::topic) {
+            if let Some(new_version_key) = plan.new_version_key(&TopicFilter::from(&key)) {
+                keys.insert(new_version_key, key.clone());
+            }
+            keys.insert(key.clone(), key);
+        }
+        let mut read: Vec<_> = keys.keys().map(TopicFilter::from).collect();
+        read.push(overlay_files::report_keys().parse()?);
+        let values = credentials.add_client(plan, ValuePermissions { read, write: Vec::new() }).values();
+        Ok(Self { keys, values })
+    }
+}
+
+/// Hands the status of a link to the controller of its mesh.
 pub(super) struct Outlet {
-    /// Reconciliations read this. It begins with what the status says until the link knows better.
-    pub(super) census: watch::Sender<Census>,
+    /// Reconciliations read this. Until the link first publishes, it has a value derived from the stored status.
+    pub(super) status: watch::Sender<FilesStatus>,
     /// Asks for a reconciliation.
     pub(super) reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
 }
@@ -71,38 +90,39 @@ impl Link {
         pool: &ConfigMapPool,
         credentials: &mut Credentials,
     ) -> Result<Self, CredentialsError> {
-        let mut sources = Vec::new();
+        // The client of a ConfigMap may access only its key or prefix, and the keys of its target and new version.
+        let mut source_clients = Vec::new();
         for config_map in &plan.config_maps {
-            let mut own = vec![config_map.target.clone()];
-            own.extend(config_map.target_keys().map(|keys| keys.both));
-            sources.push(credentials.add_client(&plan, ValuePermissions { read: own.clone(), write: own }).values());
+            let mut own_keys = vec![config_map.target.clone()];
+            if let Some(keys) = config_map.target_keys() {
+                own_keys.push(keys.both);
+            }
+            let permissions = ValuePermissions { read: own_keys.clone(), write: own_keys };
+            source_clients.push(credentials.add_client(&plan, permissions).values());
         }
         let mut surveys = Vec::new();
         for followed in plan.surveys() {
-            let mut keys = BTreeMap::new();
-            for key in followed.iter().filter_map(TopicFilter::topic) {
-                keys.extend(plan.candidate_key(&(&key).into()).map(|candidate| (candidate, key.clone())));
-                keys.insert(key.clone(), key);
-            }
-            let mut read: Vec<_> = keys.keys().map(TopicFilter::from).collect();
-            read.push(overlay_files::report_keys().parse()?);
-            let values = credentials.add_client(&plan, ValuePermissions { read, write: Vec::new() }).values();
-            surveys.push(SurveyedKeys { keys, values });
+            surveys.push(SurveyedKeys::new(&plan, &followed, credentials)?);
         }
         let config_maps = pool.for_mesh(plan.namespace());
-        Ok(Self { plan, cluster, config_maps, sources, surveys })
+        Ok(Self { plan, cluster, config_maps, source_clients, surveys })
     }
 
     /// Runs until the future is dropped.
     pub(super) async fn run(self, observed: watch::Sender<Observed>, outlet: Outlet) -> Infallible {
-        let Self { plan, cluster, config_maps, sources, surveys } = self;
-        let status = outlet.census.borrow().clone();
+        let Self { plan, cluster, config_maps, source_clients, surveys } = self;
+        let initial_status = outlet.status.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
-        for (config_map, values) in plan.config_maps.iter().zip(sources) {
-            for feed in [Feed::of_key(&plan, config_map)].into_iter().chain(Feed::of_candidate(&plan, config_map)) {
+        for (config_map, values) in plan.config_maps.iter().zip(source_clients) {
+            let feed = Feed::of_key(&plan, config_map);
+            parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
+            if let Some(feed) = Feed::of_new_version(&plan, config_map) {
                 parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
             }
+
+            // A ConfigMap that is written to a prefix has neither a rollout nor a target.
             let Some(keys) = config_map.target_keys() else { continue };
+            // The director starts even without `rollout`, because pods may still mount an earlier stable copy.
             let context = RolloutContext {
                 cluster: &cluster,
                 config_maps: &config_maps,
@@ -111,7 +131,7 @@ impl Link {
                 values: values.clone(),
                 observed: &observed,
             };
-            parts.push(Director::new(context, status.rollout(config_map)).run().boxed());
+            parts.push(Director::new(context, initial_status.rollout(config_map)).run().boxed());
             let api = Api::namespaced(cluster.clone(), plan.namespace());
             let targets = TargetWriter {
                 api,
@@ -132,19 +152,20 @@ impl Link {
     }
 }
 
+/// Runs a survey, and starts it again until the mesh admits the operator.
 async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Sender<Observed>) -> Infallible {
-    let mut has_warned = false;
+    let mut has_logged = false;
     loop {
         let Err(error) = survey(&surveyed, observed).await;
-        if !has_warned {
+        if !has_logged {
             tracing::info!(target: log_target::FILES_LINK, namespace = plan.namespace(), name = plan.node.name, "cannot read the reports yet: {error}");
-            has_warned = true;
+            has_logged = true;
         }
         sleep(REFUSED_PAUSE).await;
     }
 }
 
-/// Notes the reports in `observed`. It ends only if the mesh refuses the first request.
+/// Copies the reports into `observed` whenever they change. Returns only if the mesh refuses the first request.
 async fn survey(
     SurveyedKeys { keys, values }: &SurveyedKeys,
     observed: &watch::Sender<Observed>,
@@ -155,43 +176,51 @@ async fn survey(
         let statuses =
             keys.iter().map(|(key, followed)| (TopicFilter::from(key), survey.status_against(followed, key)));
         observed.send_modify(|observed| observed.keys.extend(statuses));
-        sleep(BATCH_TIME).await;
+        sleep(STATUS_BATCH_TIME).await;
     }
 }
 
+/// Computes the status after each change, and sends it when [`Pacing`] allows.
 async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outlet: Outlet) -> Infallible {
-    let warm = observed.wait_for(|observed| has_heard_of_everything(plan, observed)).map(drop);
-    timeout(WARM_UP, warm).await.ok();
-    let mut census = outlet.census.borrow().clone();
-    let mut pacing = Pacing::new(census.clone(), Instant::now());
+    // Without this wait, a new leader would clear the status of the previous leader instead of confirming it.
+    let warmed_up = observed.wait_for(|observed| has_all_first_results(plan, observed)).map(drop);
+    timeout(WARM_UP, warmed_up).await.ok();
+
+    let mut status = outlet.status.borrow().clone();
+    let mut pacing = Pacing::new(status.clone(), Instant::now());
     loop {
-        census = Census::take(plan, &observed.borrow_and_update(), &census, Timestamp::now());
-        if pacing.should_publish(&census, Instant::now()) {
-            outlet.send(plan, census.clone()).await;
+        status = FilesStatus::compute(plan, &observed.borrow_and_update(), &status, Timestamp::now());
+        if pacing.should_publish(&status, Instant::now()) {
+            outlet.send(plan, status.clone()).await;
         }
-        let is_open = census.files.iter().any(|file| file.state != FileState::Applied);
-        let review = is_open.then(|| Instant::now() + REVIEW_INTERVAL);
-        // The sender lives as long as this future does.
+
+        // Time matters even without a change: a delayed status falls due, and a crashed pod comes to count as
+        // recovered.
+        let has_unapplied_key = status.files.iter().any(|file| file.state != FileState::Applied);
+        let review_at = has_unapplied_key.then(|| Instant::now() + REVIEW_INTERVAL);
+        let wake_at = [pacing.due(), review_at].into_iter().flatten().min();
+        // This cannot fail, because the sender lives as long as this future.
         let changed = observed.changed().map(drop);
-        match pacing.due().into_iter().chain(review).min() {
-            Some(due) => timeout_at(due, changed).await.unwrap_or_default(),
+        match wake_at {
+            Some(wake_at) => timeout_at(wake_at, changed).await.unwrap_or_default(),
             None => changed.await,
         }
-        sleep(BATCH_TIME).await;
+        sleep(STATUS_BATCH_TIME).await;
     }
 }
 
-fn has_heard_of_everything(plan: &Plan, observed: &Observed) -> bool {
-    let has_tried = |key| observed.sources.get(key).is_some_and(|it| it.written.is_some() || it.failure.is_some());
-    plan.config_maps.iter().all(|config_map| has_tried(&config_map.target))
+/// Whether each source, survey and watch of pods has delivered its first result.
+fn has_all_first_results(plan: &Plan, observed: &Observed) -> bool {
+    let has_tried = |source: &SourceState| source.written.is_some() || source.failure.is_some();
+    plan.config_maps.iter().all(|config_map| observed.sources.get(&config_map.target).is_some_and(has_tried))
         && plan.followed_keys().into_iter().all(|key| observed.keys.contains_key(key))
         && observed.pods.len() == plan.applications.len()
 }
 
 impl Outlet {
-    async fn send(&mut self, plan: &Plan, census: Census) {
-        self.census.send_replace(census);
-        // It fails only while the operator stops.
+    async fn send(&mut self, plan: &Plan, status: FilesStatus) {
+        self.status.send_replace(status);
+        // Sending fails only while the operator stops.
         self.reconcile.send(plan.node.clone()).await.ok();
     }
 }

@@ -1,9 +1,13 @@
-//! The links of all meshes. Reconciliations start, renew and replace them.
+//! Starts, replaces and stops the links of all meshes. A *link* is the task that syncs the ConfigMaps of one mesh.
+//!
+//! A link outlasts the reconciliation that has started it. Each reconciliation calls [`Links::update`] with the current
+//! [`Plan`], and gets the link's latest status back. A link is never reconfigured: if the user adds a ConfigMap, for
+//! example, the plan differs, and a new link takes over with the status of the old link.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
@@ -18,18 +22,18 @@ use super::credentials::{self, Credentials, CredentialsError};
 use super::link::{Link, Outlet};
 use super::observed::Observed;
 use super::plan::{Plan, PlannedConfigMap};
-use super::status::summary::Census;
+use super::status::summary::FilesStatus;
 use super::sync::config_maps::ConfigMapPool;
+use super::timing::FIRST_COPY_TIMEOUT;
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::controllers::dereference::PodCounts;
 use crate::key_secrets::InstallationKeys;
 use crate::log_target;
+use crate::telemetry::metrics::Metrics;
 
-/// The link of a deleted OverlayNode ends within this time. No reconciliation tells of a deletion.
+/// The link of a deleted OverlayNode ends within this time. A deletion triggers no reconciliation.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// A new link gets this long to create its stable copies, before the status offers pods the users' ConfigMaps instead.
-const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A link for each OverlayNode that needs one.
 pub(crate) struct Links {
@@ -40,10 +44,10 @@ pub(crate) struct Links {
     running: Mutex<HashMap<ObjectRef<OverlayNode>, RunningLink>>,
 }
 
-/// Dropping it ends the link.
+/// The handle of a link. Dropping the handle ends the link.
 struct RunningLink {
     plan: Plan,
-    census: watch::Receiver<Census>,
+    status: watch::Receiver<FilesStatus>,
     observed: watch::Receiver<Observed>,
     started: Instant,
     task: JoinSet<Infallible>,
@@ -51,15 +55,16 @@ struct RunningLink {
 }
 
 impl Links {
-    /// Links that ask for a reconciliation through `reconcile` when their census changes.
+    /// Creates an empty set. Each link asks for a reconciliation through `reconcile` when its status changes.
     pub(crate) fn new(
         cluster: kube::Client,
         content_client: kube::Client,
+        metrics: Arc<Metrics>,
         trust_domain: String,
         reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
     ) -> Self {
         credentials::remove_leftovers();
-        let config_maps = ConfigMapPool::new(cluster.clone(), content_client);
+        let config_maps = ConfigMapPool::new(cluster.clone(), content_client, metrics);
         Self { cluster, config_maps, trust_domain, reconcile, running: Mutex::default() }
     }
 
@@ -68,53 +73,65 @@ impl Links {
         self.lock().remove(&ObjectRef::from_obj(node));
     }
 
-    /// Makes the link of `node` follow `plan`, and returns what the status says now. Most links start once a daemon is ready.
-    /// Without `keys`, a running one goes on with the credentials that it has.
+    /// Makes the link of `node` follow `plan`, and returns its latest status.
+    ///
+    /// Without `keys`, no link starts, and a running link keeps its present credentials.
     pub(crate) fn update(
         &self,
         node: &OverlayNode,
         plan: &Plan,
         daemons: PodCounts,
         keys: Option<&InstallationKeys>,
-    ) -> Census {
-        let mut previous = Census::of(node.status.as_ref());
+    ) -> FilesStatus {
+        let mut previous = FilesStatus::of(node.status.as_ref());
         let mut running = self.lock();
+
+        // Stop a link that no longer fits.
         if let Some(link) = running.get_mut(&plan.node) {
             let has_crashed = link.task.try_join_next().is_some();
-            if has_crashed || link.plan != *plan || (daemons.existing == 0 && !plan.works_without_mesh()) {
-                // The cached status may lack what the link has last published.
+            let has_no_work = daemons.existing == 0 && !plan.works_without_mesh();
+            if has_crashed || link.plan != *plan || has_no_work {
+                // The link's own status may be newer than the status of the cached OverlayNode.
                 if link.plan.uid == plan.uid {
-                    previous = link.census.borrow().clone();
+                    previous = link.status.borrow().clone();
                 }
                 running.remove(&plan.node);
             }
         }
+
+        // Start a link if none runs. If that is impossible, the status says why.
         let link = match (running.entry(plan.node.clone()), keys) {
             (Entry::Occupied(entry), _) => entry.into_mut(),
             (Entry::Vacant(_), _) if daemons.ready == 0 && !plan.works_without_mesh() => {
-                return Census::unknown(plan, &previous, "no daemon is ready");
+                return FilesStatus::unknown(plan, &previous, "no daemon is ready");
             }
-            (Entry::Vacant(_), None) => return Census::unknown(plan, &previous, "the operator cannot read its keys"),
+            (Entry::Vacant(_), None) => {
+                return FilesStatus::unknown(plan, &previous, "the operator cannot read its keys");
+            }
             (Entry::Vacant(entry), Some(keys)) => {
-                match self.start(node, plan, keys, before_first_census(node, plan, &previous)) {
+                match self.start(node, plan, keys, initial_status(node, plan, &previous)) {
                     Ok(link) => entry.insert(link),
-                    Err(error) => return Census::unknown(plan, &previous, &error.to_string()),
+                    Err(error) => return FilesStatus::unknown(plan, &previous, &error.to_string()),
                 }
             }
         };
+
+        // A failed renewal is retried at the next reconciliation.
         if let Some(keys) = keys
             && let Err(error) = link.credentials.renew_if_due(keys, SystemTime::now())
         {
             tracing::warn!(target: log_target::FILES_LINKS, namespace = plan.namespace(), name = plan.node.name, "{error}");
         }
-        link.census.borrow().clone()
+        link.status.borrow().clone()
     }
 
-    /// The keys with a rollout whose stable copy does not exist. Until the link knows, a copy exists if `census` has a stable version.
-    pub(crate) async fn missing_copies(&self, plan: &Plan, census: &Census) -> BTreeSet<TopicFilter> {
+    /// Returns the keys with a rollout whose *stable copy*, the operator's ConfigMap with the stable version, does not
+    /// exist. New pods cannot mount such a copy. Waits briefly for a new link to create its copies.
+    pub(crate) async fn missing_copies(&self, plan: &Plan, status: &FilesStatus) -> BTreeSet<TopicFilter> {
         let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
-            let has_had_one = census.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
-            observed.has_copy.get(&config_map.target).copied().unwrap_or(has_had_one)
+            // Until the link has looked, assume that the copy exists if the status names a stable version.
+            let has_stable_version = status.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
+            observed.has_copy.get(&config_map.target).copied().unwrap_or(has_stable_version)
         };
         let missing = |observed: &Observed| -> BTreeSet<TopicFilter> {
             let with_rollout = plan.config_maps.iter().filter(|config_map| config_map.rollout.is_some());
@@ -135,24 +152,24 @@ impl Links {
         node: &OverlayNode,
         plan: &Plan,
         keys: &InstallationKeys,
-        first: Census,
+        initial: FilesStatus,
     ) -> Result<RunningLink, CredentialsError> {
         let mut credentials = Credentials::new(names::identity(node, &self.trust_domain)?, plan.tenant)?;
         let link = Link::new(plan.clone(), self.cluster.clone(), &self.config_maps, &mut credentials)?;
         credentials.renew_if_due(keys, SystemTime::now())?;
-        let (sender, census) = watch::channel(first);
+        let (status_sender, status) = watch::channel(initial);
+        let (observed_sender, observed) = watch::channel(Observed::default());
+        let outlet = Outlet { status: status_sender, reconcile: self.reconcile.clone() };
         let mut task = JoinSet::new();
-        let (observer, observed) = watch::channel(Observed::default());
-        task.spawn(link.run(observer, Outlet { census: sender, reconcile: self.reconcile.clone() }));
-        Ok(RunningLink { plan: plan.clone(), census, observed, started: Instant::now(), task, credentials })
+        task.spawn(link.run(observed_sender, outlet));
+        Ok(RunningLink { plan: plan.clone(), status, observed, started: Instant::now(), task, credentials })
     }
 
     /// Ends the links of the OverlayNodes that leave `nodes`.
     pub(crate) async fn sweep(&self, nodes: &Store<OverlayNode>) -> Infallible {
         loop {
             sleep(SWEEP_INTERVAL).await;
-            self.lock()
-                .retain(|node, _| nodes.get(node).is_some_and(|node| node.metadata.deletion_timestamp.is_none()));
+            self.lock().retain(|node, _| nodes.get(node).is_some_and(|node| !node.is_being_deleted()));
         }
     }
 
@@ -161,12 +178,13 @@ impl Links {
     }
 }
 
-/// A new leader leaves the status as it is until its link knows better. The status of an earlier spec is not kept, since
-/// that spec may have had other applications.
-fn before_first_census(node: &OverlayNode, plan: &Plan, previous: &Census) -> Census {
-    let is_same_spec = node.status.as_ref().is_some_and(|status| status.applied_generation == node.metadata.generation);
-    let unknown = Census::unknown(plan, previous, "the operator is connecting to the mesh");
+/// Returns the status of a link that has not published yet.
+///
+/// A new leader keeps the stored status. The status of an earlier spec is dropped, because that spec may have had other
+/// applications.
+fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> FilesStatus {
+    let unknown = FilesStatus::unknown(plan, previous, "the operator is connecting to the mesh");
     let is_complete =
         previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();
-    if is_same_spec && is_complete { previous.clone() } else { unknown }
+    if node.is_spec_explicitly_applied() && is_complete { previous.clone() } else { unknown }
 }

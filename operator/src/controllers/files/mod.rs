@@ -1,29 +1,33 @@
-//! Brings ConfigMaps into a mesh, and finds out which pods have their files.
+//! Writes ConfigMaps into a mesh, and finds out which pods have applied their files.
 //!
 //! Both need a session with the daemons that outlasts a reconciliation. So each mesh with `configMaps` or `files` has a
-//! *link*: one task in which the operator is an ordinary client of that mesh. A mesh that is away holds up only its own link.
+//! *link*: one task in which the operator is an ordinary client of that mesh. An unreachable mesh blocks only its own
+//! link.
+//!
+//! For example, a user edits ConfigMap `settings`. The link writes the new version to the key `conf`. In each pod, the
+//! *follower* (the container `overlay-files`) updates the files, and writes a *report* to the mesh. The link's *survey*
+//! reads those reports, and the status says "2 of 2 pods have applied conf".
 //!
 //! ```text
-//! ConfigMap ── source ──▶ mesh ──▶ followers in pods ──▶ reports ── survey ──┐
-//!                                                        running pods ───────┴─ census ──▶ status
+//! ConfigMap ── sync ──▶ mesh ──▶ followers ──▶ reports ── survey ──┐
+//!                                                   watch of pods ─┴─▶ Observed ──▶ FilesStatus
 //! ```
+//!
+//! Each module imports only modules above it in this table:
 //!
 //! | Module | Does |
 //! | --- | --- |
-//! | `plan` | says what a link is to do |
-//! | `health`, `availability`, `revision` | tell how a pod has fared since a change, and whether it is being replaced |
-//! | `observed` | holds what the link has seen |
-//! | `credentials` | issues its certificate and tokens |
-//! | `quota`, `config_maps` | bound the contents that all links hold at once |
-//! | `versions`, `stable_copy` | watch ConfigMaps, and read the state of a rollout |
-//! | `source`, `targets` | write a ConfigMap to its key, and tell followers which content to have |
-//! | `pods` | lists the pods of one application |
-//! | `rollout` | brings a change to some pods first |
-//! | `standing`, `history` | judge each pod, and remember when a content came and who has failed on it |
-//! | `warnings`, `census`, `condition`, `events` | turn what was seen into the status and events |
-//! | `pacing` | decides when the status is written |
-//! | `link`, `links` | run one link, and start and stop them all |
+//! | `timing` | has the time constants that depend on each other, and asserts their relations |
+//! | `plan` | lists the ConfigMaps and applications of a link |
+//! | `observed/` | holds the state that the parts of a link share, and watches pods |
+//! | `credentials` | issues the link's certificate and tokens |
+//! | `sync/` | writes ConfigMaps to their keys, and tells followers which version to have |
+//! | `status/` | computes the status and the events, and decides when to publish them |
+//! | `rollout/` | tries a new version on canaries before all pods get it |
+//! | `link` | runs the parts of one link |
+//! | `links` | starts, replaces and stops the links of all meshes |
 
+mod timing;
 mod plan;
 mod observed;
 mod credentials;
@@ -35,4 +39,4 @@ mod links;
 
 pub(crate) use links::Links;
 pub(crate) use plan::Plan;
-pub(crate) use status::summary::Census;
+pub(crate) use status::summary::FilesStatus;

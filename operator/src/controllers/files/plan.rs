@@ -1,4 +1,8 @@
-//! What a link is to do. A link is replaced when its plan changes.
+//! Extracts from an OverlayNode the work of its *link*, the task that syncs its ConfigMaps. Performs no I/O.
+//!
+//! A plan says, for example: write ConfigMap `settings` to the key `conf`, and count the pods of application `web`,
+//! which *follows* that key, so that its pods get the value as files. A link is replaced whenever its plan changes. So
+//! a plan must not depend on the link's own results.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +14,18 @@ use overlay_files::target::TargetKeys;
 use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover};
 use crate::build::{self, names};
 
-/// The most keys of one survey. Each may bring the key of its candidate.
+/// The most followed keys of one survey. A key with a rollout adds a second key, for its new version.
 const MAX_SURVEYED_KEYS: usize = 31;
-/// The most bytes that these keys take in its token, whose size is limited.
+/// The most bytes that the keys of a survey take in its token, whose size is limited.
 const MAX_SURVEYED_BYTES: usize = 600;
 
 /// The mesh of a link, and its work there.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(super) node: ObjectRef<OverlayNode>,
+    /// The UID of the OverlayNode.
     pub(super) uid: String,
+    /// The addresses at which the operator reaches the daemons.
     pub(super) addresses: Vec<String>,
     pub(super) tenant: TenantId,
     pub(super) config_maps: Vec<PlannedConfigMap>,
@@ -28,21 +34,23 @@ pub(crate) struct Plan {
 
 /// A ConfigMap to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PlannedConfigMap {
+pub(crate) struct PlannedConfigMap {
     pub(super) name: String,
-    /// The key or the prefix.
+    /// The key that gets the whole ConfigMap, or the prefix under which each of its files gets a key.
     pub(super) target: TopicFilter,
     pub(super) rollout: Option<Rollout>,
 }
 
 /// An application whose pods have files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PlannedApplication {
-    /// The name under which its followers report.
+pub(crate) struct PlannedApplication {
+    /// The name under which its pods report: `ACCOUNT`, or `NAMESPACE/ACCOUNT`.
     pub(super) name: String,
     pub(super) namespace: String,
     pub(super) service_account: String,
+    /// The items of its `files`.
     pub(super) entries: Vec<FileEntry>,
+    /// The items that replace a ConfigMap volume of the pod.
     pub(super) takeovers: Vec<Takeover>,
 }
 
@@ -54,13 +62,13 @@ impl Plan {
         sidecar: Option<&SidecarStatus>,
     ) -> Option<Self> {
         let config_maps: Vec<_> = config_maps.iter().filter_map(PlannedConfigMap::of).collect();
-        // The plan is the same whether the stable copies exist or not.
+        // Assume that all stable copies exist. Otherwise, creating a copy would change the plan and restart the link.
         let mut sidecar = sidecar.cloned();
         if let Some(sidecar) = &mut sidecar {
-            choose_originals(names::name(node), &config_maps, sidecar, &BTreeSet::new());
+            choose_mounted_config_maps(names::name(node), &config_maps, sidecar, &BTreeSet::new());
         }
         let applications = sidecar.iter().flat_map(|sidecar| &sidecar.applications);
-        let applications: Vec<_> = applications.filter_map(|it| PlannedApplication::of(node, it)).collect();
+        let applications: Vec<_> = applications.filter_map(|status| PlannedApplication::of(node, status)).collect();
         if config_maps.is_empty() && applications.is_empty() {
             return None;
         }
@@ -83,39 +91,50 @@ impl Plan {
         self.applications.iter().flat_map(|application| &application.entries).map(|entry| &entry.key).collect()
     }
 
-    /// The followed keys in groups, each of which one token can name. Most meshes have one.
+    /// Splits the followed keys into groups that each fit into one token. Each group gets a *survey*, which reads the
+    /// pods' reports about its keys. Most meshes need only one.
     pub(super) fn surveys(&self) -> Vec<Vec<TopicFilter>> {
         let mut surveys: Vec<Vec<TopicFilter>> = Vec::new();
         for key in self.followed_keys() {
-            match surveys.last_mut().filter(|survey| self.has_room(survey, key)) {
-                Some(survey) => survey.push(key.clone()),
-                None => surveys.push(vec![key.clone()]),
+            match surveys.last_mut() {
+                Some(survey) if self.has_capacity(survey, key) => survey.push(key.clone()),
+                _ => surveys.push(vec![key.clone()]),
             }
         }
         surveys
     }
 
-    fn has_room(&self, survey: &[TopicFilter], next: &TopicFilter) -> bool {
+    fn has_capacity(&self, survey: &[TopicFilter], next: &TopicFilter) -> bool {
+        // In a JSON array, each key takes two quotes and a comma. Only the user's key may need escapes.
         let json_bytes = |key: &TopicFilter| {
-            let candidate = self.candidate_key(key).map_or(0, |candidate| candidate.as_str().len() + 3);
-            serde_json::json!(key).to_string().len() + 1 + candidate
+            let new_version_bytes = self.new_version_key(key).map_or(0, |key| key.as_str().len() + 3);
+            serde_json::json!(key).to_string().len() + 1 + new_version_bytes
         };
         let bytes: usize = survey.iter().chain([next]).map(json_bytes).sum();
         survey.len() < MAX_SURVEYED_KEYS && bytes <= MAX_SURVEYED_BYTES
     }
 
-    /// None unless `key` has a rollout.
-    pub(super) fn candidate_key(&self, key: &TopicFilter) -> Option<Topic> {
-        let config_map = self.config_maps.iter().find(|it| it.target == *key && it.rollout.is_some())?;
-        Some(config_map.target_keys()?.candidate)
+    /// The key from which canaries get the new version, while `key` has the stable version. None without a rollout.
+    pub(super) fn new_version_key(&self, key: &TopicFilter) -> Option<Topic> {
+        let config_map = self.config_maps.iter().find(|config_map| config_map.rolls_out(key))?;
+        Some(config_map.target_keys()?.new_version)
     }
 
-    /// Whether the link has work even without daemons: new pods need the stable copy, and people may skip a rollout.
+    pub(super) fn has_rollout(&self, key: &TopicFilter) -> bool {
+        self.new_version_key(key).is_some()
+    }
+
+    /// The applications that follow `key`.
+    pub(super) fn applications_with(&self, key: &TopicFilter) -> Vec<&PlannedApplication> {
+        self.applications.iter().filter(|application| application.entry(key).is_some()).collect()
+    }
+
+    /// Whether the link has work even without daemons: new pods need the stable copy, and users may skip a rollout.
     pub(super) fn works_without_mesh(&self) -> bool {
-        self.followed_keys().into_iter().any(|key| self.candidate_key(key).is_some())
+        self.followed_keys().into_iter().any(|key| self.has_rollout(key))
     }
 
-    /// The name of the operator's copy of a ConfigMap's stable content.
+    /// The name of the *stable copy*: the operator's ConfigMap with the last version that was rolled out successfully.
     pub(super) fn stable_copy(&self, config_map: &PlannedConfigMap) -> String {
         names::stable_copy(&self.node.name, &config_map.name, config_map.target.as_str())
     }
@@ -125,14 +144,17 @@ impl Plan {
         names::template_list(&self.node.name, &config_map.name, config_map.target.as_str())
     }
 
-    /// Points new pods at the user's ConfigMap for these keys, which have no stable copy, and at the copy for the others.
+    /// Makes new pods mount the user's ConfigMap for the keys in `missing`, and the stable copy for other rollouts.
     pub(crate) fn avoid_missing_copies(&self, sidecar: &mut SidecarStatus, missing: &BTreeSet<TopicFilter>) {
-        choose_originals(&self.node.name, &self.config_maps, sidecar, missing);
+        choose_mounted_config_maps(&self.node.name, &self.config_maps, sidecar, missing);
     }
 }
 
-/// With a list of templates, a pod's volume of the copy is optional, and its follower chooses.
-fn choose_originals(
+/// Sets the ConfigMap from which the kubelet fills each volume of a new pod, which the status calls `original`.
+///
+/// A volume with a list of templates is left alone: there the stable copy is optional, and the pod chooses at its
+/// start.
+fn choose_mounted_config_maps(
     mesh: &str,
     config_maps: &[PlannedConfigMap],
     sidecar: &mut SidecarStatus,
@@ -143,7 +165,7 @@ fn choose_originals(
             let Some(FileEntry { key, .. }) = files.entries.get(takeover.entry) else { continue };
             if missing.contains(key) {
                 takeover.original.clone_from(&takeover.config_map);
-            } else if config_maps.iter().any(|config_map| config_map.target == *key && config_map.rollout.is_some()) {
+            } else if config_maps.iter().any(|config_map| config_map.rolls_out(key)) {
                 takeover.original = names::stable_copy(mesh, &takeover.config_map, key.as_str());
             }
         }
@@ -155,13 +177,23 @@ impl PlannedConfigMap {
         Some(Self { name: source.name.clone(), target: source.target()?.clone(), rollout: source.rollout.clone() })
     }
 
-    /// None for a prefix.
+    fn rolls_out(&self, key: &TopicFilter) -> bool {
+        self.target == *key && self.rollout.is_some()
+    }
+
+    /// The operator's own keys that accompany the key of this ConfigMap. None if it is written to a prefix.
     pub(super) fn target_keys(&self) -> Option<TargetKeys> {
         TargetKeys::of(self.target.topic()?.as_str())
     }
 }
 
 impl PlannedApplication {
+    /// The item of `files` that follows `key`.
+    pub(super) fn entry(&self, key: &TopicFilter) -> Option<&FileEntry> {
+        self.entries.iter().find(|entry| entry.key == *key)
+    }
+
+    /// None if the application has no files.
     fn of(node: &OverlayNode, application: &ApplicationStatus) -> Option<Self> {
         let files = application.files.as_ref()?;
         let name = &application.name;

@@ -1,42 +1,49 @@
 //! Reads from a pod's conditions since when it is down, and whether its node is to blame. Performs no I/O.
+//!
+//! A canary whose node loses power turns unready, but that must not roll back a good version. The pod itself shows the
+//! difference: on an unreachable node, `Ready` is false while `ContainersReady` stays true.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
+use super::vitals::transition_time;
+use crate::k8s::pods::{condition, is_ready, is_true};
+
 /// The kubelet sets a pod's start time and its first conditions together, and both are rounded to seconds.
 const ROUNDING: SignedDuration = SignedDuration::from_secs(1);
-/// What the kubelet gives as the reason for the pods that it stops, or does not admit, while its node shuts down.
+/// The values of `status.reason` for pods that the kubelet stops, or does not admit, while its node shuts down.
 const SHUTDOWN_REASONS: [&str; 2] = ["Terminated", "NodeShutdown"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Availability {
     /// None while the pod is ready.
     pub(crate) down_since: Option<Timestamp>,
+    /// Whether the pod has ever been ready.
     pub(crate) was_ready: bool,
+    /// Whether the pod's node is unreachable or shuts down.
     pub(crate) has_lost_node: bool,
 }
 
 impl Availability {
     pub(crate) fn of(pod: &Pod) -> Self {
         let status = pod.status.as_ref();
-        let condition = |name: &str| status?.conditions.iter().flatten().find(|condition| condition.type_ == name);
-        let is_true = |name: &str| condition(name).is_some_and(|condition| condition.status == "True");
-        if is_true("Ready") {
+        if is_ready(pod) {
             return Self { down_since: None, was_ready: true, has_lost_node: false };
         }
         let created = pod.creation_timestamp().map(|time| time.0).unwrap_or_default();
         let started = status.and_then(|status| status.start_time.as_ref()).map_or(created, |time| time.0);
-        let down_since =
-            condition("Ready").and_then(|ready| ready.last_transition_time.as_ref()).map_or(created, |time| time.0);
+        let down_since = condition(pod, "Ready").and_then(transition_time).unwrap_or(created);
 
-        // The node controller clears only `Ready`. A kubelet does that only for unready containers or a readiness gate.
+        // A kubelet clears `Ready` only for an unready container or readiness gate. If there is neither, the node
+        // controller has cleared it.
         let mut gates = pod.spec.iter().flat_map(|spec| &spec.readiness_gates).flatten();
-        let is_unreachable = is_true("ContainersReady") && gates.all(|gate| is_true(&gate.condition_type));
+        let is_unreachable = is_true(pod, "ContainersReady") && gates.all(|gate| is_true(pod, &gate.condition_type));
         let is_shut_down =
             status.and_then(|status| status.reason.as_deref()).is_some_and(|reason| SHUTDOWN_REASONS.contains(&reason));
         Self {
             down_since: Some(down_since),
+            // In a pod that was never ready, the condition still has the time of the pod's start.
             was_ready: down_since.duration_since(started) > ROUNDING,
             has_lost_node: is_unreachable || is_shut_down,
         }

@@ -1,10 +1,16 @@
-//! Tells from pods alone which of them a rolling update is replacing. The operator may not read Deployments.
+//! Finds the pods that a rolling update is replacing. Performs no I/O.
+//!
+//! A release may change the image and the ConfigMap together. If only the old pods fail on the new files, the release
+//! is still good. The operator may not read Deployments, so it tells old from new by the pods alone: within a workload,
+//! the pod template that has appeared last supersedes the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+
+use crate::k8s::owners;
 
 /// The labels in which Deployments, and StatefulSets and DaemonSets, identify the template of a pod.
 const TEMPLATE_LABELS: [&str; 2] = ["pod-template-hash", "controller-revision-hash"];
@@ -14,14 +20,15 @@ const TEMPLATE_LABELS: [&str; 2] = ["pod-template-hash", "controller-revision-ha
 pub(crate) struct Revision {
     /// The kind of the pod's controller.
     pub(crate) kind: String,
+    /// The name of the Deployment, or else of the pod's controller.
     pub(crate) workload: String,
+    /// The hash of the pod template. Empty if the controller sets none.
     pub(crate) template: String,
 }
 
 impl Revision {
     pub(crate) fn of(pod: &Pod) -> Self {
-        let controller = pod.owner_references().iter().find(|owner| owner.controller == Some(true));
-        let Some(controller) = controller else { return Self::default() };
+        let Some(controller) = owners::controller(pod) else { return Self::default() };
         let template = TEMPLATE_LABELS.iter().find_map(|label| pod.labels().get(*label)).cloned().unwrap_or_default();
         // A Deployment names each ReplicaSet after itself and the template.
         let workload = controller.name.strip_suffix(&format!("-{template}")).unwrap_or(&controller.name);
@@ -33,17 +40,20 @@ impl Revision {
     }
 }
 
-/// The revisions whose workload has a later one, given each pod's revision and time of creation. The oldest pod dates a
-/// revision, since an old ReplicaSet still replaces the pods that it loses. A revision that `is_stuck` supersedes none.
+/// Returns the revisions whose workload has a later revision, given each pod's revision and creation time. A revision
+/// for which `is_stuck` holds supersedes no other.
 pub(crate) fn superseded<'a>(
     pods: impl Iterator<Item = (&'a Revision, Timestamp)>,
     is_stuck: impl Fn(&Revision) -> bool,
 ) -> BTreeSet<&'a Revision> {
+    // The oldest pod dates a revision, because an old ReplicaSet still replaces the pods that it loses.
     let mut began: BTreeMap<&Revision, Timestamp> = BTreeMap::new();
     for (revision, created) in pods {
         let first = began.entry(revision).or_insert(created);
         *first = created.min(*first);
     }
+
+    // Find when the latest revision of each workload began. All that began earlier are superseded.
     let workload = |revision: &'a Revision| (&revision.kind, &revision.workload);
     let mut latest = BTreeMap::new();
     for (&revision, &time) in began.iter().filter(|(revision, _)| !is_stuck(revision)) {

@@ -1,4 +1,4 @@
-//! What all parts of one rollout work with.
+//! The clients and the shared state that all parts of one rollout use.
 
 use overlay_client::{TopicFilter, Values};
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ pub(crate) struct RolloutContext<'a> {
 }
 
 impl RolloutContext<'_> {
+    /// The key that has the stable version.
     pub(crate) fn key(&self) -> &TopicFilter {
         &self.config_map.target
     }

@@ -1,4 +1,7 @@
-//! Reads the user's ConfigMap. Its files are not kept, since a rollout can take hours and a mesh can have many.
+//! Reads the user's ConfigMap, which says which version the pods should get.
+//!
+//! A rollout can take hours, and a mesh can have many. So [`Desired`] keeps only the hash of the files. When a version
+//! becomes stable, [`read_files`] reads the ConfigMap again, and checks that the hash is still the same.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +15,32 @@ use super::error::RolloutError;
 use crate::api::{RETRY_ROLLOUT, SKIP_ROLLOUT, requested};
 use crate::k8s::config_map;
 
-pub(crate) type Files = BTreeMap<String, Bytes>;
+/// The data of a ConfigMap, by file name.
+pub(super) type Files = BTreeMap<String, Bytes>;
 
 /// One version of the user's ConfigMap.
-pub(crate) struct Desired {
-    pub(crate) request: Request,
-    pub(crate) resource_version: String,
-    pub(crate) uid: String,
+pub(super) struct Desired {
+    /// The hashes of the files, and of the annotations `skip-rollout` and `retry-rollout`.
+    pub(super) request: Request,
+    pub(super) resource_version: String,
+    pub(super) uid: String,
 }
 
 impl Desired {
     /// None if the ConfigMap does not exist.
-    pub(crate) async fn read(context: &RolloutContext<'_>) -> Result<Option<Self>, RolloutError> {
+    pub(super) async fn read(context: &RolloutContext<'_>) -> Result<Option<Self>, RolloutError> {
         let _permit = context.config_maps.permit().await;
         Ok(read_whole(context).await?.map(|(desired, _)| desired))
     }
 }
 
-/// What the user asks for. A ConfigMap that is deleted asks for the version `if_missing`.
-pub(crate) fn request(desired: Option<&Desired>, if_missing: ObjectName) -> Request {
+/// The user's request. A deleted ConfigMap counts as a request for the version `if_missing`.
+pub(super) fn request(desired: Option<&Desired>, if_missing: ObjectName) -> Request {
     desired.map_or(Request { content: if_missing, skip: None, retry: None }, |desired| desired.request.clone())
 }
 
-/// The files of the ConfigMap, if it still has this version. The caller holds a permit.
-pub(crate) async fn read_files(context: &RolloutContext<'_>, content: ObjectName) -> Result<Files, RolloutError> {
+/// Reads the files of the ConfigMap, and fails unless their hash is `content`. The caller holds a permit.
+pub(super) async fn read_files(context: &RolloutContext<'_>, content: ObjectName) -> Result<Files, RolloutError> {
     match read_whole(context).await? {
         Some((desired, files)) if desired.request.content == content => Ok(files),
         _ => Err(RolloutError::Edited),
@@ -43,7 +48,7 @@ pub(crate) async fn read_files(context: &RolloutContext<'_>, content: ObjectName
 }
 
 async fn read_whole(context: &RolloutContext<'_>) -> Result<Option<(Desired, Files)>, RolloutError> {
-    let found = context.config_maps.api().get_opt(&context.config_map.name).await;
+    let found = context.config_maps.get(&context.config_map.name).await;
     let Some(found) = found.map_err(|error| RolloutError::Unreadable(error.into()))? else { return Ok(None) };
     let annotation = |name: &str| requested(found.annotations(), name).map(|value| ObjectName::of(value.as_bytes()));
     let skip = annotation(SKIP_ROLLOUT);

@@ -1,69 +1,77 @@
-//! Reads the ConfigMap and its stable copy, asks for decisions, and saves them. Only what is saved reaches the mesh.
+//! The *director* runs the rollout of one ConfigMap: it reads the ConfigMaps, asks the [`Judge`] for a decision, and
+//! saves that decision in the *stable copy*, the operator's ConfigMap with the stable version.
 //!
-//! If `rollout` has been turned off, the copy follows the ConfigMap, since pods may still mount it.
+//! The operator may stop at any moment. If canaries got a new version before that was saved, for example, the next
+//! leader would not know which pods to judge. So the director saves each decision first, and only then publishes it in
+//! [`Observed`], from where it reaches the mesh.
+//!
+//! There are three nested loops. `run` retries after errors, `direct` reads the ConfigMaps again after each change, and
+//! `keep_deciding` decides while they stay the same.
+//!
+//! If `rollout` has been turned off, the copy simply follows the user's ConfigMap, because pods may still mount it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
-use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use overlay_files::rollout::{Decision, Facts, Judge, Progress, Request, State};
-use overlay_files::target::{RENEWAL_INTERVAL, TemplateList};
+use overlay_files::rollout::{Decision, Facts, Judge, Outcome, Request, State};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::context::RolloutContext;
-use super::desired::{Desired, Files, request};
-use super::error::RolloutError;
-use super::evidence;
-use super::hanging;
+use super::desired::{Desired, request};
+use super::error::{Purpose, RolloutError};
+use super::known_versions::KnownVersions;
 use super::owned::{NewFiles, OwnedConfigMap};
 use super::recovery::Recovery;
-use super::known_versions::Verdicts;
+use super::template_list::TemplateListWriter;
+use super::{evidence, hanging, partners};
 use crate::api::{Rollout, RolloutStatus};
-use crate::controllers::files::observed::pods;
-use crate::controllers::files::observed::{Observed, ObservedRollout, Pods};
+use crate::controllers::files::observed::{Observed, ObservedRollout, Pods, pods};
 use crate::controllers::files::sync::source::MISSING;
-use crate::controllers::files::sync::watches::Versions;
+use crate::controllers::files::sync::watches::ConfigMapChanges;
+use crate::controllers::files::timing::{
+    DECISION_INTERVAL, FAILURE_PAUSE, IDLE_INTERVAL, REREAD_INTERVAL, TOLERATED_FAILURES,
+};
 use crate::controllers::problem::quote;
-use crate::k8s::config_map;
 
-/// The pause between two decisions while canaries have a new version.
-const DECISION_INTERVAL: Duration = Duration::from_millis(250);
-/// The same at other times, when only the list of templates or a failure can change.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const FAILURE_PAUSE: Duration = Duration::from_secs(2);
-/// So many failures in a row change neither the status nor the time of a step.
-const TOLERATED_FAILURES: u64 = 2;
+/// Why the director reads the ConfigMaps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadCause {
+    /// The director starts, or a ConfigMap has changed.
+    Change,
+    /// [`REREAD_INTERVAL`] has passed.
+    Timer,
+}
 
-/// The sources of news.
+/// The subscriptions that wake the director.
 struct Watches {
-    edits: Versions,
-    copy: Versions,
-    list: Versions,
+    /// The changes of the user's ConfigMap.
+    edits: ConfigMapChanges,
+    copy: ConfigMapChanges,
+    list: ConfigMapChanges,
     pods_and_reports: watch::Receiver<Observed>,
 }
 
 pub(crate) struct Director<'a> {
     context: RolloutContext<'a>,
     copy: OwnedConfigMap,
-    list: OwnedConfigMap,
-    /// Why the list could not be written since it was last read.
-    list_failure: Option<String>,
+    list: TemplateListWriter,
     recovery: Recovery,
     judge: Judge,
+    /// The origin of the judge's clock.
     began: Instant,
+    /// The number of errors since the last successful decision.
     failures: u64,
 }
 
 impl<'a> Director<'a> {
     pub(crate) fn new(context: RolloutContext<'a>, status: Option<&RolloutStatus>) -> Self {
         Self {
-            copy: OwnedConfigMap::new("stable copy", context.plan.stable_copy(context.config_map)),
-            list: OwnedConfigMap::new("list of templates", context.plan.template_list(context.config_map)),
-            list_failure: None,
-            recovery: Recovery::new(status.map(Verdicts::of_status).unwrap_or_default()),
+            copy: OwnedConfigMap::new(Purpose::StableCopy, context.plan.stable_copy(context.config_map)),
+            list: TemplateListWriter::new(context.plan.template_list(context.config_map)),
+            recovery: Recovery::new(status.map(KnownVersions::of_status).unwrap_or_default()),
             judge: Judge::default(),
             began: Instant::now(),
             failures: 0,
@@ -72,7 +80,7 @@ impl<'a> Director<'a> {
     }
 
     pub(crate) async fn run(mut self) -> Infallible {
-        // The box is freed if there is no rollout, as for most ConfigMaps.
+        // The future is boxed so that its memory is freed if there is no rollout, as for most ConfigMaps.
         while let Err(error) = Box::pin(self.direct()).await {
             if matches!(error, RolloutError::Edited) {
                 continue;
@@ -91,105 +99,108 @@ impl<'a> Director<'a> {
             }
             sleep(FAILURE_PAUSE).await;
         }
+
+        // There is nothing to direct. Turning `rollout` on starts a new director.
         self.context.observed.send_modify(|observed| drop(observed.rollouts.remove(self.context.key())));
         pending().await
     }
 
-    /// It ends well if there is neither `rollout` nor a copy.
+    /// Runs the rollout until an error occurs. Returns `Ok` only if there is neither `rollout` nor a stable copy.
     async fn direct(&mut self) -> Result<(), RolloutError> {
         let config_maps = self.context.config_maps;
         let mut watches = Watches {
-            edits: config_maps.versions(&self.context.config_map.name),
-            copy: config_maps.versions(&self.copy.name),
-            list: config_maps.versions(&self.list.name),
+            edits: config_maps.subscribe(&self.context.config_map.name),
+            copy: config_maps.subscribe(&self.copy.name),
+            list: config_maps.subscribe(self.list.name()),
             pods_and_reports: self.context.observed.subscribe(),
         };
+        let mut cause = ReadCause::Change;
         loop {
             self.copy.read(&self.context).await?;
-            if self.copy.found.is_none() && self.context.config_map.rollout.is_none() {
+            if self.copy.stored.is_none() && self.context.config_map.rollout.is_none() {
                 return Ok(());
             }
-            // A deleted copy is usually back at once. New pods then wait for it, and don't start with a failed version.
-            if self.copy.found.is_some() {
+            // A missing copy is not published here, because it is usually restored at once. New pods then wait for the
+            // copy, instead of mounting the user's ConfigMap, which may have a failed version.
+            if self.copy.stored.is_some() {
                 self.publish_copy();
             }
             let desired = Desired::read(&self.context).await?;
-            // A restore may wait for the mesh, and a revert or `skip-rollout` must not.
+            let resource_version = desired.as_ref().map(|desired| desired.resource_version.as_str());
+
+            // Restoring the copy may wait for the mesh. An edit interrupts that, so that a revert or `skip-rollout`
+            // works without the mesh.
             let state = tokio::select! {
                 biased;
-                prepared = self.prepare(desired.as_ref()) => prepared?,
-                () = watches.edits.other_than(desired.as_ref().map(|desired| desired.resource_version.as_str())) => continue,
+                prepared = self.prepare(desired.as_ref(), cause) => prepared?,
+                () = watches.edits.other_than(resource_version) => {
+                    cause = ReadCause::Change;
+                    continue;
+                }
             };
-            self.follow(state, desired.as_ref(), &mut watches).await?;
+            cause = self.keep_deciding(state, desired.as_ref(), &mut watches).await?;
         }
     }
 
-    /// Makes sure that the copy is right, and returns its state.
-    async fn prepare(&mut self, desired: Option<&Desired>) -> Result<State, RolloutError> {
+    /// Creates or restores the stable copy if needed, reads the list of templates, and returns the saved state.
+    async fn prepare(&mut self, desired: Option<&Desired>, cause: ReadCause) -> Result<State, RolloutError> {
         self.copy.set_owners(&self.context, desired);
         let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
         self.recovery.remember(&state);
         self.publish_copy();
         self.copy.adopt(&self.context).await?;
 
-        self.list.set_owners(&self.context, desired);
-        self.list.read(&self.context).await?;
-        self.list.adopt(&self.context).await?;
-        self.list_failure = None;
+        // A list that is neither wanted nor present needs no polling: the watch reports it if it appears.
+        let has_list = self.keeps_list() || self.list.resource_version().is_some();
+        if has_list || self.list.failure().is_some() || cause == ReadCause::Change {
+            self.list.read(&self.context, desired).await?;
+        }
         Ok(state)
     }
 
-    /// Decides again and again, until the ConfigMaps must be read anew. During a step that is every 20 s, which also shows
-    /// whether the API server, and so the news of pods, is still there.
-    async fn follow(
+    /// Makes one decision after another, until the ConfigMaps must be read again.
+    async fn keep_deciding(
         &mut self,
         mut state: State,
         desired: Option<&Desired>,
         watches: &mut Watches,
-    ) -> Result<(), RolloutError> {
+    ) -> Result<ReadCause, RolloutError> {
         let read_at = Instant::now();
         let keeps_list = self.keeps_list();
+        let resource_version = desired.map(|desired| desired.resource_version.as_str());
         loop {
             state = self.advance(&state, desired).await?;
-            let is_in_step = state.candidate().is_some() && state.failed().is_none();
-            if (is_in_step || self.list_failure.is_some()) && read_at.elapsed() >= RENEWAL_INTERVAL {
-                return Ok(());
+            let has_new_version = state.new_version().is_some();
+            let is_in_step = has_new_version && state.failed().is_none();
+            let must_retry_list = self.list.failure().is_some();
+
+            // A silent watch of pods may mean healthy canaries, or an unreachable API server. A read tells which.
+            if (is_in_step || must_retry_list) && read_at.elapsed() >= REREAD_INTERVAL {
+                return Ok(ReadCause::Timer);
             }
-            // With `Stable`, only the words of a rollback can change, and only when pods do.
-            let needs_clock = is_in_step || (keeps_list && state.candidate().is_some()) || self.list_failure.is_some();
-            let needs_pods = keeps_list || state.candidate().is_some();
+
+            // Wake only for inputs that can change the decision. After a rollback without a list of templates, for
+            // example, only the message can change, and only when pods do.
+            let depends_on_time = is_in_step || (keeps_list && has_new_version) || must_retry_list;
+            let depends_on_pods = keeps_list || has_new_version;
             let next_decision = async {
                 sleep(if is_in_step { DECISION_INTERVAL } else { IDLE_INTERVAL }).await;
-                if !needs_clock {
+                if !depends_on_time {
                     watches.pods_and_reports.changed().await.ok();
                 }
             };
             tokio::select! {
-                () = watches.edits.other_than(desired.map(|desired| desired.resource_version.as_str())) => return Ok(()),
-                () = watches.copy.other_than(self.copy.resource_version()) => return Ok(()),
-                () = watches.list.other_than(self.list.resource_version()) => return Ok(()),
-                () = next_decision, if needs_clock || needs_pods => {}
+                () = watches.edits.other_than(resource_version) => return Ok(ReadCause::Change),
+                () = watches.copy.other_than(self.copy.resource_version()) => return Ok(ReadCause::Change),
+                () = watches.list.other_than(self.list.resource_version()) => return Ok(ReadCause::Change),
+                () = next_decision, if depends_on_time || depends_on_pods => {}
             }
         }
     }
 
-    /// Decides, saves, and tells the rest of the link. Returns the saved state.
+    /// Makes one decision, saves it, and publishes it. Returns the saved state.
     async fn advance(&mut self, state: &State, desired: Option<&Desired>) -> Result<State, RolloutError> {
-        // Deleting the ConfigMap withdraws its new version, unless new pods may depend on it: the user may be replacing it.
-        let if_missing = if self.keeps_list() { state.candidate().unwrap_or(state.stable()) } else { state.stable() };
-        let asked = request(desired, if_missing);
-        let resource_version = desired.map(|desired| desired.resource_version.as_str());
-        let judge_before = self.judge.clone();
-        let mut decision = self.decide(state, &asked, resource_version, None);
-        // A watch may be behind without knowing it, and would then hide a crash or a revert.
-        if decision.has_passed {
-            self.judge = judge_before;
-            let pods = self.list_pods().await.map_err(|error| RolloutError::Pods(error.into()))?;
-            if request(Desired::read(&self.context).await?.as_ref(), if_missing) != asked {
-                return Err(RolloutError::Edited);
-            }
-            decision = self.decide(state, &asked, resource_version, Some(&pods));
-        }
+        let decision = self.decide_and_confirm(state, desired).await?;
 
         let next = decision.state.clone();
         if next != *state {
@@ -198,63 +209,97 @@ impl<'a> Director<'a> {
             self.copy.save(&self.context, Some(&next), files).await?;
             self.recovery.remember(&next);
         }
-        let awaits_list = self.keeps_list() && next.template_list().is_none();
-        // Without a list, new pods start with the stable version. That must not keep changes from the running pods.
-        if self.list_failure.is_none() && !awaits_list {
-            self.list_failure =
-                self.write_list(next.template_list()).await.err().map(|error| quote(&error.to_string()));
+        // A new or restored state may not know the templates yet. The stored list must not be emptied meanwhile.
+        let list = next.template_list();
+        let awaits_list = self.keeps_list() && list.is_none();
+        if !awaits_list {
+            self.list.update(&self.context, list).await;
         }
+
         self.publish(ObservedRollout {
             decision: Some(decision),
-            resource_version: resource_version.map(str::to_owned),
+            resource_version: desired.map(|desired| desired.resource_version.clone()),
             failure: desired.is_none().then(|| MISSING.to_owned()),
             warning: self.recovery.warning,
             awaits_list,
-            list_failure: self.list_failure.clone(),
+            list_failure: self.list.failure(),
         });
         self.failures = 0;
         Ok(next)
     }
 
-    /// `listed` takes the place of the watched pods.
+    /// Decides by the watched pods. If a step would pass, decides again with fresh data from the API server.
+    async fn decide_and_confirm(&mut self, state: &State, desired: Option<&Desired>) -> Result<Decision, RolloutError> {
+        // Deleting the ConfigMap withdraws its new version. With a list of templates it does not, because new pods may
+        // depend on that version, and the user may only be replacing the ConfigMap.
+        let if_missing = match state.new_version() {
+            Some(new_version) if self.keeps_list() => new_version,
+            _ => state.stable(),
+        };
+        let requested = request(desired, if_missing);
+        let resource_version = desired.map(|desired| desired.resource_version.as_str());
+        let judge_before = self.judge.clone();
+        let decision = self.decide(state, &requested, resource_version, None);
+        if !decision.has_passed {
+            return Ok(decision);
+        }
+
+        // More pods are about to get the version. A watch may lag unnoticed, and would then hide a crash or a revert.
+        self.judge = judge_before;
+        let fresh_pods = self.list_pods().await.map_err(|error| RolloutError::Pods(error.into()))?;
+        let fresh_desired = Desired::read(&self.context).await?;
+        if request(fresh_desired.as_ref(), if_missing) != requested {
+            return Err(RolloutError::Edited);
+        }
+        Ok(self.decide(state, &requested, resource_version, Some(&fresh_pods)))
+    }
+
+    /// Collects the facts and asks the judge. Uses `fresh_pods` if given, and otherwise the watched pods.
     fn decide(
         &mut self,
         state: &State,
         request: &Request,
         resource_version: Option<&str>,
-        listed: Option<&BTreeMap<String, Pods>>,
+        fresh_pods: Option<&BTreeMap<String, Pods>>,
     ) -> Decision {
         let RolloutContext { plan, config_map, .. } = self.context;
         let Some(policy) = config_map.rollout.as_ref().map(Rollout::policy) else {
+            // `rollout` is turned off, so each version is stable at once.
             let state = State::new(request.content, request);
-            return Decision { state, progress: Progress::Stable, has_passed: false };
+            return Decision { state, outcome: Outcome::Stable, has_passed: false };
         };
+        let key = &config_map.target;
         let observed = self.context.observed.borrow();
-        let reports = evidence::reports(plan, &config_map.target, resource_version, &observed);
-        let undecided = evidence::undecided_partner(plan, &config_map.target, &observed);
-        let doubt = reports.as_ref().err().or(undecided.as_ref()).map(String::as_str);
-        let sources = evidence::Sources {
+
+        // The judge must know when its facts are incomplete, so that it waits.
+        let reports = evidence::reports_about_latest(plan, key, resource_version, &observed);
+        let doubt = match &reports {
+            Err(no_reports) => Some(no_reports.to_string()),
+            Ok(_) => partners::doubt(plan, key, &observed),
+        };
+        let evidence = evidence::RolloutEvidence {
             plan,
             config_map,
             latest: request.content,
-            about_latest: reports.as_deref().unwrap_or_default(),
-            about_stable: observed.followers(&config_map.target),
+            about_latest: reports.unwrap_or_default(),
+            about_stable: observed.followers(key),
             now: Timestamp::now(),
         };
-        let pods = sources.pods(listed.unwrap_or(&observed.pods));
-        let others = if request.content == state.stable() {
-            Vec::new()
-        } else {
-            evidence::other_rollouts(plan, &config_map.target, &observed)
-        };
-        let facts = Facts { policy: &policy, request, pods: pods.as_deref(), doubt, now: self.began.elapsed() };
+        let pods = evidence.pods(fresh_pods.unwrap_or(&observed.pods));
+
+        // Other rollouts matter only for a new version, and finding them scans all pods.
+        let is_new_version = request.content != state.stable();
+        let others = if is_new_version { partners::other_rollouts(plan, key, &observed) } else { Vec::new() };
+        let now = self.began.elapsed();
+        let facts = Facts { policy: &policy, request, pods: pods.as_deref(), doubt: doubt.as_deref(), now };
         self.judge.decide(state, &facts, &others)
     }
 
+    /// Lists the pods that follow the key, by application, and marks those that have failed a liveness probe.
     async fn list_pods(&self) -> kube::Result<BTreeMap<String, Pods>> {
         let RolloutContext { cluster, plan, .. } = self.context;
         let mut listed = BTreeMap::new();
-        for application in evidence::applications(plan, self.context.key()) {
+        for application in plan.applications_with(self.context.key()) {
             let mut pods = pods::list(cluster, plan, application).await?;
             hanging::mark(cluster, &application.namespace, &mut pods).await?;
             listed.insert(application.name.clone(), pods);
@@ -262,29 +307,22 @@ impl<'a> Director<'a> {
         Ok(listed)
     }
 
-    /// A list that is no longer wanted is emptied, since pods may still mount it.
-    async fn write_list(&mut self, list: Option<TemplateList>) -> Result<(), RolloutError> {
-        let file = |list| (TemplateList::FILE.to_owned(), serde_json::json!(list).to_string().into());
-        let files: Files = list.map(file).into_iter().collect();
-        let is_current = match &self.list.found {
-            Some(found) => found.content == config_map::content(&files)?,
-            None => files.is_empty(),
-        };
-        if is_current { Ok(()) } else { self.list.save(&self.context, None, NewFiles::These(files)).await }
-    }
-
+    /// Whether the rollout has `newTemplates: Latest`, and so needs a list of templates.
     fn keeps_list(&self) -> bool {
         self.context.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }
 
-    fn publish(&self, news: ObservedRollout) {
+    fn publish(&self, rollout: ObservedRollout) {
         let key = self.context.key().clone();
-        self.context.observed.send_if_modified(|observed| observed.rollouts.insert(key, news.clone()) != Some(news));
+        self.context
+            .observed
+            .send_if_modified(|observed| observed.rollouts.insert(key, rollout.clone()) != Some(rollout));
     }
 
+    /// Publishes whether the stable copy exists, which decides the ConfigMap that new pods mount.
     fn publish_copy(&self) {
         let key = self.context.key().clone();
-        let exists = self.copy.found.is_some();
+        let exists = self.copy.stored.is_some();
         self.context.observed.send_if_modified(|observed| observed.has_copy.insert(key, exists) != Some(exists));
     }
 }

@@ -1,66 +1,75 @@
-//! Turns what a link has seen into the facts of a rollout. Performs no I/O.
+//! Turns the watched pods and their reports into the facts for a rollout's decision. Performs no I/O.
+//!
+//! The *latest* version is the version in the user's ConfigMap. Reports lag behind it. For example, just after the user
+//! has corrected a bad version, the canaries still report a refusal, which must not roll back the correction. So
+//! reports count only once the operator has written the latest version to the mesh, and has read it back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::{ObjectName, TopicFilter};
 use overlay_files::follower_name;
-use overlay_files::rollout::{OtherRollout, Phase, Pod, PodReport, Template};
+use overlay_files::rollout::{Phase, Pod, PodReport, Template};
 use overlay_files::status::{FollowerState, FollowerStatus};
 use overlay_files::target::FollowerId;
 
 use crate::build::names;
 use crate::controllers::files::observed::revision::superseded;
-use crate::controllers::files::observed::{ListedPod, Observed, Pods};
+use crate::controllers::files::observed::{ListedPod, Observed, Pods, reports_by_name};
 use crate::controllers::files::plan::{Plan, PlannedApplication, PlannedConfigMap};
-use crate::controllers::files::status::pod_state::reports_by_name;
 
-/// The reports about this version of the ConfigMap, or why there are none. Those about an earlier attempt must not count.
-pub(crate) fn reports<'a>(
+/// Why there are no reports about the latest version.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoReports {
+    #[error("the mesh does not have the new content yet")]
+    NotWritten,
+    /// The write has failed, or the mesh may not be current.
+    #[error("{0}")]
+    MeshTrouble(String),
+}
+
+/// Returns the reports about this `resource_version` of the user's ConfigMap.
+pub(super) fn reports_about_latest<'a>(
     plan: &Plan,
     key: &TopicFilter,
     resource_version: Option<&str>,
     observed: &'a Observed,
-) -> Result<&'a [FollowerStatus], String> {
+) -> Result<&'a [FollowerStatus], NoReports> {
     if !plan.followed_keys().contains(key) {
         return Ok(&[]);
     }
-    let unwritten = || "the mesh does not have the new content yet".to_owned();
-    let key = TopicFilter::from(&plan.candidate_key(key).ok_or_else(unwritten)?);
-    let (source, surveyed) = observed.sources.get(&key).zip(observed.keys.get(&key)).ok_or_else(unwritten)?;
+    let new_version_key = TopicFilter::from(&plan.new_version_key(key).ok_or(NoReports::NotWritten)?);
+    let source = observed.sources.get(&new_version_key).ok_or(NoReports::NotWritten)?;
+    let surveyed = observed.keys.get(&new_version_key).ok_or(NoReports::NotWritten)?;
     if let Some(trouble) = source.failure.as_ref().or(surveyed.doubt.as_ref()) {
-        return Err(trouble.clone());
+        return Err(NoReports::MeshTrouble(trouble.clone()));
     }
-    let is_shown = source.written.as_ref().is_some_and(|written| {
-        resource_version == Some(&written.resource_version)
-            && !written.is_ahead_of(&key, surveyed)
-            && written.contents.get(key.as_str()) == surveyed.content.as_ref()
-    });
-    if is_shown { Ok(&surveyed.followers) } else { Err(unwritten()) }
+
+    let written = source.written.as_ref().ok_or(NoReports::NotWritten)?;
+    let is_latest = resource_version == Some(written.stamp.as_str());
+    let is_read_back = !written.is_ahead_of(&new_version_key, surveyed)
+        && written.contents.get(new_version_key.as_str()) == surveyed.content.as_ref();
+    if is_latest && is_read_back { Ok(&surveyed.followers) } else { Err(NoReports::NotWritten) }
 }
 
-/// The applications that follow `key`.
-pub(crate) fn applications<'a>(plan: &'a Plan, key: &TopicFilter) -> Vec<&'a PlannedApplication> {
-    plan.applications.iter().filter(|application| application.entries.iter().any(|entry| entry.key == *key)).collect()
+/// The inputs from which the facts about pods are computed.
+pub(super) struct RolloutEvidence<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) config_map: &'a PlannedConfigMap,
+    pub(super) latest: ObjectName,
+    /// The pods' reports, compared with the latest version.
+    pub(super) about_latest: &'a [FollowerStatus],
+    /// The same reports, compared with the stable version.
+    pub(super) about_stable: &'a [FollowerStatus],
+    pub(super) now: Timestamp,
 }
 
-/// What the facts about pods are made from.
-pub(crate) struct Sources<'a> {
-    pub(crate) plan: &'a Plan,
-    pub(crate) config_map: &'a PlannedConfigMap,
-    pub(crate) latest: ObjectName,
-    /// The followers' reports, judged against the latest version and against the stable one.
-    pub(crate) about_latest: &'a [FollowerStatus],
-    pub(crate) about_stable: &'a [FollowerStatus],
-    pub(crate) now: Timestamp,
-}
-
-impl Sources<'_> {
-    /// The pods whose programs would get a change. None until those of all applications are listed.
-    pub(crate) fn pods(&self, listed: &BTreeMap<String, Pods>) -> Option<Vec<Pod>> {
+impl RolloutEvidence<'_> {
+    /// Describes the pods whose programs would get a change. None until the pods of all applications are listed.
+    pub(super) fn pods(&self, listed: &BTreeMap<String, Pods>) -> Option<Vec<Pod>> {
         let mut pods = Vec::new();
-        for application in applications(self.plan, &self.config_map.target) {
+        for application in self.plan.applications_with(&self.config_map.target) {
             pods.extend(self.pods_of(application, listed.get(&application.name)?));
         }
         Some(pods)
@@ -78,11 +87,11 @@ impl Sources<'_> {
         let mut pods = Vec::new();
         for (name, pod) in listed.iter().filter(|(_, pod)| !pod.runs_to_completion) {
             let follower = follower_name(name);
-            let report = about_latest.get(follower.as_str()).copied();
-            // Unlike the verdict on the latest version, this is known before the mesh has that version.
-            let last_report = about_stable.get(follower.as_str()).copied();
+            let latest_report = about_latest.get(follower.as_str()).copied();
+            // This report is available even before the mesh has the latest version.
+            let stable_report = about_stable.get(follower.as_str()).copied();
             let revision = &pod.revision;
-            // The bare pods of an application count as one workload.
+            // The pods of an application that have no controller count as one workload.
             let workload =
                 qualified(if revision.workload.is_empty() { &application.service_account } else { &revision.workload });
             let facts = Pod {
@@ -94,32 +103,32 @@ impl Sources<'_> {
                 mounts_latest: pod.rollout_volumes.contains(&template_list),
                 age: since(pod.created),
                 is_being_replaced: superseded.contains(revision),
-                phase: phase(pod, last_report),
+                phase: phase(pod, stable_report),
                 ready_since: pod.vitals.ready_since.map(|time| time.as_second()),
                 downtime: pod.availability.down_since.map(since).unwrap_or_default(),
                 was_ready: pod.availability.was_ready,
                 is_hanging: pod.is_hanging,
                 restarts: pod.vitals.restarts,
                 probe_time: pod.vitals.probe_time.unsigned_abs(),
-                report: PodReport::of(report),
-                applied: last_report.and_then(|report| report.content),
-                pinned: last_report.and_then(|report| report.guidance.pinned),
+                report: PodReport::of(latest_report),
+                applied: stable_report.and_then(|report| report.content),
+                pinned: stable_report.and_then(|report| report.guidance.pinned),
             };
-            pods.extend(self.by_mounts(facts, pod, report));
+            pods.extend(self.adjust_for_mounts(facts, pod, latest_report));
         }
         pods
     }
 
-    /// Drops a pod whose program can't get the latest version.
-    fn by_mounts(&self, facts: Pod, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Pod> {
+    /// Adjusts `facts` to the way in which the pod mounts the files. None if its program cannot get the latest version.
+    fn adjust_for_mounts(&self, facts: Pod, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Pod> {
         let started_with_latest =
             facts.mounts_latest && report.is_some_and(|report| report.guidance.initial == Some(self.latest));
         match pod.uses.get(&self.config_map.target) {
-            // A pod that is older than its entry may follow the key by an earlier one.
+            // The pod is older than its item of `files`. If it reports anyway, an earlier item has the same key.
             None => report.is_some().then_some(facts),
-            Some(found) if !found.is_unmounted => Some(facts),
-            // A mount with subPath keeps what the user's ConfigMap had at the pod's start, whatever the follower does.
-            Some(found) if found.has_sub_path && started_with_latest => {
+            Some(volume) if !volume.is_unmounted => Some(facts),
+            // A mount with subPath keeps the version from the pod's start, whatever the pod reports later.
+            Some(volume) if volume.has_sub_path && started_with_latest => {
                 Some(Pod { report: PodReport::Applied, applied: None, pinned: Some(self.latest), ..facts })
             }
             Some(_) => None,
@@ -127,7 +136,8 @@ impl Sources<'_> {
     }
 }
 
-/// An init container that keeps failing on the stable version counts as running, so that it can get the cure.
+/// The pod's phase for the judge. A pod whose init container keeps crashing on the stable version counts as running, so
+/// that it can get the corrected version.
 fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     if pod.availability.has_lost_node {
         Phase::Lost
@@ -141,55 +151,4 @@ fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     } else {
         Phase::Running
     }
-}
-
-/// The rollouts of the mesh apart from that of `key`.
-pub(crate) fn other_rollouts<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> Vec<OtherRollout<'a>> {
-    let state_of = |key: &TopicFilter| Some(&observed.rollouts.get(key)?.decision.as_ref()?.state);
-    let is_changing =
-        |other: &TopicFilter| other == key || state_of(other).is_some_and(|state| state.candidate().is_some());
-    let mut combinations = BTreeSet::new();
-    for pod in observed.pods.values().flat_map(Pods::values).filter(|pod| !pod.runs_to_completion && !pod.has_failed) {
-        let mounted = pod.uses.iter().filter(|(key, found)| !found.is_unmounted && is_changing(key));
-        combinations.insert(mounted.map(|(key, _)| key).collect::<BTreeSet<_>>());
-    }
-    // If A waits for B, and B for C, then A must not go on without C either.
-    let mut partners = BTreeSet::from([key]);
-    while let Some(further) =
-        combinations.iter().find(|keys| !keys.is_disjoint(&partners) && !keys.is_subset(&partners))
-    {
-        partners.extend(further);
-    }
-
-    let describe = |other: &PlannedConfigMap| {
-        let policy = other.rollout.as_ref()?.policy();
-        Some(OtherRollout {
-            policy,
-            state: state_of(&other.target)?,
-            reports: observed.followers(&other.target),
-            shares_pods: partners.contains(&other.target),
-        })
-    };
-    plan.config_maps.iter().filter(|other| other.target != *key).filter_map(describe).collect()
-}
-
-/// Names a ConfigMap that shares a pod with `key`, and whose director can't say where it stands. Canaries may still have its
-/// new version.
-pub(crate) fn undecided_partner(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Option<String> {
-    let is_undecided = |other: &&PlannedConfigMap| {
-        let has_decision = observed.rollouts.get(&other.target).is_some_and(|news| news.decision.is_some());
-        other.rollout.is_some()
-            && other.target != *key
-            && !has_decision
-            && observed.has_copy.get(&other.target) != Some(&false)
-    };
-    let shares_pod = |other: &&PlannedConfigMap| {
-        observed
-            .pods
-            .values()
-            .flat_map(Pods::values)
-            .any(|pod| pod.uses.contains_key(key) && pod.uses.contains_key(&other.target))
-    };
-    let other = plan.config_maps.iter().filter(is_undecided).find(shares_pod)?;
-    Some(format!("the same pods have ConfigMap {}, and the state of its rollout is unknown", other.name))
 }

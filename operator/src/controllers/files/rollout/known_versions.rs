@@ -1,7 +1,10 @@
-//! Asks the status and the running pods which version is stable, and which has failed.
+//! Finds out which version is stable, and which was rolled back, when the operator's stable copy cannot be trusted.
+//!
+//! The status of the OverlayNode usually has the answer. But if the user deletes the copy and creates the OverlayNode
+//! again, for example, only the running pods remember. Each pod reports the stable and the failed version that the
+//! operator has last announced, and the version with the most reports wins.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::FutureExt;
 use overlay_client::{ObjectName, TopicFilter};
@@ -11,68 +14,81 @@ use overlay_files::status::Guidance;
 use tokio::time::timeout;
 
 use super::context::RolloutContext;
-use super::evidence::applications;
 use crate::api::{RolloutState, RolloutStatus};
-use crate::controllers::files::observed::Observed;
-use crate::controllers::files::status::pod_state::reports_by_name;
+use crate::controllers::files::observed::{Observed, reports_by_name};
+use crate::controllers::files::timing::REPORT_TIMEOUT;
 
-/// How long the reports of running pods are awaited. For a new mesh, the kubelets must bring new tokens.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// What earlier rollouts have found, as far as that is known.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Verdicts {
-    pub(crate) stable: Option<ObjectName>,
-    /// The version that was being tried, and may have become stable since.
-    pub(crate) candidate: Option<ObjectName>,
-    pub(crate) failed: Option<ObjectName>,
+/// Whether the rollout is known to have had a stable copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EarlierCopy {
+    Existed,
+    /// The copy may have been deleted, or `rollout` may just have been turned on.
+    Unknown,
 }
 
-impl Verdicts {
-    pub(crate) fn of_state(state: &State) -> Self {
-        Self { stable: Some(state.stable()), candidate: state.candidate(), failed: state.failed() }
+/// The results of earlier rollouts, as far as they are known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct KnownVersions {
+    pub(super) stable: Option<ObjectName>,
+    /// The version that was being tried, and may have become stable since.
+    pub(super) new_version: Option<ObjectName>,
+    pub(super) failed: Option<ObjectName>,
+}
+
+impl KnownVersions {
+    pub(super) fn of_state(state: &State) -> Self {
+        Self { stable: Some(state.stable()), new_version: state.new_version(), failed: state.failed() }
     }
 
-    pub(crate) fn of_status(status: &RolloutStatus) -> Self {
+    pub(super) fn of_status(status: &RolloutStatus) -> Self {
         let parse = |name: &Option<String>| name.as_ref()?.parse().ok();
-        let candidate = parse(&status.candidate);
-        let failed = if status.state == RolloutState::RolledBack { candidate } else { None };
-        Self { stable: parse(&status.stable), candidate, failed }
+        let new_version = parse(&status.candidate);
+        let failed = if status.state == RolloutState::RolledBack { new_version } else { None };
+        Self { stable: parse(&status.stable), new_version, failed }
     }
 
-    /// What most running pods have heard in their last target. None if no pod has run under this rollout.
-    pub(crate) async fn of_pods(context: &RolloutContext<'_>, has_copy: bool) -> Option<Self> {
+    /// Waits for the reports of the running pods, and counts them. None if no pod has run under this rollout.
+    pub(super) async fn of_pods(context: &RolloutContext<'_>, copy: EarlierCopy) -> Option<Self> {
         let have_answered =
-            |observed: &Observed| reports(context, has_copy, observed).is_some_and(|reports| is_conclusive(&reports));
+            |observed: &Observed| reports(context, copy, observed).is_some_and(|reports| is_conclusive(&reports));
         let mut observed = context.observed.subscribe();
-        // Without a copy, the alternative is to make the latest version stable. So the time runs only once pods can report.
-        if !has_copy {
-            let has_mesh = |observed: &Observed| {
-                let candidate_key = context.plan.candidate_key(context.key());
-                candidate_key
-                    .and_then(|key| observed.sources.get(&TopicFilter::from(&key)))
-                    .is_some_and(|source| source.written.is_some())
-            };
-            observed.wait_for(|observed| has_mesh(observed) || have_answered(observed)).map(drop).await;
+        // Without a copy, a timeout makes the user's ConfigMap stable untried. So the timeout starts only once the mesh
+        // works, and pods can report.
+        if copy == EarlierCopy::Unknown {
+            observed
+                .wait_for(|observed| has_reached_mesh(context, observed) || have_answered(observed))
+                .map(drop)
+                .await;
         }
         timeout(REPORT_TIMEOUT, observed.wait_for(have_answered).map(drop)).await.ok();
 
-        let reports = reports(context, has_copy, &observed.borrow()).filter(|reports| !reports.is_empty())?;
+        let reports = reports(context, copy, &observed.borrow())?;
+        if reports.is_empty() {
+            return None;
+        }
         let stable = most_reported(&reports).map(|(stable, _)| stable);
+        // A pod that names another stable version is out of date, so its failed version is ignored too.
         let failed = reports.iter().flatten().filter(|report| report.stable == stable).find_map(|report| report.failed);
-        Some(Self { stable, candidate: None, failed })
+        Some(Self { stable, new_version: None, failed })
     }
 }
 
-/// The report of each pod that has run under this rollout, if it has one. None until the pods are listed.
-fn reports(context: &RolloutContext<'_>, has_copy: bool, observed: &Observed) -> Option<Vec<Option<Guidance>>> {
-    let copy = context.plan.stable_copy(context.config_map);
+/// Whether the mesh has accepted a write of the user's ConfigMap.
+fn has_reached_mesh(context: &RolloutContext<'_>, observed: &Observed) -> bool {
+    let Some(key) = context.plan.new_version_key(context.key()) else { return false };
+    observed.sources.get(&TopicFilter::from(&key)).is_some_and(|source| source.written.is_some())
+}
+
+/// Returns one item for each pod that has run under this rollout: its report, or None if it has not reported. Returns
+/// None until the pods are listed.
+fn reports(context: &RolloutContext<'_>, copy: EarlierCopy, observed: &Observed) -> Option<Vec<Option<Guidance>>> {
+    let copy_name = context.plan.stable_copy(context.config_map);
     let mut reports = Vec::new();
-    for application in applications(context.plan, context.key()) {
+    for application in context.plan.applications_with(context.key()) {
         let by_name = reports_by_name(observed.followers(context.key()), &application.name);
         for (name, pod) in observed.pods.get(&application.name)? {
             // Without any trace of a copy, `rollout` has just been turned on.
-            let has_had_rollout = has_copy || pod.rollout_volumes.contains(&copy);
+            let has_had_rollout = copy == EarlierCopy::Existed || pod.rollout_volumes.contains(&copy_name);
             if pod.is_running && has_had_rollout && pod.uses.contains_key(context.key()) {
                 reports.push(by_name.get(follower_name(name).as_str()).map(|report| report.guidance));
             }
@@ -81,6 +97,7 @@ fn reports(context: &RolloutContext<'_>, has_copy: bool, observed: &Observed) ->
     Some(reports)
 }
 
+/// Whether further reports cannot change which version wins.
 fn is_conclusive(reports: &[Option<Guidance>]) -> bool {
     let has_majority = most_reported(reports).is_some_and(|(_, votes)| 2 * votes > reports.len());
     has_majority || reports.iter().all(Option::is_some)

@@ -1,9 +1,17 @@
-//! Finds out which version is stable, and makes the stable copy have it.
+//! Creates or restores the *stable copy*, the operator's ConfigMap with the stable version.
 //!
-//! The copy may have been deleted, edited, or overwritten with an old export, and the OverlayNode may have been created again
-//! without its status. None of that may bring a version that was rolled back to all pods. So the stable version is the first
-//! of these that is known: what this director or the status remembers, what running pods report, what the copy says, and the
-//! user's ConfigMap. A copy that agrees with the user's ConfigMap is right in any case.
+//! The copy may have been deleted, edited, or overwritten with an old export, and the OverlayNode may have been created
+//! again without its status. For example, version B is rolled back to A, and then somebody deletes the copy. The user's
+//! ConfigMap still has B, so simply copying it again would bring B to all pods.
+//!
+//! So the stable version comes from the first of these sources that knows it:
+//!
+//! 1. the memory of this process, or the status;
+//! 2. the reports of running pods;
+//! 3. the copy;
+//! 4. the user's ConfigMap.
+//!
+//! An intact copy that agrees with the user's ConfigMap is right in any case.
 
 use futures::TryStreamExt;
 use hyper::body::Bytes;
@@ -14,95 +22,108 @@ use overlay_files::{FOLDER_TYPE, content_name, folder_files};
 use super::context::RolloutContext;
 use super::desired::{Desired, request};
 use super::error::RolloutError;
-use super::owned::{Found, NewFiles, OwnedConfigMap};
-use super::known_versions::Verdicts;
+use super::known_versions::{EarlierCopy, KnownVersions};
+use super::owned::{NewFiles, OwnedConfigMap, StoredConfigMap};
 
 const LOST: &str = "the stable content was lost, so the ConfigMap's content has become stable without a rollout";
 
-/// What a director knows apart from the copy.
-pub(crate) struct Recovery {
-    known: Verdicts,
-    /// It goes into a copy that is restored.
+/// The knowledge about a rollout that survives the loss of its stable copy.
+pub(super) struct Recovery {
+    known: KnownVersions,
+    /// The last saved state, for a copy that must be restored.
     last_state: Option<State>,
-    /// What the ConfigMap asked for at first. Without any state, it tells a new value of `skip-rollout` from an old one.
+    /// The user's request at the first recovery. Without any state, this shows whether `skip-rollout` has changed
+    /// since.
     first_request: Option<Request>,
-    pub(crate) warning: Option<&'static str>,
+    /// Set when the stable version was lost, until the next version.
+    pub(super) warning: Option<&'static str>,
 }
 
 impl Recovery {
-    pub(crate) fn new(known: Verdicts) -> Self {
+    pub(super) fn new(known: KnownVersions) -> Self {
         Self { known, last_state: None, first_request: None, warning: None }
     }
 
-    /// Notes a state that is saved.
-    pub(crate) fn remember(&mut self, state: &State) {
-        if state.candidate().is_some() || self.known.stable != Some(state.stable()) {
+    /// Remembers a state that has been saved.
+    pub(super) fn remember(&mut self, state: &State) {
+        if state.new_version().is_some() || self.known.stable != Some(state.stable()) {
             self.warning = None;
         }
-        self.known = Verdicts::of_state(state);
+        self.known = KnownVersions::of_state(state);
         self.last_state = Some(state.clone());
     }
 
     /// Returns the saved state. Before that, it creates the first copy, or restores one that is wrong.
-    pub(crate) async fn ensure_copy(
+    pub(super) async fn ensure_copy(
         &mut self,
         context: &RolloutContext<'_>,
         copy: &mut OwnedConfigMap,
         desired: Option<&Desired>,
     ) -> Result<State, RolloutError> {
-        let found = copy.found.as_ref();
+        let stored = copy.stored.as_ref();
         let latest = desired.map(|desired| desired.request.content);
-        if let Some(state) = found.and_then(Found::intact_state)
-            && [latest, self.known.stable, self.known.candidate].contains(&Some(state.stable()))
+
+        // Usually the copy is intact, and has an expected version. That includes the known new version, which may have
+        // become stable after the status was last written.
+        if let Some(state) = stored.and_then(StoredConfigMap::intact_state)
+            && [latest, self.known.stable, self.known.new_version].contains(&Some(state.stable()))
         {
             return Ok(state.clone());
         }
 
-        // The files come from the first place that has them: the copy, the user's ConfigMap, or the key.
-        let expected = self.find_stable(context, found, desired).await.ok_or(RolloutError::Missing)?;
-        let (stable, files) = if found.is_some_and(|found| found.content == expected) {
+        // Find the stable version. Its files come from the first source that has them: the copy, the user's ConfigMap,
+        // or the key in the mesh.
+        let expected = self.find_stable(context, stored, desired).await.ok_or(RolloutError::Missing)?;
+        let (stable, files) = if stored.is_some_and(|stored| stored.content == expected) {
             (expected, NewFiles::Unchanged)
         } else if latest == Some(expected) {
             (expected, NewFiles::OfUser(expected))
         } else if let Some(files) = read_key(context, expected).await? {
             (expected, files)
         } else {
-            self.substitute(context, expected, found, desired).await?
+            self.substitute(context, expected, stored, desired).await?
         };
 
-        // The state of another version would take an old value of `skip-rollout` for a new one.
-        let mut states = found.and_then(|found| found.state.as_ref()).into_iter().chain(&self.last_state);
-        let kept = states.find(|state| stable == expected && state.stable() == expected).cloned();
+        // Reuse a state only if it belongs to this version. Any other state would mistake an old value of
+        // `skip-rollout` for a new request.
+        let saved = stored.and_then(|stored| stored.state.as_ref());
+        let mut states = saved.into_iter().chain(&self.last_state);
+        let kept = if stable == expected { states.find(|state| state.stable() == stable).cloned() } else { None };
         let state = kept.unwrap_or_else(|| State::new(stable, &request(desired, stable)));
         copy.save(context, Some(&state), files).await?;
         self.known.stable = Some(stable);
         Ok(state)
     }
 
+    /// Returns the version that should be stable. None if no source knows it and the user's ConfigMap is missing.
     async fn find_stable(
         &mut self,
         context: &RolloutContext<'_>,
-        found: Option<&Found>,
+        stored: Option<&StoredConfigMap>,
         desired: Option<&Desired>,
     ) -> Option<ObjectName> {
-        let saved = found.and_then(|found| found.state.as_ref());
-        let of_copy = saved.map(State::stable).or(found.map(|found| found.content));
+        let saved = stored.and_then(|stored| stored.state.as_ref());
+        let of_copy = saved.map(State::stable).or(stored.map(|stored| stored.content));
         let Some(Desired { request, .. }) = desired else { return self.known.stable.or(of_copy) };
+        // In both cases, the user wants all pods to get the ConfigMap as it is.
         if context.config_map.rollout.is_none() || self.is_skipped(saved, request) {
             return Some(request.content);
         }
         if self.known.stable.is_none() {
-            self.known = Verdicts::of_pods(context, found.is_some()).await.unwrap_or_default();
+            let copy = if stored.is_some() { EarlierCopy::Existed } else { EarlierCopy::Unknown };
+            self.known = KnownVersions::of_pods(context, copy).await.unwrap_or_default();
         }
-        // A copy of this OverlayNode that its status does not name is left from a time without the entry, and may have any age.
-        let is_left_over = found.is_some_and(|found| found.owner_uids.contains(&context.plan.uid));
+        // If this OverlayNode owns the copy but its status names no stable version, the ConfigMap was out of the spec
+        // for a while, and the copy may have any age. The copy of another OverlayNode, as from a backup, is trusted.
+        let is_left_over = stored.is_some_and(|stored| stored.owner_uids.contains(&context.plan.uid));
         let of_backup = if is_left_over { None } else { of_copy };
         Some(self.known.stable.or(of_backup).unwrap_or(request.content))
     }
 
-    /// Whether `skip-rollout` has a new value. The state in an old export lacks the later values, so it can't tell.
+    /// Whether `skip-rollout` has a new value.
     fn is_skipped(&mut self, saved: Option<&State>, request: &Request) -> bool {
         let first = self.first_request.get_or_insert_with(|| request.clone());
+        // The state in an old export lacks the later values of `skip-rollout`, so it is ignored.
         let current = saved.filter(|saved| Some(saved.stable()) == self.known.stable);
         match self.last_state.as_ref().or(current) {
             Some(state) => state.is_skipped_by(request),
@@ -110,22 +131,24 @@ impl Recovery {
         }
     }
 
-    /// Chooses the version that takes the place of a stable one that nobody has any more.
+    /// Chooses a replacement for a stable version whose files are lost.
     async fn substitute(
         &mut self,
         context: &RolloutContext<'_>,
         lost: ObjectName,
-        found: Option<&Found>,
+        stored: Option<&StoredConfigMap>,
         desired: Option<&Desired>,
     ) -> Result<(ObjectName, NewFiles<'static>), RolloutError> {
-        // An earlier stable version is better than one that has not been tried.
-        if let Some(earlier) = found.and_then(Found::intact_state) {
+        // An earlier stable version is safer than an untried version.
+        if let Some(earlier) = stored.and_then(StoredConfigMap::intact_state) {
             return Ok((earlier.stable(), NewFiles::Unchanged));
         }
         let latest = desired.ok_or(RolloutError::Missing)?.request.content;
-        // The status does not show a failure while a rolling update may still end it.
+        // Only the user's ConfigMap is left, and it must not be a version that has failed. Ask the pods, because the
+        // status does not show a failure while a rolling update may still end it.
         if self.last_state.is_none() && self.known.failed.is_none() {
-            self.known.failed = Verdicts::of_pods(context, true).await.and_then(|reported| reported.failed);
+            let reported = KnownVersions::of_pods(context, EarlierCopy::Existed).await;
+            self.known.failed = reported.and_then(|reported| reported.failed);
         }
         if self.known.failed == Some(latest) {
             return Err(RolloutError::OnlyFailedVersion(lost));
@@ -135,15 +158,20 @@ impl Recovery {
     }
 }
 
-/// None if the mesh does not have this version either.
+/// Downloads the files of the stable version from the mesh. None if the mesh does not have this version.
 async fn read_key<'a>(context: &RolloutContext<'a>, stable: ObjectName) -> Result<Option<NewFiles<'a>>, ValueError> {
     let Some(key) = context.key().topic() else { return Ok(None) };
     let (value, state) = match context.values.get(&key).await {
         Err(ValueError::Unknown(_)) => return Ok(None),
         read => read?,
     };
-    let Some(value) = value.filter(|it| it.content_type() == Some(FOLDER_TYPE) && content_name(it) == stable) else {
-        return state.doubt().map_or(Ok(None), |doubt| Err(ValueError::Unavailable(doubt.to_string())));
+    let stable_value = value.filter(|value| value.content_type() == Some(FOLDER_TYPE) && content_name(value) == stable);
+    let Some(value) = stable_value else {
+        // A daemon that is not current may yet receive the version, so the caller must retry.
+        return match state.doubt() {
+            Some(doubt) => Err(ValueError::Unavailable(doubt.to_string())),
+            None => Ok(None),
+        };
     };
     let reservation = context.config_maps.reserve_upload().await;
     let pieces: Vec<Bytes> = context.values.content(&value).await?.try_collect().await?;

@@ -1,30 +1,38 @@
-//! Sums up a census for the condition `FilesApplied`. Performs no I/O.
+//! Sums up a [`FilesStatus`] for the condition `FilesApplied`. Performs no I/O.
+//!
+//! A condition has only one reason. If one key is pending and a pod has refused another key, for example, the user must
+//! see the refusal. So failures come before states that end by themselves.
 
-use super::summary::Census;
+use super::summary::FilesStatus;
 use crate::api::{ConfigMapState, FileState, RolloutState, ways_on};
 use crate::controllers::problem::{Problem, Reason};
 
-impl Census {
+impl FilesStatus {
     /// The worst reason why the condition is false. None if it is true.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let config_map = |state, reason| {
-            let found = self.config_maps.iter().find(|config_map| config_map.state == state)?;
-            Some(Problem { reason, message: found.problem() })
-        };
-        let file = |state, reason| {
-            let found = self.files.iter().find(|file| file.state == state)?;
-            Some(Problem { reason, message: found.summary() })
-        };
-        let unhealthy = self.files.iter().find(|file| file.unhealthy > 0);
-        let rolled_back = self.config_maps.iter().find(|it| it.trial_state() == Some(RolloutState::RolledBack));
-        let rolled_back = rolled_back.map(|found| format!("{}. To go on, {}", found.problem(), ways_on()));
-        let rolling_out = self.config_maps.iter().find(|config_map| config_map.trial().is_some());
-        file(FileState::Refused, Reason::FilesRefused)
-            .or_else(|| rolled_back.map(|message| Problem { reason: Reason::FilesRolledBack, message }))
-            .or_else(|| unhealthy.map(|file| Problem { reason: Reason::FilesUnhealthy, message: file.summary() }))
-            .or_else(|| config_map(ConfigMapState::Failed, Reason::FilesNotWritten))
-            .or_else(|| rolling_out.map(|found| Problem { reason: Reason::FilesRollingOut, message: found.problem() }))
-            .or_else(|| config_map(ConfigMapState::Pending, Reason::FilesPending))
-            .or_else(|| file(FileState::Pending, Reason::FilesPending))
+        let file_in = |state| self.files.iter().find(|file| file.state == state);
+        let config_map_in = |state| self.config_maps.iter().find(|config_map| config_map.state == state);
+        let rollout_in = |state| self.config_maps.iter().find(|config_map| config_map.trial_state() == Some(state));
+
+        if let Some(file) = file_in(FileState::Refused) {
+            return Some(Problem { reason: Reason::FilesRefused, message: file.summary() });
+        }
+        if let Some(config_map) = rollout_in(RolloutState::RolledBack) {
+            let message = format!("{}. To go on, {}", config_map.problem(), ways_on());
+            return Some(Problem { reason: Reason::FilesRolledBack, message });
+        }
+        if let Some(file) = self.files.iter().find(|file| file.unhealthy > 0) {
+            return Some(Problem { reason: Reason::FilesUnhealthy, message: file.summary() });
+        }
+        if let Some(config_map) = config_map_in(ConfigMapState::Failed) {
+            return Some(Problem { reason: Reason::FilesNotWritten, message: config_map.problem() });
+        }
+        if let Some(config_map) = self.config_maps.iter().find(|config_map| config_map.trial().is_some()) {
+            return Some(Problem { reason: Reason::FilesRollingOut, message: config_map.problem() });
+        }
+        if let Some(config_map) = config_map_in(ConfigMapState::Pending) {
+            return Some(Problem { reason: Reason::FilesPending, message: config_map.problem() });
+        }
+        file_in(FileState::Pending).map(|file| Problem { reason: Reason::FilesPending, message: file.summary() })
     }
 }

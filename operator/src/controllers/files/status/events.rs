@@ -1,10 +1,15 @@
-//! Finds the events that a new census causes. Performs no I/O.
+//! Finds the Kubernetes events that a new [`FilesStatus`] causes. Performs no I/O.
+//!
+//! If fifty pods refuse a version one after the other, the message changes fifty times, but the user needs one event.
+//! So events come from comparing states, versions and steps with the stored status. For the same reason, a new leader
+//! repeats no event.
 
 use kube::runtime::events::EventType;
 
-use super::summary::Census;
+use super::summary::FilesStatus;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState, ways_on};
 
+/// An event to publish on the OverlayNode.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Event {
     pub type_: EventType,
@@ -22,8 +27,9 @@ impl Event {
     }
 }
 
-impl Census {
-    /// The ConfigMaps that have begun to fail since `previous`, the steps of rollouts, and the contents on which pods newly fail.
+impl FilesStatus {
+    /// The events for ConfigMaps that have begun to fail, for the steps of rollouts, and for versions on which pods
+    /// newly fail.
     pub(crate) fn events_since(&self, previous: &Self) -> Vec<Event> {
         let mut events = Vec::new();
         for now in &self.config_maps {
@@ -44,6 +50,7 @@ impl Census {
     }
 }
 
+/// Whether the ConfigMap has failed for another reason than a rollback, which has its own event.
 fn is_unwritable(config_map: &ConfigMapStatus) -> bool {
     config_map.state == ConfigMapState::Failed && config_map.trial().is_none()
 }
@@ -59,6 +66,7 @@ fn rollout_event(config_map: &ConfigMapStatus, before: &ConfigMapStatus) -> Opti
         (RolloutState::RolledBack, Some(text)) if is_new_stage => {
             Some(Event::warning("RolledBack", format!("{}. To go on, {}", note(text), ways_on())))
         }
+        // A stable rollout has a message only if the previous stable version was lost.
         (RolloutState::Stable, Some(text)) if is_new_stable => Some(Event::warning("StableContentLost", note(text))),
         (RolloutState::Stable, None) if is_new_stable => {
             Some(Event::normal("RolledOut", note(&format!("{} is stable, and all pods get it", now.short_stable()))))

@@ -1,37 +1,36 @@
-//! Decides when a new census goes into the status. Performs no I/O.
+//! Decides when a new [`FilesStatus`] is published. Performs no I/O.
 //!
-//! A thousand pods report one change within seconds, and each report changes a count. Pipelines wait only for the *verdict*:
-//! a ConfigMap is written or has failed, and all pods have applied it or one has failed on it. So a verdict is published at
-//! once, and mere counts after a delay that doubles while they keep changing.
+//! A thousand pods report one change within seconds, and each report changes a count. That must not cause a thousand
+//! writes. Pipelines wait only for a *verdict*: a ConfigMap is written or has failed, all pods have applied it, or a
+//! pod has failed on it. So a verdict is published at once, and mere counts after a delay that doubles while they keep
+//! changing.
 //!
-//! When the same content is written again, its followers are pending until they have seen that. Such a *relapse* holds back the
-//! whole census for a moment, so that the condition doesn't flap and the status stays consistent.
+//! When the same files are written again, as by a new leader, the pods are pending until they have seen that write.
+//! Such a *relapse* holds back the whole status for a moment, so that the condition doesn't flap and the status stays
+//! consistent.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::summary::Census;
+use super::summary::FilesStatus;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState};
+use crate::controllers::files::timing::{FIRST_DELAY, LONGEST_DELAY, RELAPSE_GRACE};
 
-const FIRST_DELAY: Duration = Duration::from_secs(2);
-const LONGEST_DELAY: Duration = Duration::from_secs(30);
-/// A relapse that ends within this time never reaches the status.
-const RELAPSE_GRACE: Duration = Duration::from_secs(3);
-
-/// The census that was published last, and how long the next one waits.
+/// The last published status, and the timers for the next.
 pub(crate) struct Pacing {
-    published: Census,
+    published: FilesStatus,
     published_at: Instant,
+    /// How long the next change of counts waits.
     delay: Duration,
     /// When the changes that are not published yet are due.
     due: Option<Instant>,
-    /// Until when the present relapse holds back the census.
+    /// Until when the present relapse holds back the status.
     held_until: Option<Instant>,
 }
 
 impl Pacing {
-    pub(crate) fn new(published: Census, now: Instant) -> Self {
+    pub(crate) fn new(published: FilesStatus, now: Instant) -> Self {
         Self { published, published_at: now, delay: FIRST_DELAY, due: None, held_until: None }
     }
 
@@ -40,65 +39,82 @@ impl Pacing {
         self.due.max(self.held_until)
     }
 
-    /// Whether to publish `census` now. If so, it counts as published.
-    pub(crate) fn should_publish(&mut self, census: &Census, now: Instant) -> bool {
-        self.held_until = self.is_relapse(census).then(|| self.held_until.unwrap_or(now + RELAPSE_GRACE));
-        if *census == self.published {
+    /// Whether to publish `status` now. If so, it counts as published.
+    pub(crate) fn should_publish(&mut self, status: &FilesStatus, now: Instant) -> bool {
+        // The grace counts from the start of a relapse.
+        if !self.is_relapse(status) {
+            self.held_until = None;
+        } else if self.held_until.is_none() {
+            self.held_until = Some(now + RELAPSE_GRACE);
+        }
+        if *status == self.published {
             self.due = None;
             return false;
         }
+
+        // After a quiet time, the backoff starts over.
         if now >= self.published_at + 2 * self.delay {
             self.delay = FIRST_DELAY;
         }
         let due = *self.due.get_or_insert(now + self.delay);
         let is_held = self.held_until.is_some_and(|until| now < until);
-        if is_held || now < due && !self.has_new_verdict(census) {
+        let can_wait = now < due && !self.has_new_verdict(status);
+        if is_held || can_wait {
             return false;
         }
-        self.delay = if self.has_new_content(census) { FIRST_DELAY } else { LONGEST_DELAY.min(2 * self.delay) };
-        self.published = census.clone();
+
+        // The backoff also starts over for a new version, whose first counts are of interest.
+        self.delay = if self.has_new_version(status) { FIRST_DELAY } else { LONGEST_DELAY.min(2 * self.delay) };
+        self.published = status.clone();
         self.published_at = now;
         self.due = None;
         self.held_until = None;
         true
     }
 
-    /// Whether an applied key is pending again, although no key has a new content or a new failure.
-    fn is_relapse(&self, census: &Census) -> bool {
-        let pairs = || census.files.iter().zip(&self.published.files);
-        let mut config_maps = census.config_maps.iter().zip(&self.published.config_maps);
-        !config_maps.any(|(now, before)| is_new_stage(now, before))
-            && pairs().all(|(now, before)| now.last_change == before.last_change)
-            && pairs().any(|(now, before)| before.state == FileState::Applied && now.state == FileState::Pending)
+    /// Whether an applied key is pending again, although there is no new version, failure or stage of a rollout.
+    fn is_relapse(&self, status: &FilesStatus) -> bool {
+        let files = || status.files.iter().zip(&self.published.files);
+        let mut config_maps = status.config_maps.iter().zip(&self.published.config_maps);
+        let has_new_stage = config_maps.any(|(now, before)| is_new_stage(now, before));
+        let has_new_change = files().any(|(now, before)| now.last_change != before.last_change);
+        let is_pending_again =
+            files().any(|(now, before)| before.state == FileState::Applied && now.state == FileState::Pending);
+        is_pending_again && !has_new_stage && !has_new_change
     }
 
-    /// A refusal that is withdrawn counts too, since it would fail the next pipeline.
-    fn has_new_verdict(&self, census: &Census) -> bool {
-        let mut decided = census.files.iter().filter(|file| file.state != FileState::Pending || file.unhealthy > 0);
+    /// Whether `status` has an unpublished verdict. The end of a refusal counts too, because a stale refusal would fail
+    /// the next pipeline.
+    fn has_new_verdict(&self, status: &FilesStatus) -> bool {
+        let mut decided = status.files.iter().filter(|file| file.state != FileState::Pending || file.unhealthy > 0);
         let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
-        self.has_new_config_map(census)
+        self.has_new_config_map(status)
             || decided.any(|file| !self.published.has_same_verdict(file))
-            || refused_before.any(|file| !census.has_same_verdict(file))
+            || refused_before.any(|file| !status.has_same_verdict(file))
     }
 
-    fn has_new_content(&self, census: &Census) -> bool {
-        let mut files = census.files.iter().zip(&self.published.files);
-        self.has_new_config_map(census) || files.any(|(now, before)| now.content != before.content)
+    fn has_new_version(&self, status: &FilesStatus) -> bool {
+        let mut files = status.files.iter().zip(&self.published.files);
+        self.has_new_config_map(status) || files.any(|(now, before)| now.content != before.content)
     }
 
-    fn has_new_config_map(&self, census: &Census) -> bool {
+    /// Whether a ConfigMap is newly written or has newly failed, or its rollout has reached a new stage.
+    fn has_new_config_map(&self, status: &FilesStatus) -> bool {
         let differ = |(now, before): (&ConfigMapStatus, &ConfigMapStatus)| {
             let is_decided = now.state != ConfigMapState::Pending;
             let is_new_write = now.state != before.state || now.resource_version != before.resource_version;
             (is_decided && is_new_write) || is_new_stage(now, before)
         };
-        census.config_maps.iter().zip(&self.published.config_maps).any(differ)
+        status.config_maps.iter().zip(&self.published.config_maps).any(differ)
     }
 }
 
-/// Whether a rollout has begun to observe a step, or has failed. What it waits for is published like a count.
+/// Whether a rollout has begun to observe a step, or has entered or left a rollback. A mere reason for waiting is
+/// delayed like a count.
 fn is_new_stage(now: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
-    let stage = |status: &ConfigMapStatus| status.trial().map(|it| (it.state, it.step, it.resource_version.clone()));
+    let stage = |status: &ConfigMapStatus| {
+        status.trial().map(|trial| (trial.state, trial.step, trial.resource_version.clone()))
+    };
     let was_rolled_back = before.trial_state() == Some(RolloutState::RolledBack);
     let is_verdict = now.trial_state().is_some_and(|state| state != RolloutState::Waiting);
     (is_verdict || was_rolled_back) && stage(now) != stage(before)
@@ -112,7 +128,7 @@ mod tests {
     use super::*;
     use crate::api::{FileChange, FileStatus};
 
-    fn census(content: &str, applied: i32, pods: i32) -> Census {
+    fn status(content: &str, applied: i32, pods: i32) -> FilesStatus {
         let change =
             FileChange { content: content.to_owned(), time: Time(Timestamp::UNIX_EPOCH), failures: Vec::new() };
         let file = FileStatus {
@@ -129,18 +145,18 @@ mod tests {
             behind: Vec::new(),
             warnings: Vec::new(),
         };
-        Census { config_maps: Vec::new(), files: vec![file] }
+        FilesStatus { config_maps: Vec::new(), files: vec![file] }
     }
 
-    /// The censuses that are published, if one is taken after each `interval`.
-    fn published(censuses: impl Iterator<Item = Census>, interval: Duration) -> Vec<Census> {
+    /// The statuses that are published, if one is taken after each `interval`.
+    fn published(statuses: impl Iterator<Item = FilesStatus>, interval: Duration) -> Vec<FilesStatus> {
         let mut now = Instant::now();
-        let mut pacing = Pacing::new(census("old", 1_000, 1_000), now);
+        let mut pacing = Pacing::new(status("old", 1_000, 1_000), now);
         let mut published = Vec::new();
-        for census in censuses {
+        for status in statuses {
             now += interval;
-            if pacing.should_publish(&census, now) {
-                published.push(census);
+            if pacing.should_publish(&status, now) {
+                published.push(status);
             }
         }
         published
@@ -148,29 +164,29 @@ mod tests {
 
     #[test]
     fn a_thousand_pods_cause_a_few_writes_and_the_last_one_at_once() {
-        let reports = (0..=1_000).map(|applied| census("new", applied, 1_000));
+        let reports = (0..=1_000).map(|applied| status("new", applied, 1_000));
         let written = published(reports, Duration::from_millis(20));
         assert!(written.len() <= 5, "{written:?}");
-        assert_eq!(written.last(), Some(&census("new", 1_000, 1_000)));
+        assert_eq!(written.last(), Some(&status("new", 1_000, 1_000)));
     }
 
     #[test]
     fn nothing_is_written_while_nothing_changes() {
-        let unchanged = std::iter::repeat_n(census("old", 1_000, 1_000), 100);
+        let unchanged = std::iter::repeat_n(status("old", 1_000, 1_000), 100);
         assert_eq!(published(unchanged, Duration::from_secs(20)), []);
     }
 
     #[test]
     fn a_withdrawn_refusal_and_a_first_pod_are_written_at_once() {
-        let mut refused = census("old", 0, 1);
+        let mut refused = status("old", 0, 1);
         refused.files[0].state = FileState::Refused;
-        let changes = [refused, census("old", 0, 1), census("old", 0, 0), census("old", 1, 1)];
+        let changes = [refused, status("old", 0, 1), status("old", 0, 0), status("old", 1, 1)];
         assert_eq!(published(changes.clone().into_iter(), Duration::ZERO), changes);
     }
 
     #[test]
     fn pods_that_come_and_go_cause_few_writes() {
-        let restarts = (0..1_000).flat_map(|_| [census("old", 1_000, 1_001), census("old", 1_001, 1_001)]);
+        let restarts = (0..1_000).flat_map(|_| [status("old", 1_000, 1_001), status("old", 1_001, 1_001)]);
         let written = published(restarts, Duration::from_millis(50));
         assert!((1..=12).contains(&written.len()), "{}", written.len());
     }
@@ -180,9 +196,9 @@ mod tests {
         let written = |version: &str, content, applied| {
             let stored =
                 serde_json::json!([{ "name": "a", "target": "conf", "state": "Written", "resourceVersion": version }]);
-            Census { config_maps: serde_json::from_value(stored).unwrap(), ..census(content, applied, 2) }
+            FilesStatus { config_maps: serde_json::from_value(stored).unwrap(), ..status(content, applied, 2) }
         };
-        // The applied pods in each second, and those of the censuses that are published.
+        // The applied pods in each second, and those of the statuses that are published.
         for (case, version, content, counts, expected) in [
             ("a renewal, or a new leader", "1", "old", vec![0, 1, 1, 2, 0, 2], vec![]),
             ("a new annotation", "2", "old", vec![0, 1, 2], vec![2]),

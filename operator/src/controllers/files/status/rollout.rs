@@ -1,62 +1,80 @@
 //! Adds a rollout to the status of its ConfigMap. Performs no I/O.
 //!
-//! A version of the ConfigMap counts as written only once it is stable and the key has it. So pipelines that know nothing of
-//! rollouts wait for their end.
+//! A pipeline may know nothing of rollouts, and only wait until its ConfigMap is `Written`. It must not go on while
+//! only the canaries have the new version. So a version counts as written only once it is stable and the key has it.
 
-use overlay_files::rollout::{Decision, Progress};
+use overlay_files::rollout::{Decision, Outcome};
 use overlay_files::short_name;
 
 use crate::api::{ConfigMapState, ConfigMapStatus, Rollout, RolloutState, RolloutStatus};
 use crate::controllers::files::observed::ObservedRollout;
 
-/// `of_copy` says how the writing of the stable copy to the key goes.
-pub(crate) fn with_rollout(
+/// Returns the status of a ConfigMap with a rollout.
+///
+/// The key is written from the *stable copy*, the operator's ConfigMap with the stable version. `of_copy` is the status
+/// of that write, so its `resource_version` is the stamp of the copy's state.
+pub(super) fn with_rollout(
     of_copy: ConfigMapStatus,
     settings: &Rollout,
-    news: Option<&ObservedRollout>,
+    observed: Option<&ObservedRollout>,
     previous: Option<&ConfigMapStatus>,
 ) -> ConfigMapStatus {
-    let news = news.cloned().unwrap_or_default();
-    let rollout = match &news.decision {
-        Some(decision) => decided(decision, &news, settings),
+    let observed = observed.cloned().unwrap_or_default();
+    let rollout = match &observed.decision {
+        Some(decision) => decided(decision, &observed, settings),
         None => undecided(previous.and_then(|previous| previous.rollout.clone()), settings),
     };
-    let has_key = news.decision.is_some_and(|decision| of_copy.resource_version == Some(decision.state.stamp()));
-    let (state, message) = match (news.failure, rollout.state) {
-        (Some(failure), _) => (ConfigMapState::Failed, Some(failure)),
-        (None, RolloutState::RolledBack) => (ConfigMapState::Failed, rollout.message.clone()),
-        _ if of_copy.state == ConfigMapState::Failed => (of_copy.state, of_copy.message),
-        _ if rollout.candidate.is_some() => (ConfigMapState::Pending, rollout.message.clone()),
-        _ if has_key || of_copy.state == ConfigMapState::Pending => (of_copy.state, of_copy.message),
-        _ => (ConfigMapState::Pending, Some("it has only just become stable".to_owned())),
+
+    // Failures come first, then a running rollout, and then the write of the stable version.
+    let key_has_stable =
+        observed.decision.is_some_and(|decision| of_copy.resource_version == Some(decision.state.stamp()));
+    let (state, message) = if let Some(failure) = observed.failure {
+        (ConfigMapState::Failed, Some(failure))
+    } else if rollout.state == RolloutState::RolledBack {
+        (ConfigMapState::Failed, rollout.message.clone())
+    } else if of_copy.state == ConfigMapState::Failed {
+        (ConfigMapState::Failed, of_copy.message)
+    } else if rollout.candidate.is_some() {
+        (ConfigMapState::Pending, rollout.message.clone())
+    } else if key_has_stable || of_copy.state == ConfigMapState::Pending {
+        (of_copy.state, of_copy.message)
+    } else {
+        (ConfigMapState::Pending, Some("it has only just become stable".to_owned()))
     };
+    // The status names the last version of the user's ConfigMap that counted as written.
     let resource_version = match state {
-        ConfigMapState::Written => news.resource_version,
+        ConfigMapState::Written => observed.resource_version,
         _ => previous.and_then(|previous| previous.resource_version.clone()),
     };
     ConfigMapStatus { state, message, resource_version, rollout: Some(rollout), ..of_copy }
 }
 
-fn decided(Decision { state, progress, .. }: &Decision, news: &ObservedRollout, settings: &Rollout) -> RolloutStatus {
-    let candidate = state.candidate().map(short_name).unwrap_or_default();
+/// The status of a rollout after this decision.
+fn decided(
+    Decision { state, outcome, .. }: &Decision,
+    observed: &ObservedRollout,
+    settings: &Rollout,
+) -> RolloutStatus {
+    let new_version = state.new_version().map(short_name).unwrap_or_default();
+    // The last step, in which all pods get the version, is not listed in the policy.
     let step = format!("step {} of {}", state.step().unwrap_or_default(), settings.policy().steps.len() + 1);
     let mut observe_seconds = None;
-    let (phase, message) = match progress {
-        Progress::Stable => (RolloutState::Stable, news.warning.map(str::to_owned)),
-        Progress::Waiting(reason) => (RolloutState::Waiting, Some(format!("{step}: {candidate} waits: {reason}"))),
-        Progress::Observing { summary, time } => {
+    let (phase, message) = match outcome {
+        Outcome::Stable => (RolloutState::Stable, observed.warning.map(str::to_owned)),
+        Outcome::Waiting(reason) => (RolloutState::Waiting, Some(format!("{step}: {new_version} waits: {reason}"))),
+        Outcome::Observing { summary, time } => {
             observe_seconds = u32::try_from(time.as_secs()).ok();
             (RolloutState::Observing, Some(format!("{step}: {summary}")))
         }
-        Progress::RolledBack(reason) => {
-            (RolloutState::RolledBack, Some(format!("{candidate} was rolled back: {reason}")))
+        Outcome::RolledBack(reason) => {
+            (RolloutState::RolledBack, Some(format!("{new_version} was rolled back: {reason}")))
         }
     };
     RolloutStatus {
         state: phase,
-        resource_version: news.resource_version.clone(),
+        resource_version: observed.resource_version.clone(),
         stable: Some(state.stable().to_string()),
-        candidate: state.candidate().map(|content| content.to_string()),
+        candidate: state.new_version().map(|content| content.to_string()),
         step: state.step().and_then(|step| u32::try_from(step).ok()),
         observe_seconds,
         message,
@@ -64,7 +82,8 @@ fn decided(Decision { state, progress, .. }: &Decision, news: &ObservedRollout, 
     }
 }
 
-/// A failure and the name of the stable content stay in the status until the director knows better.
+/// The status of a rollout without a decision. It keeps a rollback and the stable version, which are needed to restore
+/// a lost stable copy.
 fn undecided(previous: Option<RolloutStatus>, settings: &Rollout) -> RolloutStatus {
     let settings = settings.clone();
     match previous {

@@ -1,4 +1,7 @@
-//! Collects the warnings about one followed key. Performs no I/O.
+//! Collects the warnings about one key that pods follow, such as a mount that gets no updates. Performs no I/O.
+//!
+//! A hundred replicas have the same warning, and their names keep changing. So each warning appears once, and names a
+//! workload. Pods that come and go then cause no writes of the status.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +14,22 @@ use crate::controllers::problem::quote;
 const MAX_WARNINGS: usize = 5;
 const SINGLE_REPLICA: &str = "has one replica, which is its own canary, so a harmful change reaches all of it: run two";
 
-/// They name workloads, so that pods which come and go cause no writes.
-pub(crate) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Vec<String> {
+/// Returns at most [`MAX_WARNINGS`] warnings.
+pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Vec<String> {
+    // Maps each warning to the first workload that has it. A pod without a controller stands for itself.
     let mut owners: BTreeMap<&str, &str> = BTreeMap::new();
     for (name, pod) in observed.pods.values().flatten().filter(|(_, pod)| !pod.has_failed) {
         let owner = if pod.revision.workload.is_empty() { name } else { &pod.revision.workload };
-        for warning in pod.uses.get(key).iter().flat_map(|found| &found.warnings) {
+        for warning in pod.uses.get(key).iter().flat_map(|volume| &volume.warnings) {
             owners.entry(warning).or_insert(owner);
         }
     }
     let mut warnings = Vec::new();
-    if let Some(failure) = observed.rollouts.get(key).and_then(|news| news.list_failure.as_ref()) {
+    if let Some(failure) = observed.rollouts.get(key).and_then(|rollout| rollout.list_failure.as_ref()) {
         warnings.push(format!("pods of new templates may start with the stable version, since {failure}"));
     }
     warnings.extend(owners.iter().map(|(warning, owner)| format!("{owner} {warning}")));
-    if plan.candidate_key(key).is_some() {
+    if plan.has_rollout(key) {
         warnings.extend(single_replica(key, observed).map(|workload| format!("{workload} {SINGLE_REPLICA}")));
     }
     warnings.iter().take(MAX_WARNINGS).map(|warning| quote(warning)).collect()
@@ -33,14 +37,20 @@ pub(crate) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> V
 
 /// The name of a Deployment or StatefulSet that has only one pod with this key.
 fn single_replica<'a>(key: &TopicFilter, observed: &'a Observed) -> Option<&'a str> {
-    let mut replicas = BTreeMap::<_, usize>::new();
-    for (application, pods) in &observed.pods {
-        for pod in pods.values().filter(|pod| !pod.has_failed && pod.uses.get(key).is_some_and(|it| !it.is_unmounted)) {
-            *replicas.entry((application, pod.revision.kind.as_str(), pod.revision.workload.as_str())).or_default() +=
-                1;
+    for pods in observed.pods.values() {
+        let mut replicas = BTreeMap::<_, usize>::new();
+        for pod in pods.values().filter(|pod| !pod.has_failed) {
+            let kind = pod.revision.kind.as_str();
+            let mounts_key = pod.uses.get(key).is_some_and(|volume| !volume.is_unmounted);
+            if mounts_key && matches!(kind, "ReplicaSet" | "StatefulSet") {
+                *replicas.entry((kind, pod.revision.workload.as_str())).or_default() += 1;
+            }
+        }
+        for ((_kind, workload), count) in replicas {
+            if count == 1 {
+                return Some(workload);
+            }
         }
     }
-    let single =
-        replicas.into_iter().find(|((_, kind, _), pods)| *pods == 1 && ["ReplicaSet", "StatefulSet"].contains(kind));
-    single.map(|((_, _, workload), _)| workload)
+    None
 }

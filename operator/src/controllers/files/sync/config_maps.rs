@@ -1,4 +1,7 @@
-//! Gives links access to ConfigMaps, and bounds the contents that they hold at once.
+//! Reads and writes whole ConfigMaps, and bounds the memory that their data takes.
+//!
+//! A ConfigMap can have 1 MiB. A new leader that read 200 of them at once would need several hundred MiB. So each
+//! request to the API server needs a permit, and each upload to daemons reserves its bytes.
 //!
 //! Requests and uploads have separate quotas, so that a rollout can be saved while uploads wait for daemons.
 
@@ -6,35 +9,42 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
+use kube::api::{Patch, PatchParams, PostParams};
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::quota::{Permit, Quota};
-use super::watches::{Versions, Watches};
+use super::watches::{ConfigMapChanges, Watches};
+use crate::build::labels;
+use crate::k8s::kind::ObjectKind;
+use crate::telemetry::metrics::{Metrics, WriteKind};
 
 /// Concurrent requests for whole ConfigMaps. Each takes several times the size of its content.
 const MAX_REQUESTS: usize = 6;
 const MAX_REQUESTS_OF_MESH: usize = 2;
-/// The contents that are on their way to daemons.
+/// The bytes that may be on their way to daemons at once.
 const MAX_UPLOAD_BYTES: usize = 12 << 20;
 const MAX_UPLOAD_BYTES_OF_MESH: usize = 2 << 20;
 /// Kubernetes' limit for the content of a ConfigMap.
 const MAX_CONTENT_BYTES: u32 = 1 << 20;
 
-/// The watches, connections and quotas that all links share.
+/// The watches, connections and quotas that all meshes share.
 pub(crate) struct ConfigMapPool {
     watches: Arc<Watches>,
     content_client: kube::Client,
+    metrics: Arc<Metrics>,
     requests: Arc<Semaphore>,
     upload_bytes: Arc<Semaphore>,
 }
 
 impl ConfigMapPool {
-    /// `content_client` must have its own connections. A connection keeps the buffer of its largest response, so only a few
-    /// should ever carry contents.
-    pub(crate) fn new(cluster: kube::Client, content_client: kube::Client) -> Self {
+    /// `content_client` must have its own connections. A connection keeps the buffer of its largest response, so only a
+    /// few connections should ever carry whole ConfigMaps.
+    pub(crate) fn new(cluster: kube::Client, content_client: kube::Client, metrics: Arc<Metrics>) -> Self {
         Self {
             watches: Arc::new(Watches::new(cluster)),
             content_client,
+            metrics,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
             upload_bytes: Arc::new(Semaphore::new(MAX_UPLOAD_BYTES)),
         }
@@ -45,33 +55,49 @@ impl ConfigMapPool {
             namespace: namespace.to_owned(),
             watches: Arc::clone(&self.watches),
             api: Api::namespaced(self.content_client.clone(), namespace),
+            metrics: Arc::clone(&self.metrics),
             requests: Quota::new(MAX_REQUESTS_OF_MESH, &self.requests),
             upload_bytes: Quota::new(MAX_UPLOAD_BYTES_OF_MESH, &self.upload_bytes),
         }
     }
 }
 
-/// The access of one link to the ConfigMaps of its namespace.
+/// The access of one mesh to the ConfigMaps of its namespace.
 pub(crate) struct ConfigMaps {
     namespace: String,
     watches: Arc<Watches>,
     api: Api<ConfigMap>,
+    metrics: Arc<Metrics>,
     requests: Quota,
     upload_bytes: Quota,
 }
 
 impl ConfigMaps {
-    pub(crate) fn versions(&self, name: &str) -> Versions {
+    pub(crate) fn subscribe(&self, name: &str) -> ConfigMapChanges {
         self.watches.subscribe(&self.namespace, name)
     }
 
-    /// Reads and writes whole ConfigMaps. Use it only with a [`Self::permit`].
-    pub(crate) fn api(&self) -> &Api<ConfigMap> {
-        &self.api
+    /// Reads a ConfigMap, or None if it does not exist. The caller holds a [`Self::permit`].
+    pub(crate) async fn get(&self, name: &str) -> kube::Result<Option<ConfigMap>> {
+        self.api.get_opt(name).await
     }
 
-    /// Waits for a turn to use [`Self::api`]. Keep the permit until the contents are dropped. Meanwhile, don't wait for the
-    /// mesh, which may be unreachable, or for another permit, which can deadlock.
+    /// Creates a ConfigMap, and counts the write. The caller holds a [`Self::permit`].
+    pub(crate) async fn create(&self, config_map: &ConfigMap) -> kube::Result<ConfigMap> {
+        let params = PostParams { field_manager: Some(labels::OPERATOR.to_owned()), ..PostParams::default() };
+        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
+        self.api.create(&params, config_map).await
+    }
+
+    /// Sends a merge patch, and counts the write. The caller holds a [`Self::permit`].
+    pub(crate) async fn patch(&self, name: &str, patch: Value) -> kube::Result<ConfigMap> {
+        let params = PatchParams { field_manager: Some(labels::OPERATOR.to_owned()), ..PatchParams::default() };
+        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
+        self.api.patch(name, &params, &Patch::Merge(patch)).await
+    }
+
+    /// Waits for a turn to send requests. Keep the permit until the ConfigMap's data is dropped. Meanwhile, don't wait
+    /// for the mesh, which may be unreachable, or for another permit, which can deadlock.
     pub(crate) async fn permit(&self) -> Permit<'_> {
         self.requests.acquire(1).await
     }

@@ -1,11 +1,14 @@
-//! A limit for the whole operator, of which each mesh may use only a share. So one slow mesh does not block the others.
+//! A limit for the whole operator, of which each mesh may use only a share.
+//!
+//! With a single semaphore, one slow mesh could hold all permits and block the other meshes. With a total of 6 and a
+//! share of 2, for example, it leaves 4 to the others.
 
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The share of one mesh. While it or the total is used up, callers wait in the order of their arrival.
-pub(crate) struct Quota {
+/// The share of one mesh. While the share or the total is used up, callers wait in the order of their arrival.
+pub(super) struct Quota {
     share: Semaphore,
     total: Arc<Semaphore>,
 }
@@ -15,12 +18,12 @@ pub(crate) struct Quota {
 pub(crate) struct Permit<'a>(Vec<SemaphorePermit<'a>>);
 
 impl Quota {
-    pub(crate) fn new(share: usize, total: &Arc<Semaphore>) -> Self {
+    pub(super) fn new(share: usize, total: &Arc<Semaphore>) -> Self {
         Self { share: Semaphore::new(share), total: Arc::clone(total) }
     }
 
     /// Waits for `units`, which must not exceed the share. Cancel safe.
-    pub(crate) async fn acquire(&self, units: u32) -> Permit<'_> {
+    pub(super) async fn acquire(&self, units: u32) -> Permit<'_> {
         // The share comes first, so that one mesh can't fill the queue for the total. Neither semaphore is ever closed.
         let of_share = self.share.acquire_many(units).await;
         let of_total = self.total.acquire_many(units).await;
@@ -30,7 +33,7 @@ impl Quota {
 
 impl Permit<'_> {
     /// Returns all but `units` to the quota.
-    pub(crate) fn shrink_to(&mut self, units: usize) {
+    pub(super) fn shrink_to(&mut self, units: usize) {
         for permit in &mut self.0 {
             drop(permit.split(permit.num_permits().saturating_sub(units)));
         }

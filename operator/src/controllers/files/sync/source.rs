@@ -1,13 +1,20 @@
-//! Keeps the mesh equal to one ConfigMap, with the code of `value sync --watch`.
+//! Keeps a key or prefix of the mesh equal to one ConfigMap.
+//!
+//! The loop that uploads, retries and repairs is [`Source`], which `value sync --watch` uses too. This module gives it
+//! a ConfigMap as its [`Input`], and records the results for the status.
+//!
+//! With a rollout, the ConfigMap is the *stable copy*, in which the operator keeps the stable version. Everything in
+//! that copy reaches all pods, and somebody could edit it or overwrite it with an old export. So a copy is written only
+//! if its files match its saved state, and the rollout's director confirms that version.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::time::Duration;
 
 use futures::FutureExt;
 use kube::core::ObjectMeta;
 use overlay_client::{ObjectName, TopicFilter, Values, Version};
-use overlay_files::source::{Original, Snapshot, Source, SyncError};
+use overlay_files::rollout::State;
+use overlay_files::source::{Input, Snapshot, Source, SyncError};
 use overlay_files::{Log, Notice};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -15,21 +22,19 @@ use tokio::time::{sleep, timeout};
 use super::config_maps::ConfigMaps;
 use super::quota::Permit;
 use super::stable_copy::state_of;
-use super::watches::Versions;
+use super::watches::ConfigMapChanges;
 use crate::controllers::files::observed::{Observed, Written};
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
+use crate::controllers::files::timing::{ACCEPTANCE_TIMEOUT, REFUSED_PAUSE};
 use crate::controllers::problem::{describe, quote};
 use crate::k8s::config_map;
 use crate::log_target;
 
-/// The pause after the mesh has refused the operator. Daemons admit it only once they have their new configuration.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// A source may hear of a new stable version before the director has got the answer to its own write.
-const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The status message for a ConfigMap that does not exist.
 pub(crate) const MISSING: &str =
     "it does not exist, so the mesh keeps what it has: create it, or remove it from spec.values.configMaps";
 
-/// A ConfigMap, and the key or prefix that has its content.
+/// A ConfigMap, and the key or prefix to which it is written.
 pub(crate) struct Feed {
     pub(crate) name: String,
     pub(crate) target: TopicFilter,
@@ -37,61 +42,59 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// With a rollout, the key is written from the stable copy. So it never has a content that is not saved.
+    /// The feed of the key that pods follow. With a rollout, it reads the stable copy, so that the key never has a
+    /// version that is not saved.
     pub(crate) fn of_key(plan: &Plan, config_map: &PlannedConfigMap) -> Self {
         let is_stable_copy = config_map.rollout.is_some();
         let name = if is_stable_copy { plan.stable_copy(config_map) } else { config_map.name.clone() };
         Self { name, target: config_map.target.clone(), is_stable_copy }
     }
 
-    pub(crate) fn of_candidate(plan: &Plan, config_map: &PlannedConfigMap) -> Option<Self> {
-        let key = plan.candidate_key(&config_map.target)?;
+    /// The feed from the user's ConfigMap to the key that canaries read. None without a rollout.
+    pub(crate) fn of_new_version(plan: &Plan, config_map: &PlannedConfigMap) -> Option<Self> {
+        let key = plan.new_version_key(&config_map.target)?;
         Some(Self { name: config_map.name.clone(), target: (&key).into(), is_stable_copy: false })
     }
 
-    /// What changes when the key is to be written again. A stable copy also changes with each step.
-    pub(crate) fn version(&self, metadata: &ObjectMeta) -> Option<String> {
-        if self.is_stable_copy { Some(state_of(metadata).ok()??.stamp()) } else { metadata.resource_version.clone() }
+    /// Returns a *stamp*: a text that changes whenever the key must be written again.
+    pub(super) fn stamp(&self, metadata: &ObjectMeta) -> Option<String> {
+        if !self.is_stable_copy {
+            return metadata.resource_version.clone();
+        }
+        // The `resourceVersion` of a stable copy also changes with each step of a rollout, while its files stay.
+        let state = state_of(metadata).ok().flatten()?;
+        Some(state.stamp())
     }
 }
 
-/// Writes the ConfigMap whenever that is needed, and notes each result in `observed`.
+/// Writes the ConfigMap whenever that is needed, and records each result in `observed`.
 pub(crate) async fn keep_written(
     config_maps: &ConfigMaps,
     plan: &Plan,
-    config_map: Feed,
+    feed: Feed,
     values: Values,
     observed: &watch::Sender<Observed>,
 ) -> Infallible {
-    let config_map = &config_map;
-    if config_map.is_stable_copy {
-        let exists =
-            |observed: &Observed| observed.rollouts.get(&config_map.target).is_some_and(|it| it.decision.is_some());
-        // The sender outlives this future.
-        observed.subscribe().wait_for(exists).await.ok();
+    if feed.is_stable_copy {
+        // The copy may not exist before the director's first decision. The sender outlives this future.
+        observed.subscribe().wait_for(|observed| observed.rollout_state(&feed.target).is_some()).await.ok();
     }
-    let source =
-        Source { values, keys: config_map.target.clone(), ttl: None, log: log(plan, config_map, observed.clone()) };
-    let mut original = ConfigMapOriginal {
-        config_maps,
-        versions: config_maps.versions(&config_map.name),
-        config_map,
-        observed,
-        last_read: None,
-        upload: None,
-    };
+    let source = Source { values, keys: feed.target.clone(), ttl: None, log: log(plan, &feed, observed.clone()) };
+    let changes = config_maps.subscribe(&feed.name);
+    let mut input = ConfigMapInput { config_maps, changes, feed: &feed, observed, last_read: None, upload: None };
     loop {
-        let Err(error) = source.keep_synced(&mut original).await;
-        original.handle_result(Err(&error));
+        let Err(error) = source.keep_synced(&mut input).await;
+        input.handle_result(Err(&error));
         sleep(REFUSED_PAUSE).await;
     }
 }
 
-fn log(plan: &Plan, config_map: &Feed, observed: watch::Sender<Observed>) -> Log {
+/// Passes the notices of a [`Source`] on to the operator's log, and its doubts about the mesh to `observed`.
+fn log(plan: &Plan, feed: &Feed, observed: watch::Sender<Observed>) -> Log {
     let namespace = plan.namespace().to_owned();
     let name = plan.node.name.clone();
-    let target = config_map.target.clone();
-    let config_map = config_map.name.clone();
+    let target = feed.target.clone();
+    let config_map = feed.name.clone();
     Log::new(move |notice| match notice {
         Notice::Info(text) => tracing::info!(target: log_target::FILES_SOURCE, namespace, name, config_map, "{text}"),
         Notice::Warning(text) => {
@@ -100,74 +103,81 @@ fn log(plan: &Plan, config_map: &Feed, observed: watch::Sender<Observed>) -> Log
         Notice::Doubt(doubt) => {
             observed.send_modify(|observed| observed.sources.entry(target.clone()).or_default().doubt = doubt);
         }
-        Notice::Progress { .. } => {}
+        Notice::Uploaded { .. } => {}
     })
 }
 
-struct ConfigMapOriginal<'a> {
+struct ConfigMapInput<'a> {
     config_maps: &'a ConfigMaps,
-    versions: Versions,
-    config_map: &'a Feed,
+    changes: ConfigMapChanges,
+    feed: &'a Feed,
     observed: &'a watch::Sender<Observed>,
-    /// What the present attempt writes. None if the ConfigMap could not be read.
+    /// The version that the present attempt writes. None if the ConfigMap could not be read.
     last_read: Option<Written>,
-    /// Covers the content of the present attempt.
+    /// The reserved memory for the files of the present attempt.
     upload: Option<Permit<'a>>,
 }
 
-impl ConfigMapOriginal<'_> {
-    /// Whether the director has this stable version too. An old export of the copy is consistent in itself.
+impl ConfigMapInput<'_> {
+    /// Waits for the director to confirm this stable version. An old export of the copy is consistent in itself, so
+    /// only the director can tell that it is outdated.
     async fn is_accepted(&self, stable: Option<ObjectName>) -> bool {
-        let key = &self.config_map.target;
-        let decided = |observed: &Observed| Some(observed.rollouts.get(key)?.decision.as_ref()?.state.stable());
+        let key = &self.feed.target;
+        let agrees = |observed: &Observed| observed.rollout_state(key).map(State::stable) == stable;
         let mut observed = self.observed.subscribe();
-        timeout(ACCEPTANCE_TIMEOUT, observed.wait_for(|observed| decided(observed) == stable).map(drop)).await.is_ok()
+        timeout(ACCEPTANCE_TIMEOUT, observed.wait_for(agrees).map(drop)).await.is_ok()
     }
 
-    /// The versions that the surveys show for the keys of this ConfigMap.
+    /// The versions that the operator has last read from the mesh for the keys of this ConfigMap.
     fn surveyed_versions(&self) -> BTreeMap<TopicFilter, Version> {
         let observed = self.observed.borrow();
-        let own = observed.keys.iter().filter(|(key, _)| self.config_map.target.covers(key));
+        let own = observed.keys.iter().filter(|(key, _)| self.feed.target.covers(key));
         own.filter_map(|(key, status)| Some((key.clone(), status.version?))).collect()
     }
 }
 
-impl Original for ConfigMapOriginal<'_> {
+impl Input for ConfigMapInput<'_> {
     const OWNS_ITS_KEY: bool = true;
 
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         self.last_read = None;
         self.upload = None;
+
+        // The size is unknown before the response, so reserve the maximum and give back the rest afterwards.
         let mut upload = self.config_maps.reserve_upload().await;
         let permit = self.config_maps.permit().await;
-        let found = self.config_maps.api().get_opt(&self.config_map.name).await;
+        let found = self.config_maps.get(&self.feed.name).await;
         let found = found.map_err(|error| SyncError::Invalid(format!("it cannot be read: {}", describe(&error))))?;
         let found = found.ok_or_else(|| SyncError::Invalid(MISSING.to_owned()))?;
-        let resource_version = self.config_map.version(&found.metadata).unwrap_or_default();
+        let stamp = self.feed.stamp(&found.metadata).unwrap_or_default();
         let stable = state_of(&found.metadata).ok().flatten().map(|state| state.stable());
         let is_immutable = found.immutable == Some(true);
         let files = config_map::files(found);
         drop(permit);
         upload.shrink_to(files.iter().map(|(name, bytes)| name.len() + bytes.len()).sum());
-        if self.config_map.is_stable_copy && stable != Some(config_map::content(&files)?) {
+
+        // A wrong stable copy would reach all pods without a rollout.
+        if self.feed.is_stable_copy && stable != Some(config_map::content(&files)?) {
             return Err(SyncError::Invalid("somebody has edited its stable copy, which is being restored".to_owned()));
         }
-        if self.config_map.is_stable_copy && !self.is_accepted(stable).await {
+        if self.feed.is_stable_copy && !self.is_accepted(stable).await {
             return Err(SyncError::Invalid("the operator has not verified its stable copy yet".to_owned()));
         }
+
+        // Under a prefix, each file is a value with its own hash. The hash for a single key comes with the result.
         let mut contents = BTreeMap::new();
-        if let Some(prefix) = self.config_map.target.prefix() {
+        if let Some(prefix) = self.feed.target.prefix() {
             contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
         }
-        self.last_read = Some(Written { resource_version, is_immutable, contents, replaced: self.surveyed_versions() });
+        self.last_read = Some(Written { stamp, is_immutable, contents, replaced: self.surveyed_versions() });
         self.upload = Some(upload);
         Snapshot::of_files(files)
     }
 
     async fn changed(&mut self) {
         loop {
-            let version = self.versions.next().await.and_then(|metadata| self.config_map.version(&metadata));
-            if version.as_ref() != self.last_read.as_ref().map(|read| &read.resource_version) {
+            let stamp = self.changes.next().await.and_then(|metadata| self.feed.stamp(&metadata));
+            if stamp.as_ref() != self.last_read.as_ref().map(|read| &read.stamp) {
                 return;
             }
         }
@@ -175,13 +185,15 @@ impl Original for ConfigMapOriginal<'_> {
 
     fn handle_result(&mut self, result: Result<Option<ObjectName>, &SyncError>) {
         self.upload = None;
-        let target = &self.config_map.target;
+        let target = &self.feed.target;
         self.observed.send_modify(|observed| {
             let state = observed.sources.entry(target.clone()).or_default();
             match result {
-                Ok(folder) => {
+                Ok(folder_hash) => {
                     let mut written = self.last_read.clone().unwrap_or_default();
-                    written.contents.extend(folder.map(|content| (target.to_string(), content)));
+                    if let Some(hash) = folder_hash {
+                        written.contents.insert(target.to_string(), hash);
+                    }
                     state.written = Some(written);
                     state.failure = None;
                 }

@@ -8,8 +8,14 @@ use overlay_files::rollout::State;
 /// The annotation with the [`State`].
 pub(crate) const STATE: &str = "overlay.rustyonions.io/rollout";
 
-/// The state in the metadata of a copy. None if it is missing or damaged.
-pub(crate) fn state_of(metadata: &ObjectMeta) -> Result<Option<State>, String> {
+/// A later operator has written the state in a format that this operator does not know.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct LaterFormat(String);
+
+/// Decodes the state in the metadata of a stable copy. None if the annotation is missing or damaged.
+pub(crate) fn state_of(metadata: &ObjectMeta) -> Result<Option<State>, LaterFormat> {
     let annotation = metadata.annotations.as_ref().and_then(|annotations| annotations.get(STATE));
-    annotation.map_or(Ok(None), |text| State::decode(text))
+    let Some(text) = annotation else { return Ok(None) };
+    State::decode(text).map_err(LaterFormat)
 }

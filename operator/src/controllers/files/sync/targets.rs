@@ -1,10 +1,14 @@
-//! Writes the target of one ConfigMap: after its key, for followers that have just connected, and every 20 s.
+//! Writes the *target* of one ConfigMap: the value that tells the followers in pods which version to have.
 //!
-//! Each write first asks the API server. Whatever goes wrong causes silence, in which pods come to follow the kubelet.
+//! A follower can get a ConfigMap from the mesh and from the kubelet, and cannot tell which is newer. For example, if
+//! the user edits the ConfigMap while no operator runs, the key is stale. So the operator confirms the key with a
+//! target: after each change, when a follower connects, and every 20 s.
+//!
+//! Each write first checks with the API server that the key is current. On any error, no target is written. The
+//! previous target then lapses, and the followers fall back to the kubelet's volume.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -18,13 +22,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::source::Feed;
 use super::stable_copy::state_of;
 use crate::controllers::files::observed::Observed;
+use crate::controllers::files::timing::{SHORTEST_RENEWAL, TARGET_BATCH_TIME, WARN_AFTER_FAILURES};
 use crate::log_target;
-
-/// Followers that connect, and failures, cause at most one write in this time.
-const SHORTEST_RENEWAL: Duration = Duration::from_secs(1);
-/// Each look goes through all reports, so changes within this time are handled together.
-const BATCH_TIME: Duration = Duration::from_millis(20);
-const WARN_AFTER_FAILURES: u64 = 10;
 
 #[derive(Debug, thiserror::Error)]
 enum TargetError {
@@ -36,23 +35,27 @@ enum TargetError {
     Outdated,
 }
 
-/// What a target would say now.
+/// The inputs of a target. When they change, a new target is written at once.
 #[derive(Debug, PartialEq, Eq)]
 struct Draft {
+    /// The hash of the files that the key has.
     content: ObjectName,
-    /// The version of the ConfigMap from which the key has it.
-    version: String,
+    /// The [`Feed::stamp`] of the ConfigMap from which the key was written.
+    stamp: String,
     is_immutable: bool,
     rollout: Option<State>,
-    /// The version of the user's ConfigMap that the rollout is about.
+    /// The `resourceVersion` of the user's ConfigMap at the rollout's last decision.
     decided_version: Option<String>,
 }
 
+/// Keeps the target of one ConfigMap in force.
 pub(crate) struct TargetWriter {
     pub(crate) api: Api<ConfigMap>,
     /// The name of the user's ConfigMap.
     pub(crate) config_map: String,
+    /// The feed whose key the target confirms.
     pub(crate) feed: Feed,
+    /// The key of the target itself.
     pub(crate) key: Topic,
     pub(crate) values: Values,
 }
@@ -62,15 +65,16 @@ impl TargetWriter {
         let mut last_draft = None;
         let mut written_at = Instant::now();
         let mut interval = RENEWAL_INTERVAL;
-        let mut greeted = BTreeSet::new();
+        let mut waiting_before = BTreeSet::new();
         let mut failures = 0_u64;
         loop {
             let draft = self.draft(&observed.borrow_and_update());
-            let awaiting = awaiting(&observed.borrow(), &self.feed.target);
-            if !awaiting.is_subset(&greeted) {
+            // A follower that has just connected should not wait for the regular renewal.
+            let waiting = waiting_followers(&observed.borrow(), &self.feed.target);
+            if !waiting.is_subset(&waiting_before) {
                 interval = SHORTEST_RENEWAL;
             }
-            greeted = awaiting;
+            waiting_before = waiting;
             if draft != last_draft || written_at.elapsed() >= interval {
                 let result = self.write(draft.as_ref()).await;
                 failures = if result.is_ok() { 0 } else { failures + 1 };
@@ -83,45 +87,48 @@ impl TargetWriter {
                 written_at = Instant::now();
                 last_draft = draft;
             }
-            sleep(BATCH_TIME).await;
+            sleep(TARGET_BATCH_TIME).await;
             timeout_at(written_at + interval, observed.changed()).await.ok();
         }
     }
 
-    /// None if no follower needs a target, or if the operator can't vouch for one.
+    /// None if no follower needs a target, or if the operator cannot confirm a version.
     fn draft(&self, observed: &Observed) -> Option<Draft> {
         let key = &self.feed.target;
-        let news = observed.rollouts.get(key);
-        // A follower that has heard a target accepts only what targets name, so it needs the next one too.
-        let needs_target =
-            |it: &FollowerStatus| it.guidance.initial.is_some() || it.guidance.targets == Some(Targets::Heard);
-        if news.is_none() && !observed.followers(key).iter().any(needs_target) {
+        let rollout = observed.rollouts.get(key);
+        if rollout.is_none() && !observed.followers(key).iter().any(needs_target) {
             return None;
         }
-        if news.is_some_and(|news| news.awaits_list) {
+        if rollout.is_some_and(|rollout| rollout.awaits_list) {
             return None;
         }
-        let written = observed.sources.get(key).filter(|source| source.failure.is_none())?.written.as_ref()?;
-        let rollout = if self.feed.is_stable_copy { Some(news?.decision.as_ref()?.state.clone()) } else { None };
+        let source = observed.sources.get(key)?;
+        if source.failure.is_some() {
+            return None;
+        }
+        let written = source.written.as_ref()?;
+        let state = if self.feed.is_stable_copy { Some(observed.rollout_state(key)?.clone()) } else { None };
         Some(Draft {
             content: *written.contents.get(key.as_str())?,
-            version: written.resource_version.clone(),
+            stamp: written.stamp.clone(),
             is_immutable: written.is_immutable,
-            rollout,
-            decided_version: news.and_then(|news| news.resource_version.clone()),
+            rollout: state,
+            decided_version: rollout.and_then(|rollout| rollout.resource_version.clone()),
         })
     }
 
-    /// The version is taken before the question, so a write that comes late loses to the next one.
+    /// Writes a target, if the API server confirms that `draft` is current.
     async fn write(&self, draft: Option<&Draft>) -> Result<(), TargetError> {
         let Some(draft) = draft else { return Ok(()) };
-        // Daemons that offer no version have no followers that obey targets.
+        // Get the write's version from the mesh before asking the API server, so that a delayed write loses to the next
+        // one. Daemons that offer no version have no followers that obey targets.
         let Some(version) = self.values.begin_set(&self.key).await? else { return Ok(()) };
         let metadata = self.api.get_metadata(&self.feed.name).await?.metadata;
-        if self.feed.version(&metadata).as_ref() != Some(&draft.version) {
+        if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {
             return Err(TargetError::Outdated);
         }
-        // A target from before an edit would take the latest version from a new pod that has started with it.
+        // With a list of templates, a new pod may have started with an edit that the rollout has not seen yet. A target
+        // from before that edit would take the new version away from the pod.
         if draft.rollout.as_ref().is_some_and(|state| state.template_list().is_some()) {
             let latest = self.api.get_metadata_opt(&self.config_map).await?;
             if latest.and_then(|latest| latest.metadata.resource_version) != draft.decided_version {
@@ -138,8 +145,14 @@ impl TargetWriter {
     }
 }
 
+/// Whether the follower also has the kubelet's volume, or has heard a target. After its first target, a follower
+/// accepts only versions that targets name.
+fn needs_target(follower: &FollowerStatus) -> bool {
+    follower.guidance.initial.is_some() || follower.guidance.targets == Some(Targets::Heard)
+}
+
 /// The followers that have heard no target since they connected.
-fn awaiting(observed: &Observed, key: &TopicFilter) -> BTreeSet<FollowerId> {
-    let awaiting = observed.followers(key).iter().filter(|it| it.guidance.targets == Some(Targets::Awaited));
-    awaiting.map(|follower| FollowerId::of(&follower.application, &follower.name)).collect()
+fn waiting_followers(observed: &Observed, key: &TopicFilter) -> BTreeSet<FollowerId> {
+    let waiting = observed.followers(key).iter().filter(|follower| follower.guidance.targets == Some(Targets::Awaited));
+    waiting.map(|follower| FollowerId::of(&follower.application, &follower.name)).collect()
 }

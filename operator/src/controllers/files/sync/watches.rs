@@ -1,6 +1,8 @@
-//! Reports changes of ConfigMaps. Their contents are read from the API server when they are needed, and are not kept.
+//! Notifies subscribers when a ConfigMap changes.
 //!
-//! Each watch takes a connection with its buffers. So all meshes of a namespace share one watch of metadata.
+//! Each watch takes a connection with its buffers, and a cache of whole ConfigMaps would take up to 1 MiB for each. So
+//! all meshes of a namespace share one watch, which receives only metadata. A subscriber reads the data from the API
+//! server when it needs it. The watch starts with the first subscription, and ends with the last.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -16,47 +18,48 @@ use tokio::task::JoinSet;
 use crate::k8s::retry;
 use crate::log_target;
 
-/// Metadata can have 256 KiB, because `kubectl apply` repeats the content in an annotation.
+/// Pages are small because metadata can have 256 KiB: `kubectl apply` repeats the data in an annotation.
 const CONFIG_MAPS_PER_PAGE: u32 = 20;
 /// Only the annotations with this prefix are kept.
 const OWN_ANNOTATIONS: &str = "overlay.rustyonions.io/";
 
 /// A subscription to the changes of one ConfigMap. Subscribe before you read it: earlier changes may not be reported.
-pub(crate) struct Versions {
+pub(crate) struct ConfigMapChanges {
     latest: watch::Receiver<Option<ObjectMeta>>,
+    /// Keeps the watch running.
     _watch: Arc<NamespaceWatch>,
 }
 
-impl Versions {
-    /// Waits for the next version. None means that the watch has not found the ConfigMap. The watch may be behind, so a
-    /// difference is only a reason to read the ConfigMap again. Cancel safe.
+impl ConfigMapChanges {
+    /// Waits for the next change, and returns the metadata, or None if the watch has not found the ConfigMap. The watch
+    /// may lag, so a difference is only a reason to read the ConfigMap again. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<ObjectMeta> {
         // The sender lives for as long as it has a receiver.
         self.latest.changed().await.ok();
         self.latest.borrow_and_update().clone()
     }
 
-    /// Waits for another `resourceVersion` than this one. Cancel safe.
+    /// Waits for a `resourceVersion` other than `known`. None stands for a missing ConfigMap. Cancel safe.
     pub(crate) async fn other_than(&mut self, known: Option<&str>) {
         while self.next().await.and_then(|metadata| metadata.resource_version).as_deref() == known {}
     }
 }
 
 /// A watch for each namespace that has subscriptions.
-pub(crate) struct Watches {
+pub(super) struct Watches {
     cluster: kube::Client,
     by_namespace: Mutex<HashMap<String, Weak<NamespaceWatch>>>,
 }
 
 impl Watches {
-    pub(crate) fn new(cluster: kube::Client) -> Self {
+    pub(super) fn new(cluster: kube::Client) -> Self {
         Self { cluster, by_namespace: Mutex::default() }
     }
 
-    pub(crate) fn subscribe(&self, namespace: &str, name: &str) -> Versions {
+    pub(super) fn subscribe(&self, namespace: &str, name: &str) -> ConfigMapChanges {
         let watch = self.get_or_start(namespace);
         let latest = lock(&watch.subscriptions).add(name);
-        Versions { latest, _watch: watch }
+        ConfigMapChanges { latest, _watch: watch }
     }
 
     fn get_or_start(&self, namespace: &str) -> Arc<NamespaceWatch> {
@@ -74,7 +77,7 @@ impl Watches {
     }
 }
 
-/// Dropping it ends the watch.
+/// The handle of a watch. Dropping the handle ends the watch.
 struct NamespaceWatch {
     subscriptions: Arc<Mutex<Subscriptions>>,
     _task: JoinSet<()>,
@@ -124,6 +127,7 @@ impl Subscriptions {
                 }
             }
             Event::InitDone => {
+                // A ConfigMap that was deleted while the watch was down causes no `Delete` event.
                 for missing in self.0.values().filter(|subscription| !subscription.is_seen) {
                     missing.latest.send_replace(None);
                 }

@@ -1,11 +1,11 @@
 use kube::runtime::reflector::ObjectRef;
 use overlay_client::{ObjectName, TenantId, Version};
-use overlay_files::status::{FollowerState, FollowerStatus};
+use overlay_files::status::{FollowerState, FollowerStatus, KeyStatus};
 
 use super::*;
 use crate::api::FileEntry;
-use crate::controllers::files::observed::health::{Crash, Vitals};
 use crate::controllers::files::observed::revision::Revision;
+use crate::controllers::files::observed::vitals::{Crash, Vitals};
 use crate::controllers::files::observed::{ListedPod, SourceState, Written};
 use crate::controllers::files::plan::PlannedApplication;
 
@@ -53,7 +53,7 @@ fn report(name: &str, state: FollowerState) -> FollowerStatus {
 /// The ConfigMap is written, the survey shows that write, the pods `a` and `b` run, and a third is starting.
 fn observed(followers: Vec<FollowerStatus>) -> Observed {
     let written = Written {
-        resource_version: "7".to_owned(),
+        stamp: "7".to_owned(),
         is_immutable: false,
         contents: [("conf".to_owned(), NEW)].into(),
         replaced: [(key(), version(1))].into(),
@@ -114,17 +114,17 @@ fn with_pods(pods: Vec<(ListedPod, FollowerState)>) -> Observed {
     observed
 }
 
-fn first_census(plan: &Plan, observed: &Observed) -> Census {
-    Census::take(plan, observed, &Census::default(), at(60))
+fn first_status(plan: &Plan, observed: &Observed) -> FilesStatus {
+    FilesStatus::compute(plan, observed, &FilesStatus::default(), at(60))
 }
 
 /// The reason of the condition.
-fn verdict(census: &Census) -> &'static str {
-    census.problem().map_or("Applied", |problem| problem.reason.as_str())
+fn verdict(status: &FilesStatus) -> &'static str {
+    status.problem().map_or("Applied", |problem| problem.reason.as_str())
 }
 
 fn file(observed: &Observed) -> FileStatus {
-    first_census(&plan(), observed).files.remove(0)
+    first_status(&plan(), observed).files.remove(0)
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn nobody_lacks_an_optional_key_that_does_not_exist() {
     let mut plan = plan();
     for (optional, state, pods) in [(false, FileState::Pending, 2), (true, FileState::Applied, 0)] {
         plan.applications[0].entries[0].optional = optional;
-        let file = first_census(&plan, &observed).files.remove(0);
+        let file = first_status(&plan, &observed).files.remove(0);
         assert_eq!((file.state, file.pods), (state, pods));
     }
 }
@@ -203,12 +203,12 @@ fn nothing_is_applied_while_the_pods_are_unknown_or_the_mesh_is_in_doubt() {
 
 #[test]
 fn a_refusal_causes_one_event_however_many_pods_join_it() {
-    let census = |names: &[&str]| {
+    let status = |names: &[&str]| {
         let reports = names.iter().map(|name| report(name, FollowerState::Refused));
-        first_census(&plan(), &observed(reports.collect()))
+        first_status(&plan(), &observed(reports.collect()))
     };
-    assert_eq!(census(&["a"]).events_since(&census(&[])).len(), 1);
-    assert_eq!(census(&["a", "b"]).events_since(&census(&["a"])), []);
+    assert_eq!(status(&["a"]).events_since(&status(&[])).len(), 1);
+    assert_eq!(status(&["a", "b"]).events_since(&status(&["a"])), []);
 }
 
 #[test]
@@ -230,10 +230,10 @@ fn a_report_counts_unless_the_content_may_have_harmed_the_pod() {
         ("Jobs are retried", [of_job(crashing(3)), of_job(unready(5))], 2, "Applied"),
         ("a Job excuses nobody", [of_job(healthy()), unready(-5)], 1, "Pending"),
     ] {
-        let census = first_census(&plan(), &with_pods(pods.map(|pod| (pod, FollowerState::Applied)).into()));
-        assert_eq!((census.files[0].applied, verdict(&census)), (applied, expected), "{case}");
-        assert_eq!(census.events_since(&Census::default()).len(), usize::from(expected == "Unhealthy"), "{case}");
-        assert_eq!(census.events_since(&census), [], "{case}");
+        let status = first_status(&plan(), &with_pods(pods.map(|pod| (pod, FollowerState::Applied)).into()));
+        assert_eq!((status.files[0].applied, verdict(&status)), (applied, expected), "{case}");
+        assert_eq!(status.events_since(&FilesStatus::default()).len(), usize::from(expected == "Unhealthy"), "{case}");
+        assert_eq!(status.events_since(&status), [], "{case}");
     }
 }
 
@@ -247,8 +247,8 @@ fn the_new_pods_of_a_rolling_update_decide() {
         (Refused, Refused, "Refused"),
     ] {
         let successor = ListedPod { is_running: new == Applied, ..of_next_template(healthy()) };
-        let census = first_census(&plan(), &with_pods(vec![(healthy(), old), (successor, new)]));
-        assert_eq!(verdict(&census), expected, "{old:?} {new:?}");
+        let status = first_status(&plan(), &with_pods(vec![(healthy(), old), (successor, new)]));
+        assert_eq!(verdict(&status), expected, "{old:?} {new:?}");
     }
 }
 
@@ -257,7 +257,11 @@ fn a_release_that_is_stuck_hides_no_refusal() {
     let stuck = ListedPod { is_running: false, ..of_next_template(healthy()) };
     let observed = with_pods(vec![(healthy(), FollowerState::Refused), (stuck, FollowerState::Pending)]);
     for (now, expected) in [(600, "Pending"), (602, "Refused")] {
-        assert_eq!(verdict(&Census::take(&plan(), &observed, &Census::default(), at(now))), expected, "{now}");
+        assert_eq!(
+            verdict(&FilesStatus::compute(&plan(), &observed, &FilesStatus::default(), at(now))),
+            expected,
+            "{now}"
+        );
     }
 }
 
@@ -268,8 +272,8 @@ fn a_new_pod_that_crashes_is_not_blamed_on_a_content_with_which_another_has_long
         newcomer.vitals.last_crash =
             Some(Crash { container: "app".to_owned(), started: at(701), ended: at(703), restarted: None });
         let pods = [running(replica_started, None), newcomer].map(|pod| (pod, FollowerState::Applied));
-        let census = Census::take(&plan(), &with_pods(pods.into()), &Census::default(), at(710));
-        assert_eq!(verdict(&census), expected, "{replica_started} {created}");
+        let status = FilesStatus::compute(&plan(), &with_pods(pods.into()), &FilesStatus::default(), at(710));
+        assert_eq!(verdict(&status), expected, "{replica_started} {created}");
     }
 }
 
@@ -280,7 +284,7 @@ fn a_follower_without_memory_names_the_field_to_raise() {
     assert!(file.applied == 1 && file.summary().contains("raise maxSize"), "{file:?}");
 }
 
-/// Each row starts with the census of the row before.
+/// Each row starts with the status of the row before.
 #[test]
 fn a_failure_outlasts_its_pods_until_another_pod_or_content_ends_it() {
     use FollowerState::{Applied, Pending, Refused};
@@ -294,7 +298,7 @@ fn a_failure_outlasts_its_pods_until_another_pod_or_content_ends_it() {
         written.contents.insert("conf".to_owned(), content);
         observed
     };
-    let mut census = Census::default();
+    let mut status = FilesStatus::default();
     for (step, observed, expected) in [
         ("nobody runs", none(), "Applied"),
         ("a refusal", one(healthy(), Refused), "Refused"),
@@ -313,8 +317,8 @@ fn a_failure_outlasts_its_pods_until_another_pod_or_content_ends_it() {
         ("another crash", one(crashing(3), Applied), "Unhealthy"),
         ("another content", written_later(OLD, none()), "Applied"),
     ] {
-        census = Census::take(&plan(), &observed, &census, at(60));
-        assert_eq!(verdict(&census), expected, "{step}: {census:?}");
+        status = FilesStatus::compute(&plan(), &observed, &status, at(60));
+        assert_eq!(verdict(&status), expected, "{step}: {status:?}");
     }
 }
 
@@ -324,6 +328,6 @@ fn without_notify_the_programs_are_unasked() {
     let mut plan = plan();
     for (notify, unasked) in [(true, 0), (false, 1)] {
         plan.applications[0].entries[0].notify = notify;
-        assert_eq!(first_census(&plan, &observed).files[0].unasked, unasked);
+        assert_eq!(first_status(&plan, &observed).files[0].unasked, unasked);
     }
 }

@@ -1,0 +1,65 @@
+//! Finds the *partners* of a rollout: the other rollouts that change files in the same pods. Performs no I/O.
+//!
+//! A commit may change two ConfigMaps whose new versions work only together. If the first became stable while the
+//! second was still on its canaries, most pods would get a combination that nobody has tried. So the judge keeps
+//! partners in step, and waits while the state of a possible partner is unknown.
+
+use std::collections::BTreeSet;
+
+use overlay_client::TopicFilter;
+use overlay_files::rollout::OtherRollout;
+
+use crate::controllers::files::observed::{ListedPod, Observed};
+use crate::controllers::files::plan::{Plan, PlannedConfigMap};
+
+/// Describes all rollouts of the mesh except that of `key`, and marks its partners.
+pub(super) fn other_rollouts<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> Vec<OtherRollout<'a>> {
+    let partners = partner_keys(key, observed);
+    let describe = |other: &PlannedConfigMap| {
+        Some(OtherRollout {
+            policy: other.rollout.as_ref()?.policy(),
+            state: observed.rollout_state(&other.target)?,
+            reports: observed.followers(&other.target),
+            shares_pods: partners.contains(&other.target),
+        })
+    };
+    plan.config_maps.iter().filter(|other| other.target != *key).filter_map(describe).collect()
+}
+
+/// Returns `key`, and the keys with a new version that share pods with it, directly or through each other.
+fn partner_keys<'a>(key: &'a TopicFilter, observed: &'a Observed) -> BTreeSet<&'a TopicFilter> {
+    let is_changing = |other: &TopicFilter| {
+        other == key || observed.rollout_state(other).is_some_and(|state| state.new_version().is_some())
+    };
+    // A combination is the set of changing keys that one pod mounts. Replicas have the same combination.
+    let mut combinations = BTreeSet::new();
+    for pod in observed.all_pods().filter(|pod| !pod.runs_to_completion && !pod.has_failed) {
+        let mounted = pod.uses.iter().filter(|(key, volume)| !volume.is_unmounted && is_changing(key));
+        combinations.insert(mounted.map(|(key, _)| key).collect::<BTreeSet<_>>());
+    }
+    // Take the transitive closure: if A waits for B, and B for C, then A must not go on without C either.
+    let mut partners = BTreeSet::from([key]);
+    while let Some(overlapping) =
+        combinations.iter().find(|keys| !keys.is_disjoint(&partners) && !keys.is_subset(&partners))
+    {
+        partners.extend(overlapping);
+    }
+    partners
+}
+
+/// Returns a reason to wait if `key` shares a pod with a rollout whose state is unknown. Canaries may still have that
+/// rollout's new version.
+pub(super) fn doubt(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Option<String> {
+    for other in plan.config_maps.iter().filter(|other| other.rollout.is_some() && other.target != *key) {
+        let has_no_copy = observed.has_copy.get(&other.target) == Some(&false);
+        let is_unknown = observed.rollout_state(&other.target).is_none() && !has_no_copy;
+        let has_both = |pod: &ListedPod| pod.uses.contains_key(key) && pod.uses.contains_key(&other.target);
+        if is_unknown && observed.all_pods().any(has_both) {
+            return Some(format!(
+                "the same pods have ConfigMap {}, and the state of its rollout is unknown",
+                other.name
+            ));
+        }
+    }
+    None
+}

@@ -4,6 +4,16 @@
 //! These types define fields, defaults and bounds. The doc comment of a field is its description in
 //! the CRD, which `kubectl explain` prints. A setting whose default depends on the profile is an
 //! `Option` here; `status.effective` shows the value in use.
+//!
+//! | Modules | Content |
+//! | --- | --- |
+//! | `spec` | the resource, and the top level of its spec |
+//! | `pod` to `logging` | the sections of the spec |
+//! | `duration`, `size`, `quantity` | amounts with units |
+//! | `trust`, `file_status`, `status` | the status |
+//! | `generation` | whether the status is about the latest spec |
+//! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
+//! | `crd` | the CustomResourceDefinition |
 
 // The KubeSchema derive puts a public copy of the struct inside a function.
 #![allow(unreachable_pub)]
@@ -31,6 +41,7 @@ mod quantity;
 mod trust;
 mod file_status;
 mod status;
+mod generation;
 mod null_switches;
 mod crd;
 

@@ -160,7 +160,11 @@ impl OverlayNodeStatus {
         }
         // An operator before 0.6 copies the placeholder's generation.
         let applied = self.applied_generation.filter(|generation| *generation != UNOBSERVED);
-        applied.or(self.observed_generation.filter(|_| self.versions.is_none() && !self.is("Stalled")))
+        let is_of_version_0_1 = self.versions.is_none();
+        if applied.is_none() && is_of_version_0_1 && !self.is("Stalled") {
+            return self.observed_generation;
+        }
+        applied
     }
 
     /// The condition of this type.

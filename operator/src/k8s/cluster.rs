@@ -57,11 +57,16 @@ fn current_cluster(Kubeconfig { current_context, contexts, clusters, .. }: &Kube
     clusters.iter().find(|cluster| cluster.name == context.cluster)?.cluster.clone()
 }
 
-/// kube 5.0 looks for the address of the proxy in NO_PROXY, instead of that of the server.
+/// The proxy of the kubeconfig, or else that of the environment.
+///
+/// This replaces the choice of kube 5.0, which looks in NO_PROXY for the proxy's address instead of the server's.
 fn proxy(cluster: Cluster, server: &Uri) -> Option<Uri> {
     let variable = |names: [&str; 2]| names.iter().find_map(|name| env::var(name).ok().filter(|v| !v.is_empty()));
     let exceptions = variable(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-    let of_shell = variable(["HTTPS_PROXY", "https_proxy"]).filter(|_| !is_direct(server, &exceptions));
+    let of_shell = match variable(["HTTPS_PROXY", "https_proxy"]) {
+        Some(url) if !is_direct(server, &exceptions) => Some(url),
+        _ => None,
+    };
     let url = cluster.proxy_url.filter(|url| !url.is_empty()).or(of_shell)?;
     let with_scheme = if url.contains("://") { url } else { format!("http://{url}") };
     with_scheme.parse().ok()

@@ -14,7 +14,7 @@ pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
     texts.chain(binaries).collect()
 }
 
-/// The name of the content that a key gets from these entries.
+/// The version of these files: the name of the object that holds them in the mesh.
 pub(crate) fn content(files: &BTreeMap<String, Bytes>) -> Result<ObjectName, SyncError> {
     Snapshot::of_files(files.clone())?.content_name()
 }

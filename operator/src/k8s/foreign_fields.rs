@@ -1,4 +1,4 @@
-//! Fields that somebody has added to an owned object, such as a `nodeSelector`.
+//! Removes *foreign fields*: fields that somebody has added to an owned object, such as a `nodeSelector`.
 //!
 //! Server-side apply removes only fields that the operator manages. So the operator first declares itself their
 //! manager in `metadata.managedFields`, and its next apply removes them or sets them back to their defaults.
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use super::kind::ObjectKind;
 use crate::build::labels::OPERATOR;
 
-/// Whether an entry of `managedFields` can contain such fields. The caches keep no others.
+/// Whether an entry of `managedFields` can contain foreign fields. The caches keep no other entries.
 #[must_use]
 pub(crate) fn may_have_some(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() != Some(OPERATOR) && entry.fields_v1.as_ref().is_some_and(|f| f.0.get("f:spec").is_some())
 }
 
-/// The `managedFields` of `object` with the operator as the manager of those fields. None if it has none.
+/// The `managedFields` of `object` with the operator as the manager of the foreign fields. None if it has none.
 #[must_use]
 pub(crate) fn taken_over(kind: ObjectKind, object: &Value) -> Option<Vec<Value>> {
     let mut entries = object["metadata"]["managedFields"].as_array()?.clone();
@@ -31,12 +31,14 @@ pub(crate) fn taken_over(kind: ObjectKind, object: &Value) -> Option<Vec<Value>>
     let mut own = own.map(|index| entries.remove(index)).unwrap_or_else(|| {
         json!({ "manager": OPERATOR, "operation": "Apply", "apiVersion": object["apiVersion"], "fieldsType": "FieldsV1" })
     });
-    taken.into_iter().for_each(|spec| merge(&mut own, json!({ "fieldsV1": { "f:spec": spec } })));
+    for spec in taken {
+        merge(&mut own, json!({ "fieldsV1": { "f:spec": spec } }));
+    }
     entries.push(own);
     Some(entries)
 }
 
-/// Removes those fields from the set that one manager has, and returns them.
+/// Removes the foreign fields from the set that one manager has, and returns them.
 fn take(kind: ObjectKind, fields: &mut Value) -> Option<Value> {
     if kind == ObjectKind::Service {
         return Some(json!({ "f:selector": remove(fields, &["f:spec", "f:selector"])? }));

@@ -1,4 +1,8 @@
 //! The namespaces that an installation manages, and watches that cover them.
+//!
+//! Kubernetes can watch one namespace or all, and an operator that is limited to `a` and `b` may not watch all. So it starts
+//! a watch for each namespace, and joins them into one stream for one cache. When the watch of `a` lists again, the objects
+//! of `b` must stay in that cache.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -64,10 +68,10 @@ impl Scope {
 
 /// Whether `namespace` is gone, or is being deleted. False if that is not known.
 pub(crate) async fn is_deleted(client: &Client, namespace: &str) -> bool {
-    crate::k8s::namespace::is_deleted(client, namespace).await.unwrap_or(false)
+    super::namespace::is_deleted(client, namespace).await.unwrap_or(false)
 }
 
-/// The operator's Role is deleted with its namespace, which is no failure. The watch then has an empty list, and rests
+/// The operator's Role is deleted with its namespace, which is no failure. The watch then has an empty list, and pauses
 /// until the namespace exists again.
 fn empty_while_deleted<K: Send + 'static>(
     client: Client,
@@ -76,19 +80,19 @@ fn empty_while_deleted<K: Send + 'static>(
 ) -> impl Stream<Item = watcher::Result<Event<K>>> + Send {
     let batches = stream::unfold(
         (events, client, namespace, false),
-        |(mut events, client, namespace, rests)| async move {
-            if rests {
-                while crate::k8s::namespace::is_deleted(&client, &namespace).await.unwrap_or(true) {
+        |(mut events, client, namespace, was_gone)| async move {
+            if was_gone {
+                while super::namespace::is_deleted(&client, &namespace).await.unwrap_or(true) {
                     tokio::time::sleep(LONGEST_RETRY).await;
                 }
             }
             let event = events.next().await?;
-            let rests = event.as_ref().is_err_and(is_forbidden) && is_deleted(&client, &namespace).await;
-            if rests {
+            let is_gone = event.as_ref().is_err_and(is_forbidden) && is_deleted(&client, &namespace).await;
+            if is_gone {
                 tracing::info!(target: log_target::SCOPE, namespace, "the namespace is deleted: take it off the chart's value namespaces");
             }
-            let batch = if rests { vec![Ok(Event::Init), Ok(Event::InitDone)] } else { vec![event] };
-            Some((stream::iter(batch), (events, client, namespace, rests)))
+            let batch = if is_gone { vec![Ok(Event::Init), Ok(Event::InitDone)] } else { vec![event] };
+            Some((stream::iter(batch), (events, client, namespace, is_gone)))
         },
     );
     batches.flatten()
@@ -110,6 +114,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
         Self { store, partial: BTreeMap::new(), complete: BTreeMap::new(), awaited: namespaces }
     }
 
+    /// Takes an event of one namespace, and returns the events for the cache.
     fn handle(&mut self, namespace: String, event: watcher::Result<Event<K>>) -> Vec<watcher::Result<Event<K>>> {
         let mut events = Vec::new();
         match (event, self.complete.get_mut(&namespace)) {
@@ -132,15 +137,20 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
         }
         if self.complete.len() >= self.awaited.max(1) {
             self.awaited = 0;
-            let lists = std::mem::take(&mut self.complete);
-            let mut kept = self.store.state();
-            kept.retain(|object| object.namespace().is_some_and(|namespace| !lists.contains_key(&namespace)));
-            let objects =
-                kept.into_iter().map(Arc::unwrap_or_clone).chain(lists.into_values().flat_map(BTreeMap::into_values));
-            events.extend(
-                [Event::Init].into_iter().chain(objects.map(Event::InitApply)).chain([Event::InitDone]).map(Ok),
-            );
+            events.extend(self.take_joined_list().into_iter().map(Ok));
         }
+        events
+    }
+
+    /// The events of one list that has the complete lists, and the cached objects of all other namespaces.
+    fn take_joined_list(&mut self) -> Vec<Event<K>> {
+        let lists = std::mem::take(&mut self.complete);
+        let mut kept = self.store.state();
+        kept.retain(|object| object.namespace().is_some_and(|namespace| !lists.contains_key(&namespace)));
+        let mut events = vec![Event::Init];
+        events.extend(kept.into_iter().map(Arc::unwrap_or_clone).map(Event::InitApply));
+        events.extend(lists.into_values().flat_map(BTreeMap::into_values).map(Event::InitApply));
+        events.push(Event::InitDone);
         events
     }
 }

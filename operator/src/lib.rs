@@ -3,24 +3,28 @@
 //!
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 //!
+//! Each module uses only modules that stand above it in this table.
+//!
 //! | Module | What it does |
 //! | --- | --- |
 //! | [`api`] | the `OverlayNode` resource and its CustomResourceDefinition |
-//! | [`manifest`] | reads, validates and writes manifests where there is no API server |
 //! | [`trust`] | issues certificates and signs tokens |
 //! | [`build`] | builds configuration files and Kubernetes objects from an `OverlayNode` |
-//! | [`reconcile`] | `overlay-operator run`: applies them to a cluster |
-//! | [`local`] | `overlay-operator local`: runs the daemons as child processes |
-//! | [`token`] | `overlay-operator token create` |
-//! | [`rotate`] | `overlay-operator trust`: replaces the CA and the token root |
-//! | [`inject`] | `overlay-operator inject`: adds sidecars to manifests |
-//! | [`check`] | `overlay-operator check`: finds problems of an installation |
-//! | [`wait`] | `overlay-operator wait`: waits until all pods have applied a ConfigMap |
+//! | [`manifest`] | reads, validates and writes manifests where there is no API server |
+//! | `log_target` | the targets of log events, which users name in filters |
+//! | `k8s` | connections, watches, paging, owners and pods |
+//! | `daemon_admin` | reads the state of a daemon from its admin port |
+//! | `volume_use` | finds out whether a change of a file reaches a pod's program |
+//! | `key_secrets` | the Secrets with the installation's CA and token root |
+//! | `telemetry` | the operator's own readiness and metrics |
+//! | `controllers` | the three control loops: meshes, files and the signer |
+//! | [`runtime`] | `overlay-operator run`: start, leader election and HTTP |
+//! | [`commands`] | `overlay-operator check`, `wait`, `inject`, `local`, `token` and `trust` |
 
 pub mod api;
-pub mod manifest;
 pub mod trust;
 pub mod build;
+pub mod manifest;
 mod log_target;
 mod k8s;
 mod daemon_admin;

@@ -1,37 +1,30 @@
-//! Every write to the API server, except those of the lease.
+//! Makes the objects of an OverlayNode equal to the desired objects, with as few requests as possible.
+//!
+//! Most reconciliations change nothing, and the caches are enough to see that. But the caches lag behind the operator's
+//! own writes: right after a StatefulSet was updated, they still show the old one. So the caches only decide whether there
+//! may be anything to do, and live objects decide what is written.
 
 use std::fmt::Debug;
-use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
-use kube::runtime::events::EventType;
-use kube::{Client, Resource, ResourceExt};
+use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::dereference::{ExistingSecrets, PodCounts, Reader, is_controlled_by};
-use super::diff::{Change, DIGEST, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed};
-use super::events::{Events, Notice};
+use super::dereference::{ExistingSecrets, PodCounts, Reader};
+use super::diff::{Change, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed};
 use super::problem::Problem;
-use crate::api::{API_VERSION, KIND, OverlayNode, OverlayNodeStatus};
+use super::writer::Writer;
+use crate::api::OverlayNode;
 use crate::build::{labels, names};
-use crate::k8s::certificate_request::PodCertificateRequest;
-use crate::k8s::foreign_fields;
-use crate::k8s::foreign_text::apply_body;
 use crate::k8s::kind::ObjectKind;
+use crate::k8s::owners::is_controlled_by;
 use crate::log_target;
-use crate::telemetry::metrics::{Metrics, WriteKind};
 
 /// Applies the objects that differ from the existing ones, and deletes those that the spec no longer has.
 /// Updates `pods` if it reads a newer StatefulSet than the cached one.
-///
-/// The caches decide whether there may be anything to do. They lag behind the operator's own
-/// writes, so what is written is decided by live objects.
 ///
 /// # Errors
 /// A name belongs to something else, or a request fails.
@@ -46,25 +39,18 @@ pub(crate) async fn apply_changes(
     let namespace = names::namespace(node);
     let uid = node.uid().unwrap_or_default();
     let owner = Owner { name: names::name(node), uid: &uid };
-    let failed = |object: &DesiredObject, error| Problem::request_failed(object.kind.as_str(), &object.name, &error);
-    let read = |from_cache: bool| {
-        futures::future::try_join_all(desired.iter().map(move |object| async move {
-            match object.kind {
-                ObjectKind::Secret => Ok(secrets.get(&object.name).map(|secret| json!(secret))),
-                kind if from_cache && kind != ObjectKind::NetworkPolicy => {
-                    Ok(reader.caches.object(kind, namespace, &object.name))
-                }
-                kind => reader.object(kind, namespace, &object.name).await.map_err(|error| failed(object, error)),
-            }
-        }))
-    };
-    let cached = read(true).await?;
-    // The counts must be those of the StatefulSet that is compared.
-    desired.iter().zip(&cached).for_each(|(object, cached)| count_pods(node, object.kind, cached.as_ref(), pods));
+
+    // The counts of pods must be those of the StatefulSet that is compared.
+    let cached = read_existing(reader, namespace, secrets, desired, ReadFrom::Cache).await?;
+    for (object, cached) in desired.iter().zip(&cached) {
+        count_pods(node, object.kind, cached.as_ref(), pods);
+    }
     if diff(desired, &cached, owner).is_ok_and(|changed| changed.is_empty()) {
         return Ok(());
     }
-    let live = read(false).await?;
+
+    // The cache shows a difference, but may be stale. So may the spec.
+    let live = read_existing(reader, namespace, secrets, desired, ReadFrom::ApiServer).await?;
     for (object, live) in desired.iter().zip(&live) {
         count_pods(node, object.kind, live.as_ref(), pods);
     }
@@ -72,7 +58,8 @@ pub(crate) async fn apply_changes(
     if !changes.is_empty() {
         reader.confirm_spec(node).await?;
     }
-    // First, because the names are forgotten with the old ConfigMap.
+
+    // Delete first: only the annotations of the old ConfigMap name the objects that the spec no longer has.
     for name in removed(labels::CLIENT_SECRETS, desired, &live) {
         delete_owned(writer, node, ObjectKind::Secret, &name, reader.secret(namespace, &name).await).await?;
     }
@@ -80,22 +67,62 @@ pub(crate) async fn apply_changes(
         let policy = reader.get::<NetworkPolicy>(namespace, &name).await;
         delete_owned(writer, node, ObjectKind::NetworkPolicy, &name, policy).await?;
     }
-    for Change { object, reverted_field, edited } in changes {
-        if let Some(edited) = edited {
-            writer.take_over_fields(namespace, object, edited).await.map_err(|error| failed(object, error))?;
-        }
-        let applied = writer.apply(namespace, object).await.map_err(|error| failed(object, error))?;
-        let reverted_field = reverted_field.or_else(|| changed_in_spec(edited?, &applied));
-        tracing::info!(target: log_target::APPLY, namespace, kind = object.kind.as_str(), name = object.name, reverted_field, "applied");
-        // Something that the API server changes each time was not changed by a person.
-        if let Some(field) = &reverted_field
-            && is_subset(&object.manifest, &applied)
-        {
-            writer.report_reverted(node, object, field).await;
-        }
+    for change in changes {
+        let object = change.object;
+        let applied = apply_change(writer, node, change).await.map_err(|error| request_failed(object, &error))?;
         count_pods(node, object.kind, Some(&applied), pods);
     }
     Ok(())
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum ReadFrom {
+    Cache,
+    ApiServer,
+}
+
+/// The existing object for each of the `desired` objects, in the same order. Secrets and NetworkPolicies have no cache:
+/// the caller has just read the Secrets, and a NetworkPolicy is always read live.
+async fn read_existing(
+    reader: &Reader,
+    namespace: &str,
+    secrets: &ExistingSecrets,
+    desired: &[DesiredObject],
+    from: ReadFrom,
+) -> Result<Vec<Option<Value>>, Problem> {
+    let reads = desired.iter().map(|object| async move {
+        match object.kind {
+            ObjectKind::Secret => Ok(secrets.get(&object.name).map(|secret| json!(secret))),
+            kind if from == ReadFrom::Cache && kind != ObjectKind::NetworkPolicy => {
+                Ok(reader.caches.object(kind, namespace, &object.name))
+            }
+            kind => reader.object(kind, namespace, &object.name).await.map_err(|error| request_failed(object, &error)),
+        }
+    });
+    futures::future::try_join_all(reads).await
+}
+
+/// Writes one object, and reports if that has undone somebody's edit. Returns the object as it is stored.
+async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -> Result<Value, kube::Error> {
+    let Change { object, reverted_field, edited } = change;
+    let namespace = names::namespace(node);
+    if let Some(edited) = edited {
+        writer.take_over_fields(namespace, object, edited).await?;
+    }
+    let applied = writer.apply(namespace, object).await?;
+    let reverted_field = reverted_field.or_else(|| changed_in_spec(edited?, &applied));
+    tracing::info!(target: log_target::APPLY, namespace, kind = object.kind.as_str(), name = object.name, reverted_field, "applied");
+    // If the object still differs, the API server changes the field at each write, and no person has edited it.
+    if let Some(field) = &reverted_field
+        && is_subset(&object.manifest, &applied)
+    {
+        writer.report_reverted(node, object, field).await;
+    }
+    Ok(applied)
+}
+
+fn request_failed(object: &DesiredObject, error: &kube::Error) -> Problem {
+    Problem::request_failed(object.kind.as_str(), &object.name, error)
 }
 
 /// Deletes the object that was `read`, if `node` controls it.
@@ -116,220 +143,11 @@ where
     }
 }
 
+/// Updates `pods` if `object` is the StatefulSet.
 fn count_pods(node: &OverlayNode, kind: ObjectKind, object: Option<&Value>, pods: &mut PodCounts) {
     if kind == ObjectKind::StatefulSet
         && let Some(set) = object.and_then(|object| serde_json::from_value::<StatefulSet>(object.clone()).ok())
     {
         *pods = PodCounts::new(node, &set);
-    }
-}
-
-/// Sends and counts writes.
-#[derive(Clone)]
-pub(crate) struct Writer {
-    client: Client,
-    metrics: Arc<Metrics>,
-    /// Publishes events.
-    pub events: Arc<Events>,
-}
-
-impl Writer {
-    /// Writes through `client`.
-    #[must_use]
-    pub(crate) fn new(client: Client, metrics: Arc<Metrics>, events: Arc<Events>) -> Self {
-        Self { client, metrics, events }
-    }
-
-    /// Applies an object, and returns it as it is stored.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn apply(&self, namespace: &str, object: &DesiredObject) -> Result<Value, kube::Error> {
-        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
-        self.metrics.count_write(WriteKind::Object(object.kind));
-        let stored = api.patch(&object.name, &apply_params(), &apply_patch(&object.manifest)?).await?;
-        serde_json::to_value(stored).map_err(kube::Error::SerdeError)
-    }
-
-    /// Makes the operator the manager of the [fields of others](foreign_fields) in `existing`. Does nothing if the
-    /// object has changed since, which starts another reconciliation.
-    async fn take_over_fields(
-        &self,
-        namespace: &str,
-        object: &DesiredObject,
-        existing: &Value,
-    ) -> Result<(), kube::Error> {
-        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
-        let patch = json!({ "metadata": {
-            "resourceVersion": existing["metadata"]["resourceVersion"],
-            "managedFields": foreign_fields::taken_over(object.kind, existing),
-            // So that the object is applied again, even if the operator stops now.
-            "annotations": { DIGEST: null },
-        } });
-        self.metrics.count_write(WriteKind::Object(object.kind));
-        unless_outdated(api.patch(&object.name, &merge_params(), &Patch::Merge(&patch)).await)
-    }
-
-    /// Replaces one file of `config`, if it has the file with another content.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn replace_file(&self, config: &ConfigMap, file: &str, content: &[u8]) -> Result<(), kube::Error> {
-        if config.data.as_ref().and_then(|data| data.get(file)).is_none_or(|old| old.as_bytes() == content) {
-            return Ok(());
-        }
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &config.namespace().unwrap_or_default());
-        let patch = json!({ "metadata": { "uid": config.uid() }, "data": { file: String::from_utf8_lossy(content) } });
-        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
-        api.patch(&config.name_any(), &merge_params(), &Patch::Merge(&patch)).await.map(drop)
-    }
-
-    /// Tells whoever has changed `field` of an owned object why it changed back.
-    async fn report_reverted(&self, node: &OverlayNode, object: &DesiredObject, field: &str) {
-        let kind = object.kind.as_str();
-        let name = &object.name;
-        let note =
-            format!("{kind} {name}: restored {field}, which somebody else had changed. Change the OverlayNode instead");
-        let notice = Notice { type_: EventType::Warning, action: "Apply", reason: "ChangeReverted", note: &note };
-        self.events.publish_once(&node.object_ref(&()), notice).await;
-    }
-
-    /// Applies the status of `node`. Fails if another OverlayNode has its name by now.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn apply_status(&self, node: &OverlayNode, status: &OverlayNodeStatus) -> Result<(), kube::Error> {
-        let name = names::name(node);
-        let api: Api<OverlayNode> = Api::namespaced(self.client.clone(), names::namespace(node));
-        let object = json!({
-            "apiVersion": API_VERSION,
-            "kind": KIND,
-            "metadata": { "name": name, "uid": node.meta().uid },
-            "status": status,
-        });
-        self.metrics.count_write(WriteKind::Status);
-        api.patch_status(name, &apply_params(), &apply_patch(&object)?).await.map(|_| ())
-    }
-
-    /// Sets the annotation [`labels::CONFIG_HASH`] of `pod`, so that its kubelet updates the
-    /// mounted configuration at once. Does nothing if the pod no longer exists.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn annotate_pod(&self, pod: &Pod, value: &str) -> Result<(), kube::Error> {
-        let namespace = pod.namespace().unwrap_or_default();
-        let name = pod.name_any();
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &namespace);
-        let patch = json!({ "metadata": { "uid": pod.meta().uid, "annotations": { labels::CONFIG_HASH: value } } });
-        self.metrics.count_write(WriteKind::PodAnnotation);
-        // A conflict is about the UID: a new pod has the name, and has the new configuration.
-        unless_outdated(api.patch(&name, &merge_params(), &Patch::Merge(&patch)).await)
-    }
-
-    /// Applies the status of a PodCertificateRequest. Fails if another request has its name by now.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn answer_certificate_request(
-        &self,
-        request: &PodCertificateRequest,
-        status: &Value,
-    ) -> Result<(), kube::Error> {
-        let namespace = request.namespace().unwrap_or_default();
-        let name = request.name_any();
-        let api: Api<PodCertificateRequest> = Api::namespaced(self.client.clone(), &namespace);
-        let object = json!({
-            "apiVersion": PodCertificateRequest::api_version(&()),
-            "kind": PodCertificateRequest::kind(&()),
-            "metadata": { "name": name, "uid": request.meta().uid },
-            "status": status,
-        });
-        self.metrics.count_write(WriteKind::CertificateRequestStatus);
-        api.patch_status(&name, &apply_params(), &apply_patch(&object)?).await.map(|_| ())
-    }
-
-    /// Deletes a pod, so that its StatefulSet creates it anew.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn delete_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
-        unless_outdated(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
-    }
-
-    /// Deletes an object that the spec no longer asks for.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn delete_unused<K>(&self, kind: ObjectKind, object: &K) -> Result<(), kube::Error>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
-    {
-        self.delete(object, WriteKind::Object(kind), "it was removed from the spec").await
-    }
-
-    /// Deletes an object. Does nothing if it no longer exists, and fails if another one has its name.
-    async fn delete<K>(&self, object: &K, kind: WriteKind, reason: &str) -> Result<(), kube::Error>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
-    {
-        let namespace = object.namespace().unwrap_or_default();
-        let name = object.name_any();
-        let api: Api<K> = Api::namespaced(self.client.clone(), &namespace);
-        tracing::info!(target: log_target::APPLY, namespace, name, "deleting a {}: {reason}", K::kind(&()));
-        self.metrics.count_write(kind);
-        let params = DeleteParams::default().preconditions(Preconditions { uid: object.uid(), resource_version: None });
-        match api.delete(&name, &params).await {
-            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-            other => other.map(drop),
-        }
-    }
-
-    /// Gives `old` the data of `new`. Returns false if it has changed since it was read.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn update_secret(&self, old: &Secret, new: &Secret) -> Result<bool, kube::Error> {
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), &old.namespace().unwrap_or_default());
-        let patch = json!({ "metadata": { "resourceVersion": old.resource_version() }, "data": new.data });
-        self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));
-        let result = api.patch(&old.name_any(), &merge_params(), &Patch::Merge(&patch)).await;
-        let is_written = result.is_ok();
-        unless_outdated(result).map(|()| is_written)
-    }
-
-    /// Creates a Secret. Returns false if it exists already.
-    ///
-    /// # Errors
-    /// The request fails.
-    pub(crate) async fn create_secret(&self, namespace: &str, secret: &Secret) -> Result<bool, kube::Error> {
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-        self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));
-        let params = PostParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() };
-        match api.create(&params, secret).await {
-            Ok(_) => Ok(true),
-            Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-}
-
-/// Server-side apply that takes over fields which others have changed.
-fn apply_params() -> PatchParams {
-    PatchParams::apply(labels::OPERATOR).force()
-}
-
-fn apply_patch(object: &Value) -> Result<Patch<Box<RawValue>>, kube::Error> {
-    apply_body(object).map(Patch::Apply).map_err(kube::Error::SerdeError)
-}
-
-fn merge_params() -> PatchParams {
-    PatchParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() }
-}
-
-/// Ignores that a write was about an object that is gone, or has changed.
-fn unless_outdated<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
-    match result {
-        Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
-        other => other.map(drop),
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::build::names::SIGNER;
 use crate::k8s::certificate_request::PodCertificateRequest;
+use crate::k8s::paging::Pages;
 
 /// How long an answer is reused. Reconciliations that start before the first answer each send a query.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -153,20 +154,19 @@ async fn may_sign(client: &Client) -> Result<bool, kube::Error> {
 async fn kubelets(client: &Client) -> Result<Kubelets, kube::Error> {
     let api = Api::<Node>::all(client.clone());
     let mut versions = Vec::new();
-    let mut params = ListParams::default().limit(NODES_PER_PAGE);
+    let mut pages = Pages::new(api, ListParams::default().limit(NODES_PER_PAGE));
     loop {
-        let page = match api.list(&params).await {
+        match pages.next_page().await {
+            Ok(Some(nodes)) => versions.extend(nodes.into_iter().map(kubelet_version)),
+            Ok(None) => return Ok(Kubelets::new(versions.iter().map(String::as_str))),
             Err(kube::Error::Api(status)) if status.is_forbidden() => return Ok(Kubelets::Unknown),
-            page => page?,
-        };
-        versions.extend(page.items.into_iter().map(|node| {
-            node.status.and_then(|status| status.node_info).map(|info| info.kubelet_version).unwrap_or_default()
-        }));
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => params = ListParams::default().limit(NODES_PER_PAGE).continue_token(&token),
-            None => return Ok(Kubelets::new(versions.iter().map(String::as_str))),
+            Err(error) => return Err(error),
         }
     }
+}
+
+fn kubelet_version(node: Node) -> String {
+    node.status.and_then(|status| status.node_info).map(|info| info.kubelet_version).unwrap_or_default()
 }
 
 #[cfg(test)]

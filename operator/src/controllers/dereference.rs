@@ -1,4 +1,8 @@
-//! Reads what a reconciliation needs: from the caches where possible, else from the API server.
+//! Reads the objects that a reconciliation needs: from the caches where possible, else from the API server.
+//!
+//! Caches cost no request, but may be behind. For example, right after a start a StatefulSet may be missing from its cache,
+//! and a running mesh would look like a new one. So a live read confirms a cache miss. Secrets, daemon pods and events have
+//! no cache. Anyone in a namespace can create pods and events, so their lists are bounded.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -18,7 +22,10 @@ use super::watch::Caches;
 use crate::api::{KIND, OverlayNode};
 use crate::build::{self, labels, names};
 use crate::k8s::kind::ObjectKind;
+use crate::k8s::owners;
+use crate::k8s::paging::Pages;
 use crate::k8s::scope::Scope;
+use crate::trust;
 
 /// Pods per page: a pod may be as large as a megabyte.
 const PODS_PER_PAGE: u32 = 20;
@@ -77,7 +84,7 @@ pub(crate) struct ExistingSecrets {
     pub tls: Option<Secret>,
     /// NAME-token: the daemons' tokens.
     pub token: Option<Secret>,
-    /// Those of its clients, by name.
+    /// The Secrets of the mesh's clients, by name.
     pub clients: BTreeMap<String, Secret>,
 }
 
@@ -87,6 +94,23 @@ impl ExistingSecrets {
     pub(crate) fn get(&self, name: &str) -> Option<&Secret> {
         let mut own = [&self.tls, &self.token].into_iter().flatten();
         own.find(|secret| secret.metadata.name.as_deref() == Some(name)).or_else(|| self.clients.get(name))
+    }
+
+    /// The version of the token that daemons of version 0.1 present.
+    #[must_use]
+    pub(crate) fn token_version(&self) -> Option<u16> {
+        self.stored_token(build::PEER_TOKEN).map(trust::token_version)
+    }
+
+    /// Whether the token for the daemons' sockets has permissions for objects, which version 0.1 doesn't know.
+    #[must_use]
+    pub(crate) fn token_allows_objects(&self) -> bool {
+        self.stored_token(build::LOCAL_TOKEN).is_some_and(trust::allows_objects)
+    }
+
+    fn stored_token(&self, key: &str) -> Option<&str> {
+        let bytes = self.token.as_ref()?.data.as_ref()?.get(key)?;
+        std::str::from_utf8(&bytes.0).ok()
     }
 }
 
@@ -198,10 +222,9 @@ impl Reader {
         let others = ListParams::default().labels(&format!("{}!={}", labels::MANAGED_BY, labels::OPERATOR));
         let budgets = api.list(&others.limit(MAX_BUDGETS)).await;
         let budgets = budgets.map_err(|error| Problem::request_failed(kind.as_str(), name, &error))?;
-        Ok(budgets.into_iter().filter(|budget| !is_controlled_by(budget, node)).find_map(|budget| {
-            let selector = budget.spec.and_then(|spec| Selector::try_from(spec.selector?).ok());
-            budget.metadata.name.filter(|its| its == name || selector.is_some_and(|s| s.matches(pod_labels)))
-        }))
+        let is_in_the_way = |budget: &PodDisruptionBudget| budget.name_any() == name || covers(budget, pod_labels);
+        let mut foreign = budgets.into_iter().filter(|budget| !owners::is_controlled_by(budget, node));
+        Ok(foreign.find(is_in_the_way).map(|budget| budget.name_any()))
     }
 
     /// Reads an object. None if it does not exist.
@@ -217,8 +240,8 @@ impl Reader {
 
     /// Reads a Secret of a mesh. None if it does not exist, and only its name if it is somebody else's.
     ///
-    /// The operator has no `get` on Secrets, which nothing could restrict to its own. This is the dry run of an empty
-    /// patch, which admission policies do see.
+    /// The operator lacks the verb `get` on these Secrets, because nothing could restrict it to the operator's own. So this
+    /// sends the dry run of an empty patch, which returns the Secret too, and which an admission policy can refuse.
     ///
     /// # Errors
     /// The request fails.
@@ -255,14 +278,15 @@ impl Reader {
     /// A request fails.
     pub(crate) async fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>, kube::Error> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let mut params = ListParams::default().labels(&labels::selector_text(name)).limit(PODS_PER_PAGE);
+        let params = ListParams::default().labels(&labels::selector_text(name)).limit(PODS_PER_PAGE);
+        let mut pages = Pages::new(api, params);
         let mut pods = Vec::new();
         for _ in 0..MAX_POD_PAGES {
-            let page = api.list(&params).await?;
-            pods.extend(page.items.into_iter().filter(|pod| is_in_stateful_set(pod, name)).map(trim_pod));
-            let next = page.metadata.continue_.filter(|token| !token.is_empty());
-            let (Some(token), true) = (next, pods.len() < MAX_PODS) else { break };
-            params = params.continue_token(&token);
+            let Some(page) = pages.next_page().await? else { break };
+            pods.extend(page.into_iter().filter(|pod| is_in_stateful_set(pod, name)).map(trim_pod));
+            if pods.len() >= MAX_PODS {
+                break;
+            }
         }
         pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         Ok(pods)
@@ -278,12 +302,10 @@ impl Reader {
         // In sequence and in small pages, to bound memory: events can be large.
         for uid in uids {
             let about = format!("involvedObject.uid={uid}");
-            let mut params = ListParams::default().fields(&about).limit(EVENTS_PER_PAGE);
+            let mut pages = Pages::new(api.clone(), ListParams::default().fields(&about).limit(EVENTS_PER_PAGE));
             for _ in 0..MAX_EVENT_PAGES {
-                let page = api.list(&params).await?;
-                events.extend(page.items.into_iter().map(trim_event));
-                let Some(token) = page.metadata.continue_.filter(|token| !token.is_empty()) else { break };
-                params = params.continue_token(&token);
+                let Some(page) = pages.next_page().await? else { break };
+                events.extend(page.into_iter().map(trim_event));
             }
         }
         Ok(events)
@@ -294,24 +316,22 @@ impl Reader {
 /// in its label: it may come from a backup without owner references, which the operator then restores.
 #[must_use]
 pub(crate) fn belongs_to(node: &OverlayNode, set: &StatefulSet) -> bool {
-    match set.owner_references().iter().find(|owner| owner.controller == Some(true)) {
+    match owners::controller(set) {
         Some(owner) => Some(&owner.uid) == node.metadata.uid.as_ref(),
         None => set.labels().get(labels::NAME).is_some_and(|name| name == names::name(node)),
     }
 }
 
-/// Whether an owner reference names `node` as the controller of `object`.
-#[must_use]
-pub(crate) fn is_controlled_by(object: &impl ResourceExt, node: &OverlayNode) -> bool {
-    let mut controllers = object.owner_references().iter().filter(|owner| owner.controller == Some(true));
-    controllers.any(|owner| Some(&owner.uid) == node.metadata.uid.as_ref())
-}
-
 /// Whether the StatefulSet `name` is the controller of `pod`. Labels prove nothing: anyone can set
 /// them.
 fn is_in_stateful_set(pod: &Pod, name: &str) -> bool {
-    let owners = pod.owner_references();
-    owners.iter().any(|o| o.controller == Some(true) && o.kind == "StatefulSet" && o.name == name)
+    owners::controller(pod).is_some_and(|owner| owner.kind == "StatefulSet" && owner.name == name)
+}
+
+/// Whether the selector of `budget` matches pods with these labels.
+fn covers(budget: &PodDisruptionBudget, pod_labels: &BTreeMap<String, String>) -> bool {
+    let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.clone()) else { return false };
+    Selector::try_from(selector).is_ok_and(|selector| selector.matches(pod_labels))
 }
 
 fn trim_pod(mut pod: Pod) -> Pod {

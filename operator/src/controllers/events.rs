@@ -75,7 +75,8 @@ impl Events {
             EventType::Normal => (&self.normal, blake3::hash(uid.as_bytes())),
             EventType::Warning => (&self.warnings, blake3::hash(format!("{uid}/{}", notice.reason).as_bytes())),
         };
-        if !recent.lock().unwrap_or_else(PoisonError::into_inner).insert(budget, text, Instant::now()) {
+        let is_allowed = recent.lock().unwrap_or_else(PoisonError::into_inner).insert(budget, text, Instant::now());
+        if !is_allowed {
             return;
         }
         let Notice { type_, action, reason, note } = notice;
@@ -111,7 +112,7 @@ struct RecentEvent {
 }
 
 impl Recent {
-    /// Whether an event may be published now.
+    /// Records an event. Returns false instead if it is a repetition or exceeds a limit.
     fn insert(&mut self, object: blake3::Hash, text: Option<blake3::Hash>, now: Instant) -> bool {
         while self.0.front().is_some_and(|event| now.duration_since(event.at) >= WINDOW) {
             self.0.pop_front();
@@ -128,7 +129,9 @@ impl Recent {
     /// An event could not be published: the next attempt is no repetition.
     fn allow_again(&mut self, object: blake3::Hash, text: Option<blake3::Hash>) {
         let failed = self.0.iter_mut().filter(|event| event.object == object && event.text == text);
-        failed.for_each(|event| event.text = None);
+        for event in failed {
+            event.text = None;
+        }
     }
 }
 

@@ -1,6 +1,9 @@
 //! Reads, creates and rotates the keys of the installation: its CA and its token root, in Secrets of the operator's
 //! namespace.
 //!
+//! Each key has a Secret with the *desired* key, which an administrator may replace. Daemons must trust a new key before
+//! it signs, so a third Secret has the *state* of the rotation: the keys that sign now, and the keys that are trusted.
+//!
 //! The operator creates missing keys only while no OverlayNode has a certificate. Later a new CA
 //! would split every mesh: daemons with certificates of the old CA and of the new one reject each
 //! other.
@@ -15,13 +18,13 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{OverlayNode, TlsSource, TlsStatus};
+use super::dereference::Reader;
+use super::problem::{Problem, Reason, describe};
+use super::writer::Writer;
+use crate::api::{OverlayNode, TlsSource};
 use crate::build::labels;
 use crate::build::names::{self, TRUST_SECRET};
-use crate::controllers::apply::Writer;
-use crate::controllers::dereference::Reader;
-use crate::controllers::mesh::status::whole_seconds;
-use crate::controllers::problem::{Problem, Reason, describe};
+use crate::k8s::time::whole_seconds;
 use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
 use crate::log_target;
 use crate::telemetry::metrics::Metrics;
@@ -45,10 +48,10 @@ pub(crate) struct Installation {
     latest: Mutex<Option<(Instant, Arc<InstallationKeys>)>>,
 }
 
-/// The stored state, and what the desired keys say.
+/// The state of the rotation after the steps that were due.
 struct Advanced {
     state: TrustState,
-    /// Why a desired key was left out.
+    /// Why a desired key is invalid, and was left out.
     rejection: Option<Problem>,
     /// The old CAs are to be dropped as soon as no daemon needs them.
     is_hurried: bool,
@@ -73,7 +76,7 @@ impl Installation {
             }
             let started = Instant::now();
             let Some(Advanced { state, rejection, is_hurried }) = self.advance().await? else { continue };
-            let renew_before = state.renew_before(Timestamp::now()).filter(|_| is_hurried);
+            let renew_before = if is_hurried { state.renew_before(Timestamp::now()) } else { None };
             let keys = Arc::new(InstallationKeys { renew_before, ..self.signing_keys(&state, rejection)? });
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
             // A slow reader must not bring back keys that a later one has replaced.
@@ -99,17 +102,23 @@ impl Installation {
     /// CA expires.
     pub(crate) async fn follow(&self, mut changed: mpsc::Sender<()>, metrics: &Metrics) -> Infallible {
         let mut announced = None;
-        let mut details = (None, None);
+        let mut last_rejection = None;
+        let mut last_renew_before = None;
         loop {
             sleep(INTERVAL).await;
             // Reconciliations report the problems.
             let Ok(keys) = self.keys_if_needed().await else { continue };
             let expiry = LeafInfo::parse(keys.ca.cert_pem()).ok().and_then(|ca| Timestamp::try_from(ca.not_after).ok());
             metrics.ca_expiry.set(expiry.map_or(0, Timestamp::as_second));
-            if details != (keys.rejection.clone(), keys.renew_before) {
-                details = (keys.rejection.clone(), keys.renew_before);
+
+            // No status shows whether a mesh has seen these two, so every change is announced.
+            if last_rejection != keys.rejection || last_renew_before != keys.renew_before {
+                last_rejection.clone_from(&keys.rejection);
+                last_renew_before = keys.renew_before;
                 let _is_pending_already = changed.try_send(());
             }
+
+            // New keys are announced once, and only if a mesh still reports other keys.
             let is_behind = |node: &OverlayNode| {
                 node.status.as_ref().and_then(|status| status.trust.as_ref()).is_some_and(|trust| *trust != keys.status)
             };
@@ -141,10 +150,12 @@ impl Installation {
         let in_use = self.reader.caches.any_has_certificate();
         let has_trust = |node: &OverlayNode| node.status.as_ref().is_some_and(|status| status.trust.is_some());
         let is_state_in_use = self.reader.caches.nodes.find(has_trust).is_some();
-        // First, so that the desired keys are never older than those that the state was written for.
+
+        // Read the state first, so that the desired keys are never older than the keys that it was written for.
         let secret = self.read(TRUST_SECRET).await?;
         let mut desired = Vec::new();
         let mut rejection = None;
+        // An invalid desired key must not stop the meshes while the previous key can go on signing.
         let can_fall_back = is_state_in_use && secret.is_some();
         for kind in KeyKind::ALL {
             match self.desired(kind, in_use).await {
@@ -153,6 +164,8 @@ impl Installation {
             }
         }
         let Some(desired) = desired.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
+
+        // Take the steps of each rotation that are due.
         let stored = secret.as_ref().map(TrustState::parse).transpose().map_err(|e| self.invalid(TRUST_SECRET, &e))?;
         let mut state = match (&stored, desired.as_slice()) {
             (Some(stored), _) => stored.clone(),
@@ -161,7 +174,8 @@ impl Installation {
         };
         state.expire(whole_seconds(Timestamp::now()).0);
         for key in &desired {
-            // A restored state knows the key. One that was left behind, as by a rollback to 0.1, may hold a leaked key.
+            // A state that no mesh uses is either restored from a backup, and knows the desired key, or was left behind,
+            // as by a rollback to 0.1. It may then hold a leaked key.
             if !is_state_in_use {
                 state.reset_if_unknown(key);
             }
@@ -169,39 +183,55 @@ impl Installation {
             state.advance(key, input);
         }
         let is_hurried = desired.iter().any(|key| key.kind == KeyKind::Ca && key.is_hurried);
-        let written = match &secret {
-            _ if stored.as_ref() == Some(&state) => return Ok(Some(Advanced { state, rejection, is_hurried })),
+
+        // A new state counts only once it is stored.
+        if stored.as_ref() != Some(&state) {
+            let is_written = self.write_state(secret.as_ref(), &state).await?;
+            if !is_written {
+                return Ok(None);
+            }
+            tracing::info!(target: log_target::TRUST_INSTALLATION, trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
+        }
+        Ok(Some(Advanced { state, rejection, is_hurried }))
+    }
+
+    /// Stores `state`. Returns false if its Secret has changed since `old` was read.
+    async fn write_state(&self, old: Option<&Secret>, state: &TrustState) -> Result<bool, Problem> {
+        let written = match old {
             Some(old) => self.writer.update_secret(old, &state.to_secret()).await,
             None => self.writer.create_secret(&self.namespace, &state.to_secret()).await,
         };
-        let is_written = written.map_err(|error| self.request_failed("write", TRUST_SECRET, &error))?;
-        Ok(is_written.then_some(Advanced { state, rejection, is_hurried }).inspect(|Advanced { state, .. }| {
-            tracing::info!(target: log_target::TRUST_INSTALLATION, trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
-        }))
+        written.map_err(|error| self.request_failed("write", TRUST_SECRET, &error))
     }
 
+    /// How far the meshes have come with the rotation to `key`.
     fn rotation_input<'a>(&self, key: &'a DesiredKey, state: &TrustState) -> RotationInput<'a> {
-        let needs_old_ca = |node: &OverlayNode| {
-            let set = self.reader.caches.stateful_set(names::namespace(node), names::name(node));
-            let has_pod_certificates = |tls: &TlsStatus| tls.source == TlsSource::PodCertificate;
-            node.status.as_ref().is_some_and(|it| it.replicas > 0 && it.tls.as_ref().is_some_and(has_pod_certificates))
-                && set.is_none_or(|set| set.annotations().get(labels::CERTIFIED_BY) != Some(&key.public.id))
-        };
-        let are_renewed = state.status().ca.signing == key.public.id && state.renew_before(Timestamp::now()).is_none();
-        let may_drop =
-            || key.kind != KeyKind::Ca || are_renewed || self.reader.caches.nodes.find(needs_old_ca).is_none();
-        let lacks_key = |node: &OverlayNode| {
-            let status = node.status.as_ref().filter(|s| s.tls.is_some() && node.metadata.deletion_timestamp.is_none());
-            status
-                .is_some_and(|s| s.trust.as_ref().is_none_or(|t| !key.kind.status(t).trusted.contains(&key.public.id)))
-        };
         RotationInput {
             desired: &key.public,
-            is_urgent: key.is_urgent || key.is_hurried && may_drop(),
-            is_distributed: self.reader.caches.nodes.find(lacks_key).is_none(),
+            is_urgent: key.is_urgent || (key.is_hurried && self.may_drop_old_keys(key, state)),
+            is_distributed: self.reader.caches.nodes.find(|node| lacks_key(node, key)).is_none(),
             propagation: Duration::from_secs(self.propagation.as_secs()),
             now: whole_seconds(Timestamp::now()).0,
         }
+    }
+
+    /// Whether no daemon has to be replaced before `key` becomes the only trusted key of its kind.
+    fn may_drop_old_keys(&self, key: &DesiredKey, state: &TrustState) -> bool {
+        if key.kind != KeyKind::Ca {
+            return true;
+        }
+        let is_signing = state.status().ca.signing == key.public.id;
+        let are_certificates_renewed = is_signing && state.renew_before(Timestamp::now()).is_none();
+        are_certificates_renewed || self.reader.caches.nodes.find(|node| self.needs_old_ca(node, key)).is_none()
+    }
+
+    /// Whether pods of `node` may have their own certificates from another CA than `new_ca`.
+    fn needs_old_ca(&self, node: &OverlayNode, new_ca: &DesiredKey) -> bool {
+        let Some(status) = &node.status else { return false };
+        let has_pod_certificates = status.tls.as_ref().is_some_and(|tls| tls.source == TlsSource::PodCertificate);
+        let set = self.reader.caches.stateful_set(names::namespace(node), names::name(node));
+        let has_new_ca = set.is_some_and(|set| set.annotations().get(labels::CERTIFIED_BY) == Some(&new_ca.public.id));
+        status.replicas > 0 && has_pod_certificates && !has_new_ca
     }
 
     /// Reads a desired key. None if it had to be created.
@@ -247,4 +277,11 @@ impl Installation {
         let message = format!("cannot {verb} Secret {name} in namespace {}: {}", self.namespace, describe(error));
         Problem { reason: Reason::ApplyFailed, message }
     }
+}
+
+/// Whether `node` has credentials, and does not trust `key` yet.
+fn lacks_key(node: &OverlayNode, key: &DesiredKey) -> bool {
+    let Some(status) = &node.status else { return false };
+    let trusts_key = status.trust.as_ref().is_some_and(|trust| key.kind.status(trust).trusted.contains(&key.public.id));
+    status.tls.is_some() && !node.is_being_deleted() && !trusts_key
 }

@@ -1,9 +1,11 @@
 //! Problems of an OverlayNode, and the reasons that its conditions report.
 
+use serde::Deserialize;
+
 use crate::daemon_admin::values::Trouble;
 
 /// The reasons of an OverlayNode's conditions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) enum Reason {
     /// Every daemon is ready.
     AllReady,
@@ -30,8 +32,10 @@ pub(crate) enum Reason {
     /// The spec passed the CRD's schema, but daemons would reject the resulting configuration.
     InvalidSpec,
     /// The Secret of the CA or of the token root is missing while OverlayNodes depend on it.
+    #[serde(rename = "CAMissing")]
     CaMissing,
     /// The CA or the token root cannot be used.
+    #[serde(rename = "CAInvalid")]
     CaInvalid,
     /// The cluster lacks a feature that the spec requires.
     UnsupportedCluster,
@@ -68,24 +72,39 @@ pub(crate) enum Reason {
     /// Nothing is wrong with the values.
     Available,
     /// Something is wrong with the values.
+    #[serde(skip)]
     Values(Trouble),
     /// All ConfigMaps are written, and all pods have applied their files.
+    #[serde(rename = "Applied")]
     FilesApplied,
-    /// That is not so yet, or the operator can't tell.
+    /// A ConfigMap or a pod is still behind, or the operator can't tell.
+    #[serde(rename = "Pending")]
     FilesPending,
     /// A ConfigMap cannot be written.
+    #[serde(rename = "NotWritten")]
     FilesNotWritten,
-    /// A pod has refused a content.
+    /// A pod has refused a version of its files.
+    #[serde(rename = "Refused")]
     FilesRefused,
     /// A pod crashes or is unready since a change.
+    #[serde(rename = "Unhealthy")]
     FilesUnhealthy,
-    /// Some pods are to try a content.
+    /// Canaries are trying a new version.
+    #[serde(rename = "RollingOut")]
     FilesRollingOut,
-    /// A content has failed in its rollout.
+    /// A new version has failed in its rollout.
+    #[serde(rename = "RolledBack")]
     FilesRolledBack,
 }
 
 impl Reason {
+    /// The inverse of [`Self::as_str`]. None for a reason that this version does not know, and for [`Self::Values`]: its
+    /// trouble may have a time, which the text lacks.
+    #[must_use]
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        serde_json::from_value(text.into()).ok()
+    }
+
     /// The text in a condition.
     #[must_use]
     pub(crate) fn as_str(self) -> &'static str {
@@ -147,7 +166,7 @@ impl Reason {
         )
     }
 
-    /// Whether somebody should look at it. The others are a part of normal operation.
+    /// Whether somebody should look at the mesh. The other reasons are a part of normal operation.
     #[must_use]
     pub(crate) fn is_warning(self) -> bool {
         !matches!(
@@ -229,4 +248,20 @@ pub(crate) const MAX_QUOTE: usize = 400;
 #[must_use]
 pub(crate) fn quote(text: &str) -> String {
     truncate(text.split_whitespace().collect::<Vec<_>>().join(" "), MAX_QUOTE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_parsed_from_its_text() {
+        let of_files = ["Applied", "Pending", "NotWritten", "Refused", "Unhealthy", "RollingOut", "RolledBack"];
+        for text in ["AllReady", "CAMissing", "CAInvalid"].into_iter().chain(of_files) {
+            assert_eq!(Reason::parse(text).map(Reason::as_str), Some(text));
+        }
+        for text in ["", "CaMissing", "Values", "ValuesLost"] {
+            assert_eq!(Reason::parse(text), None, "{text}");
+        }
+    }
 }

@@ -1,7 +1,13 @@
 //! `overlay-operator run`: keeps the daemon pods of every OverlayNode as its spec describes them.
 //!
-//! This module starts the operator, waits for the lease, and shuts down. `controller` turns
-//! changes into reconciliations, and `steps` shows what each of them does.
+//! This module starts the operator, waits for the lease, and shuts down.
+//!
+//! | Module | Role |
+//! | --- | --- |
+//! | `args` | the options |
+//! | `server` | serves metrics, readiness and the version over HTTP |
+//! | `lease` | elects the leader, and blocks the writes of an operator that no longer leads |
+//! | `controller` | wires up the control loops, which run only in the leader |
 //!
 //! `charts/overlay-operator/templates/rbac.yaml` lists the permissions that it needs, each with its purpose.
 

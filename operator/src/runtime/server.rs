@@ -10,11 +10,11 @@ use axum::{Json, Router};
 use serde_json::json;
 use tokio::time::Instant;
 
-use self::health::Health;
-use self::metrics::Metrics;
+use crate::telemetry::health::Health;
+use crate::telemetry::metrics::Metrics;
 
 /// The routes.
-pub(crate) fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
+pub(super) fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
     let version = json!({ "name": "overlay-operator", "version": env!("CARGO_PKG_VERSION") });
     Router::new()
         .route("/healthz", get(async || "ok\n"))

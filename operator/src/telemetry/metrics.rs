@@ -16,7 +16,7 @@ use crate::k8s::kind::ObjectKind;
 /// What a write to the API server changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
-    /// An object that an OverlayNode owns, or a Secret of the installation.
+    /// An object that an OverlayNode owns, including the ConfigMaps of rollouts, or a Secret of the installation.
     Object(ObjectKind),
     /// The status of an OverlayNode.
     Status,

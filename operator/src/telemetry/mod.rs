@@ -1,4 +1,10 @@
-//! The operator's own readiness and metrics. The controllers update them, and `runtime` serves them.
+//! The operator's own readiness and metrics. The controllers update them, and [`crate::runtime`] serves them.
+//!
+//! | Module | Content |
+//! | --- | --- |
+//! | `health` | whether the operator is ready, for `/readyz` |
+//! | `meshes` | the status of each OverlayNode as metrics |
+//! | `metrics` | all metrics, for `/metrics` |
 
 pub(crate) mod health;
 pub(crate) mod meshes;

@@ -158,12 +158,15 @@ pub(crate) fn diff<'a>(
 
 fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
     let path = difference(&object.manifest, existing, "", "");
-    // Not together with other changes: what differs afterwards is then what somebody had set.
-    let edited = (path.is_none() && foreign_fields::taken_over(object.kind, existing).is_some()).then_some(existing);
-    (path.is_some() || edited.is_some()).then(|| {
-        let reverted = path.filter(|path| !path.ends_with(".partition") && was_applied(object, existing));
-        Change { object, reverted_field: reverted.map(|path| path.trim_start_matches('.').to_owned()), edited }
-    })
+    if let Some(path) = path {
+        // The operator moves the partition itself, without a new digest.
+        let is_reverted = !path.ends_with(".partition") && was_applied(object, existing);
+        let reverted_field = is_reverted.then(|| path.trim_start_matches('.').to_owned());
+        return Some(Change { object, reverted_field, edited: None });
+    }
+    // Foreign fields are removed in a write of their own, so that its effect shows which field somebody had set.
+    let has_foreign_fields = foreign_fields::taken_over(object.kind, existing).is_some();
+    has_foreign_fields.then_some(Change { object, reverted_field: None, edited: Some(existing) })
 }
 
 /// The objects that the existing ConfigMap names in `annotation`, and the desired one does not.

@@ -6,11 +6,11 @@ use super::diagnose::Diagnoses;
 use super::rolling::rollout::RolloutChecks;
 use super::values::ValuePolls;
 use crate::api::PullPolicy;
-use crate::controllers::apply::Writer;
 use crate::controllers::capabilities::CapabilityCache;
 use crate::controllers::dereference::Reader;
 use crate::controllers::files::Links;
 use crate::controllers::installation::Installation;
+use crate::controllers::writer::Writer;
 use crate::telemetry::metrics::Metrics;
 
 /// The installation's settings, its clients and its caches.

@@ -1,11 +1,19 @@
-//! Which sidecar new pods of applications get, how many have it, and what to do about the others.
+//! Builds `status.sidecar`: the sidecar that new pods of applications get, and how many running pods have it.
+//!
+//! A pod keeps the sidecar with which it was created. If a typo in `spec.image` reached new pods, they would never start,
+//! not even after the spec is corrected. So an image is handed out only once it is *proven*: a daemon was ready with it.
+
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use kube::{Resource, ResourceExt};
+use overlay_core::identity::SpiffeId;
 
 use crate::api::{OverlayNode, SidecarStatus};
-use crate::build::{self, labels};
+use crate::build::{self, Inputs, labels};
+use crate::controllers::dereference::{PodCounts, Reader};
+use crate::controllers::problem::Problem;
 
 /// What a pod's annotation says about its sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,38 +26,64 @@ enum State {
     HostNetwork,
 }
 
-/// The sidecar for new pods. It has the container of `latest` only once a daemon was ready with its image: a pod with an
-/// image that cannot be pulled never starts, not even after the spec is corrected.
+/// The sidecar of a mesh whose spec was applied. None if the spec has no sidecar, or no image is proven yet.
 ///
 /// # Errors
 /// As [`build::sidecar`].
-pub(crate) fn handed_out(
+pub(super) fn for_new_pods(
+    reader: &Reader,
+    inputs: &Inputs<'_>,
+    identity: &SpiffeId,
+    daemons: PodCounts,
+) -> Result<Option<SidecarStatus>, Problem> {
+    let node = inputs.node;
+    let Some(sidecar) = &node.spec.sidecar else { return Ok(None) };
+    let latest = build::sidecar(node, sidecar, identity, inputs.image, inputs.pull_policy, inputs.cluster_assigns_user);
+    let status = latest.and_then(|latest| handed_out(node, latest, daemons.has_ready_update));
+    let status = status.map_err(|error| Problem::invalid_spec(&error))?;
+    Ok(status.map(|status| with_counts(reader, node, status)))
+}
+
+/// The sidecar that the status has already, with current counts.
+pub(super) fn unchanged(reader: &Reader, node: &OverlayNode) -> Option<SidecarStatus> {
+    let status = node.status.as_ref()?.sidecar.clone()?;
+    Some(with_counts(reader, node, status))
+}
+
+fn with_counts(reader: &Reader, node: &OverlayNode, mut status: SidecarStatus) -> SidecarStatus {
+    let pods = reader.caches.applications(node);
+    count_pods(&mut status, pods.iter().map(Arc::as_ref));
+    status
+}
+
+/// Chooses between the container of `latest` and that of the previous sidecar.
+fn handed_out(
     node: &OverlayNode,
     latest: SidecarStatus,
     is_proven: bool,
 ) -> Result<Option<SidecarStatus>, serde_json::Error> {
-    let pull = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
+    let image_source = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
         (container.image.clone(), container.image_pull_policy.clone(), image_pull_secrets.clone())
     };
     let is_default_image =
         node.spec.image.iter().all(|i| i.repository.is_none() && i.tag.is_none() && i.digest.is_none());
     Ok(match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
-        Some(previous) if !is_proven && pull(previous) != pull(&latest) => {
+        Some(previous) if !is_proven && image_source(previous) != image_source(&latest) => {
             Some(build::sidecar_with_users_of(previous, node)?)
         }
         Some(_) => Some(latest),
-        // No daemon will try the image of a mesh without replicas. The installation's own is taken on trust.
+        // No daemon will try the image of a mesh without replicas. The default image needs no proof.
         None => (is_proven || node.spec.replicas == 0 && is_default_image).then_some(latest),
     })
 }
 
 /// Fills in the counts and the message of `status` from the running pods that have the label.
-pub(crate) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a PartialObjectMeta<Pod>>) {
-    let whole = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a PartialObjectMeta<Pod>>) {
+    let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
     let versions: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
     for application in &mut status.applications {
-        application.pods = whole(
+        application.pods = to_i32(
             versions.iter().filter(|version| version.is_some_and(|hash| hash == application.latest_hash())).count(),
         );
     }
@@ -57,9 +91,9 @@ pub(crate) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Ite
     let count = |wanted: State| states.iter().filter(|state| **state == wanted).count();
     let [current, outdated, missing, host_network] =
         [State::Current, State::Outdated, State::Missing, State::HostNetwork].map(count);
-    status.pods = whole(current + outdated);
-    status.outdated_pods = whole(outdated);
-    status.missing_pods = whole(missing + host_network);
+    status.pods = to_i32(current + outdated);
+    status.outdated_pods = to_i32(outdated);
+    status.missing_pods = to_i32(missing + host_network);
     let advice = [
         (
             outdated,

@@ -6,12 +6,15 @@
 use overlay_core::config::{self, DaemonConfig, PeersConfig};
 use overlay_core::identity::SpiffeId;
 
+use super::dereferenced::Dereferenced;
+use super::rolling::earlier_daemons;
+use super::trust::tls_source::uses_pod_identities;
 use crate::api::{OverlayNode, TlsSource};
 use crate::build::{self, Layout, names};
 use crate::controllers::problem::Problem;
 
 /// The configuration of an OverlayNode's daemons, which they accept.
-pub(crate) struct ValidatedNode {
+pub(super) struct ValidatedNode {
     /// The OverlayNode's identity.
     pub identity: SpiffeId,
     /// The daemons' common configuration.
@@ -20,12 +23,26 @@ pub(crate) struct ValidatedNode {
     pub peers: Vec<PeersConfig>,
 }
 
-/// Validates the spec of `node`. `pod_identities` says whether peers are configured with the
-/// identities of their pods, rather than with the OverlayNode's.
+/// Validates the spec of `mesh`, and adapts the configuration to the daemons that run.
 ///
 /// # Errors
 /// Daemons would reject the configuration.
-pub(crate) fn validate(
+pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<ValidatedNode, Problem> {
+    // Daemons of version 0.1 limit the size of the mesh, and may need more sessions.
+    let set = mesh.stateful_set();
+    let oldest = mesh.oldest_release();
+    let current_replicas = set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
+    earlier_daemons::check_size(oldest, mesh.node, current_replicas)?;
+    let fully_connected = earlier_daemons::fully_connected(oldest, mesh.node);
+    let node = fully_connected.as_ref().unwrap_or(mesh.node);
+
+    let pod_identities = uses_pod_identities(mesh.certificate_mode(), set, mesh.existing.config_map.as_deref());
+    configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)
+}
+
+/// Builds and checks the configuration of `node`. `pod_identities` says whether peers are configured with the
+/// identities of their pods, rather than with the OverlayNode's.
+fn configure(
     node: &OverlayNode,
     trust_domain: &str,
     tls_source: TlsSource,
@@ -49,7 +66,8 @@ pub(crate) fn validate(
     Ok(ValidatedNode { identity, config, peers })
 }
 
-/// These names become keys in the status, which the API server refuses as a whole if one is too long or unprintable.
+/// The names of the sidecar's resources become keys in the status. The API server refuses the whole status if a key is
+/// too long or unprintable.
 fn check_sidecar_resources(node: &OverlayNode) -> Result<(), Problem> {
     // A domain, a slash and a name.
     const MAX_NAME: usize = 253 + 1 + 63;
@@ -95,7 +113,7 @@ mod tests {
                 "spec": { "replicas": 2, "peers": { "static": [{ "name": "far", "address": address }] } },
             }))
             .unwrap();
-            let problem = validate(&node, "overlay.local", TlsSource::SelfManaged, false, None).err();
+            let problem = configure(&node, "overlay.local", TlsSource::SelfManaged, false, None).err();
             assert_eq!(problem.as_ref().map(|p| p.reason), rejected.then_some(Reason::InvalidSpec), "{address}");
             assert!(problem.is_none_or(|p| p.message.contains("address")));
         }

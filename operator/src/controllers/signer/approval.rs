@@ -20,6 +20,7 @@ use crate::api::{CertificateSource, GROUP, KIND, OverlayNode, TlsSource};
 use crate::build::{names, tls_source_of};
 use crate::controllers::problem::quote;
 use crate::k8s::certificate_request::PodCertificateRequest;
+use crate::k8s::owners;
 use crate::trust::{LEAF_LIFETIME, RequestError, RequestedKey};
 
 /// Why no certificate is issued.
@@ -183,8 +184,7 @@ pub(super) fn verify_overlay_node(
 
 /// The controller of `object`, which must be of this kind.
 fn controller<K: Resource>(object: &K, group: &str, kind: &str) -> Result<Controller, Rejection> {
-    let owner = object.owner_references().iter().find(|owner| owner.controller == Some(true));
-    match owner {
+    match owners::controller(object) {
         Some(owner) if owner.kind == kind && owner.api_version.split('/').next() == Some(group) => {
             Ok(Controller { name: owner.name.clone(), uid: owner.uid.clone() })
         }

@@ -1,8 +1,8 @@
 //! The signer `overlay.rustyonions.io/mesh`: answers the PodCertificateRequests that kubelets create
 //! for the pods of OverlayNodes.
 //!
-//! The pod waits for the answer. Everything that decides about it is read live, except for the
-//! installation's keys.
+//! A pod does not start before its request is answered. This module watches the requests and writes the answers, and
+//! `approval` decides. It decides on live reads of the pod and its owners. Only the installation's keys are cached.
 
 mod approval;
 
@@ -30,15 +30,15 @@ use self::approval::Rejection;
 use super::installation::Installation;
 use crate::api::OverlayNode;
 use crate::build::names::SIGNER;
-use crate::controllers::apply::Writer;
 use crate::controllers::capabilities::serves_requests;
 use crate::controllers::dereference::Reader;
 use crate::controllers::events::Notice;
-use crate::controllers::mesh::status::whole_seconds;
 use crate::controllers::problem::describe;
+use crate::controllers::writer::Writer;
 use crate::k8s::certificate_request::PodCertificateRequest;
 use crate::k8s::retry;
 use crate::k8s::shutdown::stopped_before_sync;
+use crate::k8s::time::whole_seconds;
 use crate::log_target;
 use crate::telemetry::metrics::{Metrics, RequestResult};
 use crate::trust::{LeafCertificate, RequestedKey, renew_at};

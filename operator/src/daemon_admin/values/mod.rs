@@ -1,5 +1,9 @@
-//! What daemons say about their values, and what an administrator has to know of that. The status of a mesh and
-//! `overlay-operator check` both use it. Performs no I/O.
+//! Judges the values of a mesh, for its status and for `overlay-operator check`. Performs no I/O.
+//!
+//! | Module | Content |
+//! | --- | --- |
+//! | `report` | the state of one daemon's values, from its metrics |
+//! | `trouble` | the problems that the reports show, and their remedies |
 
 mod report;
 mod trouble;

@@ -9,17 +9,19 @@ use crate::api::OverlayNode;
 
 /// The type of the condition that reports troubles.
 pub(crate) const CONDITION: &str = "ValuesReady";
+/// Stands between two troubles in the message of the condition.
+const SEPARATOR: &str = "; ";
 /// How long a loss is reported. Nothing shows whether the values were set again.
 const LOSS_REPORTED_FOR: SignedDuration = SignedDuration::from_hours(24);
 
 /// One thing that is wrong. Its text has no counts, so it stays the same while the trouble lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// Writes are refused for lack of room.
+    /// Writes are refused for lack of capacity.
     Full,
     /// A daemon refuses writes because of its clock.
     WrongClock,
-    /// A prefix waits for its source.
+    /// A prefix of keys waits for its source: the program that writes those keys again after a loss.
     SourceUnknown,
     /// A key names an object that no daemon has.
     ContentLost,
@@ -48,6 +50,24 @@ pub(crate) fn troubles(
 }
 
 impl Trouble {
+    /// The message of the condition. The status stores the list of troubles nowhere else.
+    pub(crate) fn message(troubles: &[Self]) -> String {
+        let texts: Vec<String> = troubles.iter().map(Self::to_string).collect();
+        texts.join(SEPARATOR)
+    }
+
+    /// The inverse of [`Self::message`]. Skips troubles that this version of the operator does not know.
+    pub(crate) fn from_message(message: &str) -> Vec<Self> {
+        message.split(SEPARATOR).filter_map(Self::parse).collect()
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (effect, _remedy) = text.split_once(": ")?;
+        let lost_at = effect.split(' ').find_map(|word| word.parse::<Timestamp>().ok());
+        let without_time = [Self::Full, Self::WrongClock, Self::SourceUnknown, Self::ContentLost];
+        without_time.into_iter().chain(lost_at.map(Self::Lost)).find(|trouble| trouble.effect() == effect)
+    }
+
     /// The reason of the condition and of the event.
     pub(crate) fn reason(self) -> &'static str {
         match self {
@@ -72,6 +92,7 @@ impl Trouble {
         }
     }
 
+    /// What an administrator can do.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             Self::Full => "raise spec.values.memory or spec.values.maxKeys, or delete values",

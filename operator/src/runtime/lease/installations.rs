@@ -40,7 +40,7 @@ impl Installations {
         let is_own = |lease: &Lease| lease.metadata.namespace.as_ref() == Some(&self.namespace);
         let running = leases.into_iter().filter(|lease| is_own(lease) || is_held(lease));
         let oldest = running.min_by_key(|lease| (lease.creation_timestamp(), lease.namespace()))?;
-        oldest.namespace().filter(|_| !is_own(&oldest))
+        if is_own(&oldest) { None } else { oldest.namespace() }
     }
 
     /// Waits until an older installation runs, and returns its namespace.

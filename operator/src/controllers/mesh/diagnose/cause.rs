@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Even
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::controllers::problem::{Problem, Reason, quote};
+use crate::k8s::pods::{condition, is_ready, is_terminating};
 
 /// Pods that a message names.
 const MAX_NAMES: usize = 3;
@@ -48,7 +49,7 @@ pub(super) fn cause(pods: &[Pod], events: &[Event], replicas: i32, now: Timestam
 /// Whether `pod` should become ready but is not.
 #[must_use]
 pub(super) fn is_unready(pod: &Pod) -> bool {
-    !is_ready(pod) && pod.metadata.deletion_timestamp.is_none()
+    !is_ready(pod) && !is_terminating(pod)
 }
 
 /// When the event last happened.
@@ -137,7 +138,7 @@ impl<'a> Observed<'a> {
 
     /// The API server rejects new pods of the StatefulSet.
     fn rejected_pod(&self) -> Option<Problem> {
-        let remaining = self.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).count();
+        let remaining = self.pods.iter().filter(|pod| !is_terminating(pod)).count();
         if i32::try_from(remaining).is_ok_and(|remaining| remaining >= self.replicas) {
             return None;
         }
@@ -202,8 +203,7 @@ impl<'a> Observed<'a> {
 
     fn unschedulable(&self) -> Option<Problem> {
         self.pod_problem(Reason::Unschedulable, |pod| {
-            let conditions = pod.status.as_ref()?.conditions.as_deref()?;
-            let scheduled = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
+            let scheduled = condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False")?;
             let message = scheduled.message.as_deref().filter(|message| !message.is_empty());
             Some(quote(message.unwrap_or("no node is suitable")))
         })
@@ -236,11 +236,6 @@ impl<'a> Observed<'a> {
 
 fn name(pod: &Pod) -> &str {
     pod.metadata.name.as_deref().unwrap_or_default()
-}
-
-fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref());
-    conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 /// The statuses of all containers, init containers first.

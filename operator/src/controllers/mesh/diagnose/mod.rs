@@ -1,4 +1,9 @@
 //! Finds out why daemons are not ready, from their pods and events.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | `cause` | Which problem do these pods and events show? |
+//! | `schedule` | When are pods and events read again? |
 
 mod cause;
 mod schedule;

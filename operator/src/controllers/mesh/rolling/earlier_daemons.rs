@@ -9,7 +9,6 @@ use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
 use crate::api::{MAX_SMALL_MESH, OverlayNode, Release};
 use crate::build::names;
 use crate::controllers::dereference::Existing;
-use crate::controllers::mesh::trust::credentials::{stored_token_allows_objects, stored_token_version};
 use crate::controllers::problem::{Problem, Reason};
 
 /// The oldest release that runs in the mesh. Until a daemon has answered, this is inferred from the tokens and the
@@ -19,11 +18,11 @@ pub(crate) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
     if let Some(release) = reported_release(node) {
         return release;
     }
-    if stored_token_version(&existing.secrets) == Some(1) {
+    if existing.secrets.token_version() == Some(1) {
         return Release::First;
     }
     // Later operators write a list of clients too, but unlike the second release they grant rights for objects.
-    if may_run_second_release(node, existing) && !stored_token_allows_objects(&existing.secrets) {
+    if may_run_second_release(node, existing) && !existing.secrets.token_allows_objects() {
         return Release::Second;
     }
     Release::Later

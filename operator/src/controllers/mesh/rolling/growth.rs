@@ -22,6 +22,7 @@ use crate::build::{has_room_for_newcomers, names};
 use crate::controllers::dereference::Reader;
 use crate::controllers::mesh::daemons;
 use crate::controllers::problem::Problem;
+use crate::k8s::pods::is_ready;
 
 /// The annotation of a StatefulSet with the lowest ordinal of a newcomer.
 const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";
@@ -60,7 +61,7 @@ pub(crate) async fn first_newcomer(
     let name = names::name(node);
     let pods = survey::list_pods(reader, names::namespace(node), name).await?;
     if let Some(first) = annotated {
-        let ready: BTreeSet<String> = pods.iter().filter(|pod| survey::is_ready(pod)).map(Pod::name_any).collect();
+        let ready: BTreeSet<String> = pods.iter().filter(|pod| is_ready(pod)).map(Pod::name_any).collect();
         return Ok((first..target).find(|ordinal| !ready.contains(&format!("{name}-{ordinal}"))));
     }
     let may_name_newcomers = may_name_newcomers(set, &pods).await;

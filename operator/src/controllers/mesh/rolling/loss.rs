@@ -13,9 +13,11 @@ use super::survey::{self, Member};
 use super::value_gate::{Risk, ValueGate, ValueSettings};
 use crate::api::OverlayNode;
 use crate::build::names;
+use crate::controllers::dereference::Reader;
 use crate::controllers::events::Notice;
-use crate::controllers::mesh::context::Context;
+use crate::controllers::writer::Writer;
 use crate::log_target;
+use crate::telemetry::metrics::Metrics;
 
 /// The warnings for stopping the daemons with these ordinals at once and for good.
 pub(super) fn of_stopping(value_gate: &ValueGate<'_>, ordinals: Range<usize>) -> Notes {
@@ -51,29 +53,29 @@ pub(super) fn value_warning(risk: &Risk) -> String {
 }
 
 /// Records the losses in `notes`, if there are any.
-pub(crate) async fn record(context: &Context, node: &OverlayNode, notes: &Notes) {
+pub(crate) async fn record(writer: &Writer, metrics: &Metrics, node: &OverlayNode, notes: &Notes) {
     if let Some(warning) = &notes.object_loss {
-        context.metrics.object_losses.inc();
-        warn(context, node, "ObjectsLost", warning).await;
+        metrics.object_losses.inc();
+        warn(writer, node, "ObjectsLost", warning).await;
     }
     if let Some(warning) = &notes.value_loss {
-        warn(context, node, "ValuesLost", warning).await;
+        warn(writer, node, "ValuesLost", warning).await;
     }
 }
 
 /// Records what may be lost because all daemons are about to be stopped at once. If the pods cannot be listed, nothing is
 /// recorded, so that the caller can go on.
-pub(crate) async fn record_all(context: &Context, node: &OverlayNode) {
-    let members = survey::members(&context.reader, node, 0).await;
+pub(crate) async fn record_all(reader: &Reader, writer: &Writer, metrics: &Metrics, node: &OverlayNode) {
+    let members = survey::members(reader, node, 0).await;
     let members = members.unwrap_or_default();
     let settings = ValueSettings::of(node);
     let value_gate = ValueGate { members: &members, replicas: members.len(), settings: &settings };
     let notes = of_stopping(&value_gate, 0..members.len());
-    record(context, node, &notes).await;
+    record(writer, metrics, node, &notes).await;
 }
 
-async fn warn(context: &Context, node: &OverlayNode, reason: &'static str, note: &str) {
+async fn warn(writer: &Writer, node: &OverlayNode, reason: &'static str, note: &str) {
     tracing::warn!(target: log_target::ROLLING_LOSS, namespace = names::namespace(node), name = names::name(node), "{note}");
     let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason, note };
-    context.writer.events.publish(&node.object_ref(&()), notice).await;
+    writer.events.publish(&node.object_ref(&()), notice).await;
 }

@@ -13,14 +13,14 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde::Deserialize;
 
-use super::survey;
 use crate::api::{OverlayNode, Release};
 use crate::build::{Inputs, labels, names};
-use crate::controllers::apply::Writer;
 use crate::controllers::dereference::{PodCounts, Reader};
 use crate::controllers::mesh::daemons;
 use crate::controllers::problem::describe;
+use crate::controllers::writer::Writer;
 use crate::k8s::backoff::Backoff;
+use crate::k8s::pods::is_terminating;
 use crate::log_target;
 
 /// The longest time between two checks of the same OverlayNode.
@@ -39,7 +39,7 @@ pub(crate) struct TargetConfig {
 }
 
 /// The hashes that earlier daemons report for the shared configuration. They differ, because each knows other settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct EarlierHashes {
     first_release: String,
     second_release: String,
@@ -83,6 +83,17 @@ impl TargetConfig {
             peers.insert(file.name.clone(), file.hash()?);
         }
         Ok(Self { config, earlier, oldest, peers })
+    }
+
+    /// A target without daemons.
+    #[cfg(test)]
+    pub(crate) fn empty() -> Self {
+        Self {
+            config: String::new(),
+            earlier: EarlierHashes::default(),
+            oldest: Release::Later,
+            peers: BTreeMap::new(),
+        }
     }
 
     /// The hash of the configuration that all daemons share.
@@ -187,8 +198,7 @@ impl RolloutChecks {
             self.backoff.reset(node);
             return None;
         }
-        let is_new_spec = status.is_none_or(|status| status.observed_generation != node.metadata.generation);
-        if is_new_spec {
+        if !node.is_spec_observed() {
             self.backoff.reset(node);
         }
 
@@ -214,7 +224,7 @@ async fn pods_of_target(reader: &Reader, node: &OverlayNode, target: &TargetConf
             return Vec::new();
         }
     };
-    pods.retain(|pod| target.peers.contains_key(&pod.name_any()) && !survey::is_terminating(pod));
+    pods.retain(|pod| target.peers.contains_key(&pod.name_any()) && !is_terminating(pod));
     pods
 }
 

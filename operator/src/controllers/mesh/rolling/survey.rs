@@ -15,6 +15,7 @@ use crate::controllers::dereference::Reader;
 use crate::controllers::mesh::daemons::{self, Report};
 use crate::controllers::problem::Problem;
 use crate::daemon_admin::values::ValueReport;
+use crate::k8s::pods::{is_ready, is_terminating};
 
 /// How long a pod may take to become ready or to terminate, before the operator assumes that it won't. This is shorter
 /// than the time for which a new daemon waits for its sessions.
@@ -169,13 +170,4 @@ fn ordinal_of(pod: &Pod, set_name: &str) -> Option<usize> {
     let pod_name = pod.name_any();
     let digits = pod_name.strip_prefix(set_name)?.strip_prefix('-')?;
     digits.parse::<u16>().ok().map(usize::from)
-}
-
-pub(super) fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
-pub(super) fn is_terminating(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_some()
 }

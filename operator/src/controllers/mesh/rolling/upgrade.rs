@@ -85,7 +85,7 @@ pub(crate) fn decide(
     };
 
     let mut others = all_nodes();
-    others.retain(|other| !is_same_mesh(other, node) && !other.spec.paused && !is_being_deleted(other));
+    others.retain(|other| !is_same_mesh(other, node) && !other.spec.paused && !other.is_being_deleted());
     let turns_taken = others.iter().filter(|other| is_rolling(other) && !lets_others_pass(other, now)).count();
     if is_rolling(node) && turns_taken < limit {
         return Decision::rolling(new_image);
@@ -138,8 +138,7 @@ fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
 /// A mesh needs none if its own spec has changed the image, or if none of its daemons was ready when the default changed.
 fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a str> {
     let status = node.status.as_ref()?;
-    let has_unapplied_spec = status.last_applied() != node.metadata.generation;
-    if is_pinned(node) && has_unapplied_spec {
+    if is_pinned(node) && !node.is_spec_applied() {
         return None;
     }
     let old_image = status.effective.as_ref()?.image.as_deref()?;
@@ -147,14 +146,13 @@ fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a st
         return None;
     }
     let has_joined_queue = upgrade_status(node).is_some_and(|upgrade| upgrade.image == new_image);
-    let has_same_spec = status.observed_generation == node.metadata.generation;
-    let joins_queue = has_same_spec && status.ready_replicas > 0;
+    let joins_queue = node.is_spec_observed() && status.ready_replicas > 0;
     (has_joined_queue || joins_queue).then_some(old_image)
 }
 
 /// Whether a mesh waits for a turn, and could use one.
 fn is_queued(node: &OverlayNode, default_image: &str) -> bool {
-    if is_rolling(node) || has_condition(node, "Stalled") || is_being_deleted(node) {
+    if is_rolling(node) || has_condition(node, "Stalled") || node.is_being_deleted() {
         return false;
     }
     let new_image = build::image(node, default_image);
@@ -186,10 +184,6 @@ fn is_rolling(node: &OverlayNode) -> bool {
 
 fn is_pinned(node: &OverlayNode) -> bool {
     node.spec.image.as_ref().is_some_and(|image| image.tag.is_some() || image.digest.is_some())
-}
-
-fn is_being_deleted(node: &OverlayNode) -> bool {
-    node.metadata.deletion_timestamp.is_some()
 }
 
 fn has_condition(node: &OverlayNode, condition: &str) -> bool {

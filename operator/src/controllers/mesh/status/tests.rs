@@ -1,6 +1,17 @@
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+
 use super::*;
-use crate::api::{OverlayNode, OverlayNodeSpec, TlsSource};
+use crate::api::{OverlayNode, OverlayNodeSpec, TlsSource, TlsStatus};
 use crate::build;
+use crate::controllers::dereference::PodCounts;
+use crate::controllers::files::FilesStatus;
+use crate::controllers::mesh::conditions::{MAX_MESSAGE, find, new_troubles, transition};
+use crate::controllers::mesh::facts::{Applied, FileFacts, Warnings};
+use crate::controllers::mesh::rolling::rollout::{Rollout, TargetConfig};
+use crate::controllers::mesh::values::ValueState;
+use crate::controllers::problem::{Problem, Reason};
+use crate::daemon_admin::values::Trouble;
 
 const T0: i64 = 1_800_000_000;
 
@@ -11,7 +22,6 @@ fn at(seconds: i64) -> Timestamp {
 fn built(hash: &str) -> Built {
     let node = OverlayNode::new("mesh", OverlayNodeSpec::default());
     Built {
-        sidecar: None,
         selector: "a=b".into(),
         config_hash: hash.into(),
         running_hash: format!("{hash}-and-peers"),
@@ -30,27 +40,31 @@ fn pods(existing: i32, ready: i32, updated: i32, settled: bool) -> PodCounts {
 
 fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) -> Facts<'_> {
     Facts {
-        warnings: Vec::new(),
-        renewal_problem: None,
-        held: None,
-        distributed: None,
-        upgrade: None,
-        renewed_until: None,
         previous,
         generation: Some(1),
-        replicas: 3,
-        pods,
-        built: Some(built("h1")),
-        problem: None,
-        cause: None,
-        waiting: None,
-        rollout: None,
+        spec: applied("h1"),
+        warnings: Warnings::default(),
+        upgrade: None,
+        daemons: DaemonFacts { replicas: 3, pods, ..DaemonFacts::default() },
+        trust: TrustFacts::default(),
         values: None,
-        census: Census::default(),
-        invalid_files: Vec::new(),
-        lease: Some("system/lease"),
+        files: FileFacts::default(),
         now: at(seconds),
     }
+}
+
+fn applied(hash: &str) -> SpecState {
+    let applied = Applied { built: built(hash), target: TargetConfig::empty(), sidecar: None, next_check: None };
+    SpecState::Applied(Box::new(applied))
+}
+
+fn failed(reason: Reason) -> SpecState {
+    SpecState::Failed { problem: problem(reason), built: Some(Box::new(built("h1"))) }
+}
+
+fn over_quota(mut facts: Facts<'_>) -> Facts<'_> {
+    facts.daemons.cause = Some(Problem { reason: Reason::QuotaExceeded, message: "no room".into() });
+    facts
 }
 
 fn problem(reason: Reason) -> Problem {
@@ -72,7 +86,7 @@ fn reason(status: &OverlayNodeStatus, kind: &str) -> String {
 /// Each row starts with the status of the row before.
 #[test]
 fn conditions_follow_the_state_of_the_mesh() {
-    let with = |reason| Some(problem(reason));
+    let with = |reason| Some(failed(reason));
     let rows = [
         ("no pods yet", pods(0, 0, 0, false), 3, 1, None, "FTFFT", "Progressing"),
         ("pods created", pods(3, 0, 3, true), 3, 1, None, "FTFFT", "Progressing"),
@@ -110,11 +124,11 @@ fn conditions_follow_the_state_of_the_mesh() {
         ("scaled to zero", pods(0, 0, 0, true), 0, 5, None, "TFFFT", "ScaledToZero"),
     ];
     let mut previous: Option<OverlayNodeStatus> = None;
-    for (seconds, (case, pods, replicas, generation, problem, conditions, ready)) in (0..).zip(rows) {
+    for (seconds, (case, pods, replicas, generation, failure, conditions, ready)) in (0..).zip(rows) {
         let status = status(&Facts {
-            replicas,
+            daemons: DaemonFacts { replicas, pods, ..DaemonFacts::default() },
             generation: Some(generation),
-            problem,
+            spec: failure.unwrap_or_else(|| applied("h1")),
             ..facts(previous.as_ref(), pods, seconds)
         });
         assert_eq!(letters(&status), conditions, "{case}");
@@ -142,7 +156,7 @@ fn a_new_reason_or_generation_is_a_transition() {
     let missing = pods(3, 1, 3, true);
     let all = pods(3, 3, 3, true);
     assert_eq!(reason_of(&facts(None, missing, 0)), None, "a new OverlayNode");
-    let invalid = Facts { problem: Some(problem(Reason::InvalidSpec)), ..facts(None, missing, 0) };
+    let invalid = Facts { spec: failed(Reason::InvalidSpec), ..facts(None, missing, 0) };
     assert_eq!(reason_of(&invalid), Some("InvalidSpec"));
 
     let first = status(&facts(None, missing, 0));
@@ -157,25 +171,21 @@ fn a_new_reason_or_generation_is_a_transition() {
 /// A cause changes reasons and messages, but no condition's status.
 #[test]
 fn a_cause_is_reported_while_daemons_are_not_ready() {
-    let cause = || Some(Problem { reason: Reason::QuotaExceeded, message: "no room".into() });
-    let first = status(&Facts { cause: cause(), ..facts(None, pods(1, 1, 1, true), 0) });
+    let first = status(&over_quota(facts(None, pods(1, 1, 1, true), 0)));
     assert_eq!(letters(&first), "FTFFT");
     for kind in ["Ready", "Reconciling"] {
         let condition = find(Some(&first), kind).unwrap();
         let reported = (condition.reason.as_str(), condition.message.as_str());
         assert_eq!(reported, ("QuotaExceeded", "1 of 3 daemons are ready, 1 of 3 are updated; no room"), "{kind}");
     }
-    let solved = status(&Facts { cause: cause(), ..facts(Some(&first), pods(3, 3, 3, true), 1) });
+    let solved = status(&over_quota(facts(Some(&first), pods(3, 3, 3, true), 1)));
     assert_eq!((letters(&solved), reason(&solved, "Ready")), ("TFFFT".into(), "AllReady".into()));
     let inactive = ["Reconciling", "Stalled", "Degraded"].map(|kind| reason(&solved, kind));
     assert_eq!(inactive, ["UpToDate", "NotStalled", "AllReady"]);
-    let lost = status(&Facts { cause: cause(), ..facts(Some(&solved), pods(3, 2, 3, true), 2) });
+    let lost = status(&over_quota(facts(Some(&solved), pods(3, 2, 3, true), 2)));
     assert_eq!((letters(&lost), reason(&lost, "Degraded")), ("FFFTT".into(), "QuotaExceeded".into()));
-    let stalled = status(&Facts {
-        cause: cause(),
-        problem: Some(problem(Reason::NameConflict)),
-        ..facts(Some(&lost), pods(3, 2, 3, true), 3)
-    });
+    let stalled =
+        status(&Facts { spec: failed(Reason::NameConflict), ..over_quota(facts(Some(&lost), pods(3, 2, 3, true), 3)) });
     assert_eq!(reason(&stalled, "Ready"), "NameConflict", "a problem with the spec is more important");
 }
 
@@ -194,13 +204,11 @@ fn the_same_facts_later_give_the_same_status() {
 fn hash_and_certificate_stay_while_the_spec_is_not_applied() {
     let first = status(&facts(None, pods(3, 3, 3, true), 0));
     let mut stalled = facts(Some(&first), pods(3, 3, 3, true), 1);
-    stalled.built = Some(built("h2"));
-    stalled.problem = Some(problem(Reason::NameConflict));
+    stalled.spec = SpecState::Failed { problem: problem(Reason::NameConflict), built: Some(Box::new(built("h2"))) };
     let second = status(&stalled);
     assert_eq!((second.config_hash.as_deref(), second.tls), (Some("h1"), first.tls));
     let never = status(&Facts {
-        problem: Some(problem(Reason::CaMissing)),
-        built: None,
+        spec: SpecState::Failed { problem: problem(Reason::CaMissing), built: None },
         ..facts(None, PodCounts::default(), 0)
     });
     assert_eq!((never.tls, never.config_hash, never.effective), (None, None, None));
@@ -209,7 +217,8 @@ fn hash_and_certificate_stay_while_the_spec_is_not_applied() {
 #[test]
 fn long_messages_are_truncated_between_characters() {
     let mut long = facts(None, PodCounts::default(), 0);
-    long.problem = Some(Problem { reason: Reason::ApplyFailed, message: format!("x{}", "ä".repeat(MAX_MESSAGE)) });
+    let problem = Problem { reason: Reason::ApplyFailed, message: format!("x{}", "ä".repeat(MAX_MESSAGE)) };
+    long.spec = SpecState::Failed { problem, built: None };
     let message = find(Some(&status(&long)), "Ready").unwrap().message.clone();
     assert!(message.len() <= MAX_MESSAGE + '…'.len_utf8() && message.ends_with("ä…"));
 }
@@ -231,12 +240,9 @@ fn a_change_is_pending_until_every_daemon_runs_it() {
         (rollout(2, &["mesh-1"]), "DaemonUnreachable"),
         (rollout(3, &[]), "AllReady"),
     ] {
-        let facts = Facts {
-            generation: Some(2),
-            built: Some(built("h2")),
-            rollout,
-            ..facts(Some(&before), pods(3, 3, 3, true), 5)
-        };
+        let mut facts =
+            Facts { generation: Some(2), spec: applied("h2"), ..facts(Some(&before), pods(3, 3, 3, true), 5) };
+        facts.daemons.rollout = rollout;
         let now = status(&facts);
         let pending = want != "AllReady";
         assert_eq!(
@@ -253,8 +259,8 @@ fn a_change_is_pending_until_every_daemon_runs_it() {
 #[test]
 fn a_failure_keeps_the_applied_generation() {
     let fail = |previous: &OverlayNodeStatus, generation| {
-        let problem = Some(problem(Reason::ApplyFailed));
-        status(&Facts { problem, generation: Some(generation), ..facts(Some(previous), pods(3, 3, 3, true), 1) })
+        let spec = failed(Reason::ApplyFailed);
+        status(&Facts { spec, generation: Some(generation), ..facts(Some(previous), pods(3, 3, 3, true), 1) })
     };
     let applied = status(&facts(None, pods(3, 3, 3, true), 0));
     let of_first_version = OverlayNodeStatus { applied_generation: None, versions: None, ..fail(&applied, 1) };
@@ -281,6 +287,8 @@ fn a_trouble_of_values_is_announced_once_and_stays_while_no_daemon_can_tell() {
     let all = [Trouble::Full, Trouble::WrongClock, Trouble::SourceUnknown, Trouble::ContentLost, Trouble::Lost(at(0))];
     let worst = status(&with(None, &all, 0));
     assert_eq!(new_troubles(&with(Some(&worst), &all, 9)), [], "the message has room for all");
+    let later_loss = [Trouble::Lost(at(5))];
+    assert_eq!(new_troubles(&with(Some(&worst), &later_loss, 9)), later_loss);
 }
 
 #[test]
@@ -299,13 +307,14 @@ fn files_have_their_own_condition_and_leave_the_others_alone() {
             "configMaps": [{ "name": "a", "target": "a", "state": written }],
             "files": [{ "key": "a", "state": state, "pods": 2, "applied": 0, "refused": 0, "unhealthy": unhealthy }],
         });
-        let census = Census::of(Some(&serde_json::from_value(stored).unwrap()));
-        let found = status(&Facts { census: census.clone(), ..plain() });
+        let stored: OverlayNodeStatus = serde_json::from_value(stored).unwrap();
+        let files = || FileFacts { status: FilesStatus::of(Some(&stored)), lease: Some("system/lease".into()) };
+        let found = status(&Facts { files: files(), ..plain() });
         assert_eq!(reason(&found, "FilesApplied"), expected);
         assert_eq!(found.is("FilesApplied"), expected == "Applied");
         assert_eq!(letters(&found), "TFFFT");
 
-        let stalled = status(&Facts { census, problem: Some(problem(Reason::InvalidSpec)), ..plain() });
+        let stalled = status(&Facts { files: files(), spec: failed(Reason::InvalidSpec), ..plain() });
         assert!(!stalled.is("FilesApplied"));
     }
 }

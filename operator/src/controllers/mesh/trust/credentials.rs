@@ -21,8 +21,9 @@ pub(crate) use self::subject::Subject;
 use super::tls_source::CertificateMode;
 use crate::build::{self, Credentials, TlsSecret};
 use crate::controllers::dereference::ExistingSecrets;
+use crate::k8s::owners;
 use crate::key_secrets::InstallationKeys;
-use crate::trust::{TokenPair, TrustError, allows_objects, token_version};
+use crate::trust::{TokenPair, TrustError};
 
 /// Valid credentials. No `Debug`: they contain private keys.
 pub(crate) struct ValidCredentials {
@@ -49,8 +50,8 @@ pub(crate) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
     let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, subject, now));
-    // Pods that run may read no other version.
-    let version = subject.token_version.or(stored_token_version(existing)).unwrap_or(TOKEN_VERSION);
+    // Keep the stored version of the tokens, because running daemons may be unable to read another.
+    let version = subject.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
     let reusable = reusable.filter(|tokens| tokens.pair.version == version);
     let issued_tokens = reusable.is_none();
     let tokens = reusable.map_or_else(|| Tokens::issue(keys, subject, version, now), Ok)?;
@@ -62,7 +63,7 @@ pub(crate) fn reuse_or_issue(
         issued_certificate = reusable.is_none();
         certificate = Some(reusable.map_or_else(|| Certificate::issue(&keys.ca, subject.id, now), Ok)?);
     }
-    // From before each pod had its own certificate.
+    // The shared key is removed once every pod has its own certificate.
     let has_unused_key = subject.mode == CertificateMode::PerPod { complete: true } && holds_key(existing, subject.uid);
 
     let clients = subject
@@ -97,23 +98,10 @@ pub(crate) fn reuse_or_issue(
     })
 }
 
-/// The version of the token that daemons of version 0.1 present.
-#[must_use]
-pub(crate) fn stored_token_version(existing: &ExistingSecrets) -> Option<u16> {
-    text(existing.token.as_ref()?, build::PEER_TOKEN).map(token_version)
-}
-
-/// Whether the stored token for the daemons' sockets has rights for objects, which version 0.1 doesn't know.
-#[must_use]
-pub(crate) fn stored_token_allows_objects(existing: &ExistingSecrets) -> bool {
-    existing.token.as_ref().and_then(|secret| text(secret, build::LOCAL_TOKEN)).is_some_and(allows_objects)
-}
-
 /// Whether the Secret NAME-tls holds a private key and belongs to the OverlayNode `uid`.
 fn holds_key(existing: &ExistingSecrets, uid: &str) -> bool {
     existing.tls.as_ref().is_some_and(|secret| {
-        let mut owners = secret.metadata.owner_references.iter().flatten();
-        let is_owned = owners.any(|owner| owner.controller == Some(true) && owner.uid == uid);
+        let is_owned = owners::controller(secret).is_some_and(|owner| owner.uid == uid);
         is_owned && bytes(secret, build::TLS_KEY).is_some_and(|key| !key.is_empty())
     })
 }
@@ -137,6 +125,7 @@ impl Tokens {
     }
 }
 
+/// The tokens in `secret`, if they fit `keys` and `subject` and are not due for renewal.
 fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_>, now: SystemTime) -> Option<Tokens> {
     let json = |text: &str| serde_json::from_str::<Value>(text).ok();
     let verification_keys = text(secret, build::TOKEN_KEYS)?;
@@ -147,10 +136,9 @@ fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_
     let local = text(secret, build::LOCAL_TOKEN)?;
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
-    (now < pair.renew_at
-        && pair.peer() == peer
-        && pair.allows_objects_and_values == subject.allows_objects_and_values())
-    .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
+    let has_same_permissions = pair.allows_objects_and_values == subject.allows_objects_and_values();
+    let is_reusable = now < pair.renew_at && pair.peer() == peer && has_same_permissions;
+    is_reusable.then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
 }
 
 #[cfg(test)]

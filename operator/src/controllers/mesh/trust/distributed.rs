@@ -12,16 +12,16 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Credentials that were written.
 #[derive(Clone, Debug)]
 pub(crate) struct Distributed {
-    /// The keys that all of them were written for.
+    /// The installation's keys for which all credentials of the mesh were written.
     pub trust: TrustStatus,
-    /// Those in other namespaces.
+    /// The Secrets in other namespaces.
     pub exported: Exported,
-    /// What makes `TrustReady` false, although the mesh itself has valid credentials.
+    /// Why `TrustReady` is false, although the mesh itself has valid credentials.
     pub problem: Option<Problem>,
 }
 
 impl Distributed {
-    /// When to try again what has failed.
+    /// The delay before failed Secrets are tried again. None if no Secret has failed.
     #[must_use]
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         (!self.exported.warnings.is_empty()).then_some(RETRY)
@@ -33,7 +33,7 @@ impl Distributed {
 pub(crate) struct Exported {
     /// The Secrets that may exist, as NAMESPACE/NAME.
     pub secrets: BTreeSet<String>,
-    /// What could not be done.
+    /// A message for each Secret that could not be written or deleted.
     pub warnings: Vec<String>,
     /// Why a Secret that sidecars use could not be renewed.
     pub renewal_failure: Option<String>,

@@ -1,5 +1,8 @@
-//! What follows once the Secrets in a mesh's own namespace are written: those in other namespaces, and daemons that have
-//! to notice changed keys.
+//! Brings the installation's keys to all users of a mesh, after the Secrets in the mesh's own namespace are written.
+//!
+//! A new CA may sign only when everybody trusts it, and the rotation learns that from `status.trust` of each mesh. So the
+//! status names new keys only after the Secrets in other namespaces are written too, and the kubelets were prompted to
+//! update the daemons' files.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -7,7 +10,7 @@ use serde_json::json;
 
 use super::credentials::Subject;
 use super::distributed::Distributed;
-use super::exported_secrets::export;
+use super::exported_secrets::{ExportMode, export};
 use super::tls_source::CertificateMode;
 use crate::api::OverlayNode;
 use crate::build::names;
@@ -26,9 +29,9 @@ pub(crate) async fn distribute(
     node: &OverlayNode,
     keys: &InstallationKeys,
     subject: Subject<'_>,
-    is_applied: bool,
+    mode: ExportMode,
 ) -> Result<Distributed, Problem> {
-    let exported = export(context, node, keys, subject, is_applied).await;
+    let exported = export(context, node, keys, subject, mode).await;
     let previous = node.status.as_ref().and_then(|status| status.trust.as_ref());
     if previous.is_some_and(|trust| *trust != keys.status) {
         let updated = update_daemons(context, node, keys, subject.mode).await;
@@ -36,25 +39,31 @@ pub(crate) async fn distribute(
     }
     let failure = exported.renewal_failure.clone().map(|message| Problem { reason: Reason::RenewalFailed, message });
     // A rotation must wait for sidecars that lack the new keys.
-    let trust = previous.filter(|_| failure.is_some()).unwrap_or(&keys.status).clone();
+    let trust = match previous {
+        Some(previous) if failure.is_some() => previous.clone(),
+        _ => keys.status.clone(),
+    };
     let rejection = keys.rejection.as_ref().map(|why| format!("the previous key still signs, because {why}"));
     let problem = failure.or(rejection.map(|message| Problem { reason: Reason::CaInvalid, message }));
     Ok(Distributed { trust, exported, problem })
 }
 
-/// Lets the kubelets update the daemons' files now. Nothing makes a kubelet renew a pod's own certificate early, and a
-/// daemon loads no CAs that reject its certificate: so it would trust a dropped CA for hours, and is replaced.
+/// Annotates the daemons' pods, so that their kubelets update the mounted files now.
+///
+/// A pod with its own certificate from a revoked CA is deleted instead. Nothing makes a kubelet renew a certificate
+/// early, and a daemon loads no CAs that reject its certificate. So the daemon would trust the revoked CA for hours.
 async fn update_daemons(
-    context @ Context { reader, writer, .. }: &Context,
+    Context { reader, writer, metrics, .. }: &Context,
     node: &OverlayNode,
     keys: &InstallationKeys,
     mode: CertificateMode,
 ) -> Result<(), kube::Error> {
-    let revoked_before = keys.revoked_before.filter(|_| mode != CertificateMode::Shared);
-    let is_revoked = |pod: &Pod| pod.creation_timestamp().zip(revoked_before).is_some_and(|(at, time)| at.0 < time);
+    let revoked_before = if mode == CertificateMode::Shared { None } else { keys.revoked_before };
+    let is_revoked =
+        |pod: &Pod| pod.creation_timestamp().zip(revoked_before).is_some_and(|(created, limit)| created.0 < limit);
     let pods = reader.pods(names::namespace(node), names::name(node)).await?;
     if pods.iter().any(is_revoked) {
-        loss::record_all(context, node).await;
+        loss::record_all(reader, writer, metrics, node).await;
     }
     for pod in pods {
         if is_revoked(&pod) {

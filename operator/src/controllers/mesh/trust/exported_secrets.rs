@@ -15,6 +15,7 @@ use super::credentials::{Subject, clients};
 use super::distributed::Exported;
 use crate::api::OverlayNode;
 use crate::build::{self, SidecarUser, labels, names};
+use crate::controllers::dereference::Reader;
 use crate::controllers::diff::{DesiredObject, is_subset};
 use crate::controllers::mesh::context::Context;
 use crate::controllers::problem::{describe, quote};
@@ -24,35 +25,57 @@ use crate::key_secrets::InstallationKeys;
 /// Characters of a label's value, at most.
 const MAX_LABEL: usize = 63;
 
-/// Renews the Secrets in other namespaces. If the spec `is_applied`, also creates and deletes them.
+/// Which changes [`export`] may make.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExportMode {
+    /// The spec is applied: Secrets are created, renewed and deleted.
+    FollowSpec,
+    /// The spec is held or has failed: only the Secrets that the status lists are renewed.
+    RenewOnly,
+}
+
+/// Whether an application has a Secret.
+enum SecretState {
+    Present,
+    Absent,
+}
+
+/// Brings the Secrets in other namespaces up to date.
 pub(crate) async fn export(
     context: &Context,
     node: &OverlayNode,
     keys: &InstallationKeys,
     subject: Subject<'_>,
-    is_applied: bool,
+    mode: ExportMode,
 ) -> Exported {
     let secrets: BTreeSet<String> = node.status.iter().flat_map(|status| status.exported_secrets.clone()).collect();
     let mut removed = secrets.clone();
     let mut exported = Exported { secrets, ..Exported::default() };
     for user in build::sidecar_users(node).filter(|user| user.namespace() != names::namespace(node)) {
         let id = format!("{}/{}", user.namespace(), user.secret());
-        if !removed.remove(&id) && !is_applied {
+        let was_exported = removed.remove(&id);
+        if !was_exported && mode == ExportMode::RenewOnly {
             continue;
         }
         match write(context, user, keys, subject).await {
-            Ok(true) => drop(exported.secrets.insert(id)),
-            Ok(false) => drop(exported.secrets.remove(&id)),
+            Ok(SecretState::Present) => drop(exported.secrets.insert(id)),
+            Ok(SecretState::Absent) => drop(exported.secrets.remove(&id)),
             Err(cause) => {
                 let failure = format!("Secret {id}: {}", quote(&cause));
                 exported.warnings.push(format!("spec.sidecar.applications: {failure}"));
+                // Sidecars may be using an existing Secret, whose credentials will expire.
                 if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
                     exported.renewal_failure = Some(failure);
                 }
             }
         }
     }
-    for id in removed.into_iter().filter(|_| is_applied) {
+    if mode == ExportMode::RenewOnly {
+        return exported;
+    }
+
+    // The remaining Secrets belong to applications that the spec no longer lists.
+    for id in removed {
         match delete(context, node, &id).await {
             Ok(()) => drop(exported.secrets.remove(&id)),
             Err(error) => exported.warnings.push(format!("cannot delete Secret {id}: {}", quote(&describe(&error)))),
@@ -61,13 +84,13 @@ pub(crate) async fn export(
     exported
 }
 
-/// Writes the Secret of an application if it is due. Returns whether it exists.
+/// Writes the Secret of an application if it is due. An error is the text of a warning.
 async fn write(
     Context { reader, writer, metrics, .. }: &Context,
     user: SidecarUser<'_>,
     keys: &InstallationKeys,
     subject: Subject<'_>,
-) -> Result<bool, String> {
+) -> Result<SecretState, String> {
     let namespace = user.namespace();
     let reference = names::reference(user.node, user.namespace());
     if !reader.scope.contains(namespace) {
@@ -76,22 +99,21 @@ async fn write(
     if reference.len() > MAX_LABEL {
         return Err(format!("{reference} is too long for the label of a pod: give the OverlayNode a shorter name"));
     }
+
+    // A new Secret needs the consent of its namespace, and a ServiceAccount as its owner.
     let existing = reader.secret(namespace, &user.secret()).await.map_err(|error| describe(&error))?;
     match &existing {
-        Some(secret) if !is_of(user.node, secret) => return Err("it belongs to something else: rename that".to_owned()),
-        None if !reader
-            .caches
-            .applications(user.node)
-            .iter()
-            .any(|pod| pod.namespace().as_deref() == Some(namespace)) =>
-        {
-            return Ok(false);
+        Some(secret) if !is_exported_by(user.node, secret) => {
+            return Err("it belongs to something else: rename that".to_owned());
         }
+        None if !has_asking_pod(reader, user) => return Ok(SecretState::Absent),
         Some(_) | None => {}
     }
-    let Some(application) = user.application else { return Ok(false) };
+    let Some(application) = user.application else { return Ok(SecretState::Absent) };
     let account = reader.get::<ServiceAccount>(namespace, &application.service_account).await;
-    let Some(account) = account.map_err(|error| describe(&error))? else { return Ok(existing.is_some()) };
+    let Some(account) = account.map_err(|error| describe(&error))? else {
+        return Ok(if existing.is_some() { SecretState::Present } else { SecretState::Absent });
+    };
 
     let client = user.client(subject.id).map_err(|error| error.to_string())?;
     let valid = clients::reuse_or_issue(existing.as_ref(), keys, subject, &client, SystemTime::now());
@@ -106,17 +128,23 @@ async fn write(
     if !is_subset(&desired.manifest, &json!(existing)) {
         writer.apply(namespace, &desired).await.map_err(|error| describe(&error))?;
     }
-    Ok(true)
+    Ok(SecretState::Present)
 }
 
 async fn delete(Context { reader, writer, .. }: &Context, node: &OverlayNode, id: &str) -> Result<(), kube::Error> {
     let Some((namespace, name)) = id.split_once('/').filter(|(at, _)| reader.scope.contains(at)) else { return Ok(()) };
-    match reader.secret(namespace, name).await?.filter(|secret| is_of(node, secret)) {
+    match reader.secret(namespace, name).await?.filter(|secret| is_exported_by(node, secret)) {
         Some(secret) => writer.delete_unused(ObjectKind::Secret, &secret).await,
         None => Ok(()),
     }
 }
 
-fn is_of(node: &OverlayNode, secret: &Secret) -> bool {
+/// Whether a pod in the application's namespace asks for the mesh's sidecar.
+fn has_asking_pod(reader: &Reader, user: SidecarUser<'_>) -> bool {
+    let pods = reader.caches.applications(user.node);
+    pods.iter().any(|pod| pod.namespace().as_deref() == Some(user.namespace()))
+}
+
+fn is_exported_by(node: &OverlayNode, secret: &Secret) -> bool {
     secret.labels().get(labels::NAME) == Some(&names::reference(node, &secret.namespace().unwrap_or_default()))
 }

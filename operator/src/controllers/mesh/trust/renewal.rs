@@ -1,5 +1,7 @@
-//! Keeps certificates and tokens valid, also while the spec is not applied because of a problem or a pause: the daemons
-//! that run would stop within a day.
+//! Keeps certificates and tokens valid while the spec is not applied, because of a problem or a pause.
+//!
+//! Without renewal, the running daemons would stop within a day. But they run an earlier spec: for example, a paused edit
+//! may have changed the tenants. So renewal follows the stored objects wherever the daemons depend on them.
 
 use std::time::SystemTime;
 
@@ -9,16 +11,18 @@ use overlay_core::identity::{SpiffeId, TenantId};
 use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
 use super::distributed::Distributed;
 use super::distribution::distribute;
+use super::exported_secrets::ExportMode;
 use super::tls_source::{CertificateMode, source_of_set};
 use crate::api::OverlayNode;
 use crate::build::{self, Layout, names};
 use crate::controllers::apply::apply_changes;
-use crate::controllers::dereference::{ExistingSecrets, PodCounts, is_controlled_by};
+use crate::controllers::dereference::{ExistingSecrets, PodCounts};
 use crate::controllers::diff::DesiredObject;
 use crate::controllers::mesh::context::Context;
 use crate::controllers::mesh::rolling::earlier_daemons;
 use crate::controllers::problem::{Problem, Reason};
 use crate::k8s::kind::ObjectKind;
+use crate::k8s::owners::is_controlled_by;
 use crate::key_secrets::InstallationKeys;
 use crate::trust::{ClientToken, TrustError};
 
@@ -46,7 +50,7 @@ pub(crate) fn credentials_for(
 pub(crate) struct Renewed {
     /// When the certificate expires that the pods share, if they do.
     pub not_after: Option<SystemTime>,
-    /// For which keys.
+    /// The keys for which the credentials were written.
     pub distributed: Distributed,
 }
 
@@ -73,15 +77,21 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
     let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
 
+    // Only clients that were applied before are renewed. A client whose token cannot be signed must not block the others.
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
     let accepted: Vec<SpiffeId> = existing.stored_setting("clients").unwrap_or_default();
     clients.retain(|client| secrets.clients.contains_key(&client.secret) || accepted.contains(&client.client.id));
-    clients.retain(|client| {
-        let token = ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now());
-        token.map_err(|error| problems.push(Problem::invalid_spec(&error))).is_ok()
-    });
-    let valid = credentials_for(context, secrets, &keys, Subject { clients: &clients, ..daemons })?;
+    let mut renewable = Vec::new();
+    for client in clients {
+        match ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now()) {
+            Ok(_) => renewable.push(client),
+            Err(error) => problems.push(Problem::invalid_spec(&error)),
+        }
+    }
+    let valid = credentials_for(context, secrets, &keys, Subject { clients: &renewable, ..daemons })?;
+
+    // Each Secret is written separately, for the same reason.
     for secret in build::secrets(node, &valid.credentials) {
         let desired = [DesiredObject::new(ObjectKind::Secret, &secret)?];
         let pods = &mut PodCounts::default();
@@ -91,6 +101,9 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
         let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
         problems.extend(replaced.err().map(|error| Problem::request_failed("ConfigMap", &config.name_any(), &error)));
     }
-    let distributed = distribute(context, node, &keys, daemons, false).await?;
-    problems.into_iter().next().map_or(Ok(Some(Renewed { not_after: valid.not_after, distributed })), Err)
+    let distributed = distribute(context, node, &keys, daemons, ExportMode::RenewOnly).await?;
+    match problems.into_iter().next() {
+        Some(first) => Err(first),
+        None => Ok(Some(Renewed { not_after: valid.not_after, distributed })),
+    }
 }

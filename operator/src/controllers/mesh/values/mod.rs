@@ -1,4 +1,11 @@
-//! The values of a mesh in its status. They change without any event in Kubernetes, so the daemons are asked regularly.
+//! Reports on the values of a mesh: the keys and values that its daemons replicate in memory.
+//!
+//! Values change without any event in Kubernetes, so the daemons are asked regularly.
+//!
+//! | Module | Role |
+//! | --- | --- |
+//! | `poll` | asks the daemons, and caches their answers |
+//! | `status` | derives `status.values`, and notices a loss |
 
 mod poll;
 mod status;

@@ -13,6 +13,7 @@ use crate::controllers::dereference::{PodCounts, Reader};
 use crate::controllers::mesh::daemons;
 use crate::controllers::problem::Problem;
 use crate::daemon_admin::values::{ValueReport, restored_keys};
+use crate::k8s::pods::is_terminating;
 
 /// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -37,18 +38,19 @@ impl Answers {
     }
 }
 
-/// What makes a poll due at once when it changes.
+/// The state of a mesh at a poll. If any of it changes, the next poll is due at once.
 #[derive(PartialEq)]
-struct Occasion {
+struct MeshState {
     uid: Option<String>,
     generation: Option<i64>,
     are_all_ready: bool,
     is_none_ready: bool,
+    /// The number of keys that the operator would write again after a loss.
     restored_keys: u64,
 }
 
 struct LastPoll {
-    occasion: Occasion,
+    mesh_state: MeshState,
     due: Instant,
     answers: Answers,
 }
@@ -73,14 +75,14 @@ impl ValuePolls {
             self.lock().remove(&key);
             return Ok(Answers::default());
         }
-        let occasion = Occasion {
+        let mesh_state = MeshState {
             uid: node.metadata.uid.clone(),
             generation: node.metadata.generation,
             are_all_ready: pods.ready >= pods.existing,
             is_none_ready: pods.ready == 0,
             restored_keys: restored_keys(node),
         };
-        if let Some(answers) = self.recent(&key, &occasion) {
+        if let Some(answers) = self.recent(&key, &mesh_state) {
             return Ok(answers);
         }
         let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL);
@@ -89,13 +91,13 @@ impl ValuePolls {
         if !polls.contains_key(&key) {
             polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
         }
-        polls.insert(key, LastPoll { occasion, due: Instant::now() + interval, answers: answers.clone() });
+        polls.insert(key, LastPoll { mesh_state, due: Instant::now() + interval, answers: answers.clone() });
         Ok(answers)
     }
 
-    fn recent(&self, key: &ObjectRef<OverlayNode>, occasion: &Occasion) -> Option<Answers> {
+    fn recent(&self, key: &ObjectRef<OverlayNode>, mesh_state: &MeshState) -> Option<Answers> {
         let polls = self.lock();
-        let last = polls.get(key).filter(|last| last.occasion == *occasion)?;
+        let last = polls.get(key).filter(|last| last.mesh_state == *mesh_state)?;
         let left = last.due.checked_duration_since(Instant::now())?;
         Some(Answers { next: last.answers.next.map(|_| left), ..last.answers.clone() })
     }
@@ -114,8 +116,7 @@ async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result
     let responses = daemons::reports(node, &asked).await;
     let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
     let is_silent = |name: &Option<String>| name.as_ref().and_then(|name| responses.get(name)) == Some(&None);
-    let has_silent_daemon =
-        asked.iter().any(|pod| pod.metadata.deletion_timestamp.is_none() && is_silent(&pod.metadata.name));
+    let has_silent_daemon = asked.iter().any(|pod| !is_terminating(pod) && is_silent(&pod.metadata.name));
     let next = (!asked.is_empty()).then_some(interval);
     Ok(Answers { reports, has_silent_daemon, next })
 }

@@ -1,10 +1,15 @@
-//! `status.values`, which remembers enough to notice that the mesh has lost values. Performs no I/O.
+//! Derives `status.values`, which stores enough to notice that the mesh has lost values. Performs no I/O.
+//!
+//! If all daemons restart at once, none of them knows that there were values before. So the status records since when the
+//! mesh has its data, and whether it has keys without a *source*, a program that would write them again. If that time
+//! moves forward while there were such keys, values are lost.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::api::{OverlayNode, ValuesStatus};
 use crate::daemon_admin::values::{Trouble, ValueReport, troubles};
+use crate::k8s::time::whole_seconds;
 
 /// What the status says about values.
 #[derive(Clone, Debug)]
@@ -28,7 +33,7 @@ pub(crate) fn state(
     let mut status = next_status(previous.cloned().unwrap_or_default(), reports, now);
     if is_stopped && status.has_keys_without_source {
         status.has_keys_without_source = false;
-        status.lost_at = Timestamp::from_second(now.as_second()).ok().map(Time);
+        status.lost_at = Some(whole_seconds(now));
     }
     let troubles = troubles(node, reports, status.lost_at.as_ref().map(|time| time.0), now);
     Some(ValueState { status, troubles })
@@ -42,15 +47,13 @@ fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) 
         return ValuesStatus { has_keys_without_source: has_keys || previous.has_keys_without_source, ..previous };
     }
     let remembers_since = complete.iter().filter_map(|report| time(report.remembers_since?)).min();
-    let forgot_at = match (&previous.remembers_since, &remembers_since) {
+    let emptied_at = match (&previous.remembers_since, &remembers_since) {
         (Some(before), Some(since)) => (since > before).then(|| since.clone()),
         // Version 0.3 doesn't say since when it remembers. A key that is deleted or expires leaves a tombstone.
-        _ if reports.iter().all(|report| report.entries() == 0) => {
-            Timestamp::from_second(now.as_second()).ok().map(Time)
-        }
+        _ if reports.iter().all(|report| report.entries() == 0) => Some(whole_seconds(now)),
         _ => None,
     };
-    let lost_at = forgot_at.filter(|_| previous.has_keys_without_source).or(previous.lost_at);
+    let lost_at = if previous.has_keys_without_source { emptied_at.or(previous.lost_at) } else { previous.lost_at };
     ValuesStatus { has_keys_without_source: has_keys, remembers_since, lost_at }
 }
 

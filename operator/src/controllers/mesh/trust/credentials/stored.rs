@@ -29,6 +29,7 @@ impl Certificate {
     }
 }
 
+/// The certificate in `secret`, if the signing CA has issued it for `id`, and it is not due for renewal.
 pub(super) fn reusable_certificate(
     secret: &Secret,
     keys: &InstallationKeys,

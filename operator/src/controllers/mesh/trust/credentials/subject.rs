@@ -1,11 +1,11 @@
-//! Whom credentials are for.
+//! The mesh for which credentials are issued.
 
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use crate::build::MeshClient;
 use crate::controllers::mesh::trust::tls_source::CertificateMode;
 
-/// Whose credentials they are.
+/// The properties of a mesh that go into its certificates and tokens.
 #[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
     /// The UID of the OverlayNode.
@@ -18,7 +18,7 @@ pub(crate) struct Subject<'a> {
     pub mode: CertificateMode,
     /// Its clients in other pods.
     pub clients: &'a [MeshClient<'a>],
-    /// The version of the tokens for daemons that read only one. None keeps the one that they have.
+    /// The only version of tokens that the oldest daemon reads. None if it reads all: the stored version then stays.
     pub token_version: Option<u16>,
 }
 

@@ -1,0 +1,78 @@
+//! The apply step: writes the objects of a mesh, and takes the next step of a rolling restart.
+//!
+//! The built objects describe the goal. Written as they are, they would let Kubernetes replace a daemon that holds the
+//! only copy of some data. So [`restart`] first adjusts them to the step that is safe now.
+
+use super::context::Context;
+use super::dereferenced::Dereferenced;
+use super::rolling::{Notes, loss, restart};
+use super::trust::tls_source::CertificateMode;
+use super::values::Answers;
+use crate::build::{Objects, names};
+use crate::controllers::apply::apply_changes;
+use crate::controllers::dereference::PodCounts;
+use crate::controllers::diff::DesiredObject;
+use crate::controllers::problem::{Problem, describe};
+use crate::k8s::kind::ObjectKind;
+use crate::log_target;
+
+/// The state of the daemons' pods, as scaling and applying have found it.
+#[derive(Default)]
+pub(super) struct PodReport {
+    /// The counts of the newest StatefulSet that was read or written.
+    pub counts: PodCounts,
+    /// Why the next daemon is not stopped yet, or which data may be lost.
+    pub gate: Notes,
+    /// Why a drain cannot evict the pods.
+    pub warnings: Vec<String>,
+}
+
+/// Writes the `objects` that differ from the existing ones, and deletes the pods whose turn it is.
+///
+/// # Errors
+/// A name belongs to something else, or a request fails. `report` then has the findings up to that point.
+pub(super) async fn apply_objects(
+    context: &Context,
+    mesh: &Dereferenced<'_>,
+    mut objects: Objects,
+    values: &Answers,
+    report: &mut PodReport,
+) -> Result<(), Problem> {
+    let Context { reader, writer, metrics, .. } = context;
+    let node = mesh.node;
+
+    // A shared certificate is renewed in its Secret. A pod's own certificate is renewed early only with the pod.
+    let ca_renewal = match mesh.certificate_mode() {
+        CertificateMode::Shared => None,
+        CertificateMode::PerPod { .. } => mesh.keys.renewal(),
+    };
+    let step = restart::pace(reader, node, mesh.stateful_set(), ca_renewal, values, &mut objects).await?;
+    let mut desired = DesiredObject::all(&objects)?;
+
+    // Kubernetes evicts no pod that has two disruption budgets, so the user's budget takes precedence.
+    let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
+    if let Some(other) = reader.foreign_budget(node, &pod_labels).await? {
+        let kind = ObjectKind::PodDisruptionBudget;
+        let name = names::name(node);
+        desired.retain(|object| object.kind != kind);
+        let has_own_budget = reader.caches.object(kind, names::namespace(node), name).is_some();
+        if has_own_budget {
+            report.warnings.push(format!(
+                "no drain can evict the pods, which have the {kind}s {name} and {other}: delete one of them"
+            ));
+        }
+    }
+
+    apply_changes(reader, writer, node, &mesh.existing.secrets, &desired, &mut report.counts).await?;
+    for pod in &step.delete {
+        // A failure does not block the spec: in most cases Kubernetes deletes the pod too.
+        if let Err(error) = writer.delete_pod(pod).await {
+            tracing::warn!(target: log_target::STEPS, pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
+        }
+    }
+
+    report.gate = std::mem::take(&mut report.gate).and(step.notes);
+    report.warnings.extend(report.gate.eviction_warning.take());
+    loss::record(writer, metrics, node, &report.gate).await;
+    Ok(())
+}

@@ -1,0 +1,315 @@
+//! The conditions of an OverlayNode, with their reasons and messages. Performs no I/O.
+//!
+//! | Condition | True if |
+//! | --- | --- |
+//! | `Ready` | all daemons are ready and, unless the mesh is paused, up to date |
+//! | `Reconciling` | the operator is still working towards the spec |
+//! | `Stalled` | a person has to solve a problem first |
+//! | `Degraded` | daemons are missing that were ready with the same spec |
+//! | `TrustReady` | certificates and tokens are valid, and are being renewed |
+//! | `ValuesReady` | the mesh's values have no trouble |
+//! | `FilesApplied` | all ConfigMaps are written, and all pods have applied their files |
+//!
+//! `Reconciling` and `Stalled` follow the kstatus convention. `lastTransitionTime` changes only with the condition's
+//! status, so that the same facts always result in the same conditions.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use super::facts::{Facts, SpecState};
+use super::values::ValueState;
+use crate::api::{ConfigMapState, FileState, OverlayNodeStatus, TlsSource, UpgradePhase};
+use crate::controllers::files::FilesStatus;
+use crate::controllers::problem::{Problem, Reason, truncate};
+use crate::daemon_admin::values::{self, Trouble};
+use crate::k8s::time::whole_seconds;
+
+/// Longest message of a condition, in bytes. Errors of the API server can be much longer.
+pub(super) const MAX_MESSAGE: usize = 1_024;
+/// Pods that a message names.
+const MAX_NAMES: usize = 5;
+
+/// All conditions except [`files_applied`].
+pub(super) fn of_mesh(facts: &Facts<'_>) -> Vec<Condition> {
+    let mut conditions = vec![
+        condition(facts, "Ready", ready(facts)),
+        condition(facts, "Reconciling", reconciling(facts)),
+        condition(facts, "Stalled", stalled(facts)),
+        condition(facts, "Degraded", degraded(facts)),
+    ];
+    conditions.extend(trust_ready(facts));
+    conditions.extend(values_ready(facts));
+    conditions
+}
+
+/// The reason and message of `Ready`, if its reason or the generation has changed. A new OverlayNode that makes
+/// progress returns None.
+#[must_use]
+pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
+    let Assessment { reason, message, .. } = ready(facts);
+    let is_same = match find(facts.previous, "Ready") {
+        Some(previous) => previous.reason == reason.as_str() && previous.observed_generation == facts.generation,
+        None => !reason.is_warning(),
+    };
+    (!is_same).then_some((reason, message))
+}
+
+/// The troubles of values that the previous status doesn't have.
+#[must_use]
+pub(super) fn new_troubles(facts: &Facts<'_>) -> Vec<Trouble> {
+    let previous = find(facts.previous, values::CONDITION);
+    let reported = previous.map(|condition| Trouble::from_message(&condition.message)).unwrap_or_default();
+    let troubles = facts.values.iter().flat_map(|values| &values.troubles);
+    troubles.filter(|trouble| !reported.contains(trouble)).copied().collect()
+}
+
+/// The new state of a condition.
+struct Assessment {
+    is_true: bool,
+    reason: Reason,
+    message: String,
+}
+
+impl Assessment {
+    fn yes(reason: Reason, message: impl Into<String>) -> Self {
+        Self { is_true: true, reason, message: message.into() }
+    }
+
+    fn no(reason: Reason, message: impl Into<String>) -> Self {
+        Self { is_true: false, reason, message: message.into() }
+    }
+}
+
+fn condition(facts: &Facts<'_>, kind: &str, assessment: Assessment) -> Condition {
+    let status = if assessment.is_true { "True" } else { "False" };
+    let unchanged = find(facts.previous, kind).filter(|c| c.status == status);
+    Condition {
+        type_: kind.to_owned(),
+        status: status.to_owned(),
+        observed_generation: facts.generation,
+        last_transition_time: unchanged
+            .map_or_else(|| whole_seconds(facts.now), |condition| condition.last_transition_time.clone()),
+        reason: assessment.reason.as_str().to_owned(),
+        message: truncate(assessment.message, MAX_MESSAGE),
+    }
+}
+
+pub(super) fn find<'a>(status: Option<&'a OverlayNodeStatus>, kind: &str) -> Option<&'a Condition> {
+    status?.condition(kind)
+}
+
+fn ready(facts: &Facts<'_>) -> Assessment {
+    if let Some(problem) = facts.spec.problem() {
+        Assessment::no(problem.reason, problem.message.clone())
+    } else if let Some(held) = facts.spec.paused() {
+        let message = format!("{}; no change is applied until you remove spec.paused", ready_count(facts));
+        let (reason, message) = with_cause(facts, Reason::Paused, message);
+        Assessment {
+            is_true: held.replicas.is_some() && facts.daemons.pods.ready >= facts.daemons.replicas,
+            reason,
+            message,
+        }
+    } else if is_complete(facts) {
+        match pending_rollout(facts) {
+            _ if facts.daemons.replicas == 0 => Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0"),
+            Some((reason, message)) => Assessment::no(reason, message),
+            None => {
+                let parts = [ready_count(facts), values_note(facts), files_note(facts), upgrade_note(facts)];
+                Assessment::yes(Reason::AllReady, parts.concat())
+            }
+        }
+    } else if has_lost_daemons(facts) {
+        let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
+        Assessment::no(reason, message)
+    } else {
+        let (reason, message) = with_cause(facts, Reason::Progressing, progress_message(facts));
+        Assessment::no(reason, message)
+    }
+}
+
+fn reconciling(facts: &Facts<'_>) -> Assessment {
+    match facts.spec.problem() {
+        Some(problem) if problem.reason.is_stall() => Assessment::no(problem.reason, ""),
+        Some(problem) => Assessment::yes(problem.reason, problem.message.clone()),
+        None if facts.spec.paused().is_some() => Assessment::no(Reason::Paused, ""),
+        None if is_complete(facts) => match pending_rollout(facts) {
+            Some((reason, message)) => Assessment::yes(reason, message),
+            None => Assessment::no(Reason::UpToDate, ""),
+        },
+        None if has_lost_daemons(facts) => Assessment::no(Reason::UpToDate, ""),
+        None => {
+            let (reason, message) = with_cause(facts, Reason::Progressing, progress_message(facts));
+            Assessment::yes(reason, message)
+        }
+    }
+}
+
+fn stalled(facts: &Facts<'_>) -> Assessment {
+    match facts.spec.problem() {
+        Some(problem) if problem.reason.is_stall() => Assessment::yes(problem.reason, problem.message.clone()),
+        _ => Assessment::no(Reason::NotStalled, ""),
+    }
+}
+
+fn degraded(facts: &Facts<'_>) -> Assessment {
+    if has_lost_daemons(facts) {
+        let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
+        Assessment::yes(reason, message)
+    } else if let Some(problem) = facts.spec.problem() {
+        Assessment::no(problem.reason, "")
+    } else if is_complete(facts) {
+        Assessment::no(if facts.daemons.replicas == 0 { Reason::ScaledToZero } else { Reason::AllReady }, "")
+    } else {
+        Assessment::no(Reason::Progressing, "")
+    }
+}
+
+fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
+    const KIND: &str = "TrustReady";
+    let assessment = match (facts.spec.problem(), facts.trust.problem(), &facts.spec) {
+        (Some(problem), ..) | (_, Some(problem), _) if problem.reason.is_about_trust() => {
+            Assessment::no(problem.reason, problem.message.clone())
+        }
+        (_, Some(problem), _) => {
+            let message =
+                format!("certificates or tokens are not renewed, and expire within a day: {}", problem.message);
+            Assessment::no(Reason::RenewalFailed, message)
+        }
+        (_, None, SpecState::Applied(applied)) => {
+            let tls = &applied.built.tls;
+            let secret = tls.secret_name.as_deref().unwrap_or_default();
+            let message = match tls.source {
+                TlsSource::PodCertificate => "each pod requests its own certificate; the tokens are valid".to_owned(),
+                TlsSource::SelfManaged => format!("the certificate in Secret {secret} and the tokens are valid"),
+            };
+            Assessment::yes(Reason::Issued, message)
+        }
+        // Other problems do not affect trust, once there are credentials.
+        _ => {
+            facts.previous?.tls.as_ref()?;
+            Assessment::yes(Reason::Issued, "certificates and tokens are renewed, although the spec is not applied")
+        }
+    };
+    Some(condition(facts, KIND, assessment))
+}
+
+/// Values don't affect `Ready`: the program that writes them may wait for `Ready` first.
+fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
+    let Some(ValueState { troubles, .. }) = &facts.values else {
+        return find(facts.previous, values::CONDITION).cloned();
+    };
+    let assessment = match troubles.first() {
+        Some(first) => Assessment::no(Reason::Values(*first), Trouble::message(troubles)),
+        None => Assessment::yes(Reason::Available, ""),
+    };
+    Some(condition(facts, values::CONDITION, assessment))
+}
+
+/// Files don't affect `Ready` either. A mesh without ConfigMaps and files lacks the condition.
+pub(super) fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) -> Option<Condition> {
+    if facts.files.status == FilesStatus::default() && facts.warnings.invalid_files.is_empty() {
+        return None;
+    }
+    let is_paused = facts.spec.paused().is_some();
+    let problem = match facts.warnings.invalid_files.first() {
+        Some(warning) if !is_paused => Some(Problem::invalid_spec(warning)),
+        _ => facts.files.status.problem(),
+    };
+    let assessment = match problem {
+        Some(problem) => Assessment::no(problem.reason, problem.message),
+        None if is_paused || applied_generation == facts.generation => Assessment::yes(Reason::FilesApplied, ""),
+        None => Assessment::no(Reason::FilesPending, "the spec is not in force yet: the condition Ready says why"),
+    };
+    Some(condition(facts, "FilesApplied", assessment))
+}
+
+/// Mentions a trouble of values in the message of `Ready`, which is the only message that `kubectl get` shows.
+fn values_note(facts: &Facts<'_>) -> String {
+    let failed = values_ready(facts).filter(|condition| condition.status != "True");
+    failed.map(|failed| format!(", but {} is false ({})", failed.type_, failed.reason)).unwrap_or_default()
+}
+
+/// Mentions a failed ConfigMap or a refused file in the message of `Ready`.
+fn files_note(facts: &Facts<'_>) -> String {
+    let failed = facts.files.status.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
+    let refused = facts.files.status.files.iter().find(|file| file.state == FileState::Refused);
+    match (failed, refused) {
+        (Some(config_map), _) if config_map.trial().is_some() => {
+            format!("; ConfigMap {} was rolled back", config_map.name)
+        }
+        (Some(config_map), _) => format!("; ConfigMap {} is not written", config_map.name),
+        (None, Some(file)) => format!("; pods refuse {}", file.key),
+        (None, None) => String::new(),
+    }
+}
+
+/// Whether exactly the desired pods exist, up to date and ready.
+fn is_complete(facts: &Facts<'_>) -> bool {
+    let pods = facts.daemons.pods;
+    let replicas = facts.daemons.replicas;
+    let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
+    are_updated && pods.ready == replicas && pods.existing == replicas
+}
+
+/// Whether daemons are missing that were ready before, with the same spec and without a rolling
+/// update.
+fn has_lost_daemons(facts: &Facts<'_>) -> bool {
+    let was_true = |kind| {
+        find(facts.previous, kind).is_some_and(|c| c.status == "True" && c.observed_generation == facts.generation)
+    };
+    facts.daemons.pods.settled
+        && facts.daemons.pods.ready < facts.daemons.replicas
+        && (was_true("Ready") || was_true("Degraded"))
+}
+
+/// Reason and message while some daemons do not run their target configuration.
+fn pending_rollout(facts: &Facts<'_>) -> Option<(Reason, String)> {
+    let rollout = facts.daemons.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
+    if rollout.is_for_other_release {
+        return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
+    }
+    let running = format!("{} of {} daemons run the new configuration", rollout.current, rollout.total);
+    if rollout.unreachable.is_empty() {
+        return Some((Reason::ConfigPending, running));
+    }
+    let names = rollout.unreachable.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let message = format!(
+        "{running}; the operator gets no response from port overlay-admin of {names}: check whether a NetworkPolicy blocks it"
+    );
+    Some((Reason::DaemonUnreachable, message))
+}
+
+fn ready_count(facts: &Facts<'_>) -> String {
+    // A mesh that is scaled down has more pods for a while.
+    format!("{} of {} daemons are ready", facts.daemons.pods.ready.min(facts.daemons.replicas), facts.daemons.replicas)
+}
+
+fn upgrade_note(facts: &Facts<'_>) -> String {
+    let waiting = facts.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Waiting);
+    waiting.map(|upgrade| format!("; they get the image {} after other meshes", upgrade.image)).unwrap_or_default()
+}
+
+fn progress_message(facts: &Facts<'_>) -> String {
+    let pods = facts.daemons.pods;
+    let replicas = facts.daemons.replicas;
+    if pods.existing > replicas {
+        format!("{}, stopping {} more", ready_count(facts), pods.existing - replicas)
+    } else if pods.updated < replicas {
+        format!("{}, {} of {replicas} are updated", ready_count(facts), pods.updated)
+    } else {
+        ready_count(facts)
+    }
+}
+
+/// Appends the diagnosed cause, and why the next daemon is not stopped. The first of the two replaces `general_reason`.
+fn with_cause(facts: &Facts<'_>, general_reason: Reason, mut message: String) -> (Reason, String) {
+    let mut reason = None;
+    if let Some(cause) = &facts.daemons.cause {
+        reason = Some(cause.reason);
+        message = format!("{message}; {}", cause.message);
+    }
+    if let Some(waiting) = &facts.daemons.gate.waiting {
+        reason = reason.or(Some(Reason::WaitingForMesh));
+        message = format!("{message}; {waiting}");
+    }
+    (reason.unwrap_or(general_reason), message)
+}

@@ -1,0 +1,47 @@
+//! The result of the first step of a reconciliation: a spec, with everything that it needs from the cluster.
+//!
+//! The same spec leads to different objects, depending on the daemons that run and on the installation's keys. All of
+//! that is read first, so that validating and building need no request.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+
+use super::rolling::earlier_daemons;
+use super::trust::tls_source::CertificateMode;
+use crate::api::{OverlayNode, Release, TlsSource};
+use crate::controllers::dereference::Existing;
+use crate::key_secrets::InstallationKeys;
+
+/// A mesh that is about to be applied.
+pub(super) struct Dereferenced<'a> {
+    /// The OverlayNode to apply. A mesh shrinks in steps, so this may have more replicas than the user has asked for.
+    pub node: &'a OverlayNode,
+    /// The objects that the mesh has now.
+    pub existing: &'a Existing,
+    /// The keys that sign its certificates and tokens.
+    pub keys: &'a InstallationKeys,
+    /// The daemons' image.
+    pub image: &'a str,
+    /// Where the daemons' certificates come from.
+    pub tls_source: TlsSource,
+    /// Whether the cluster assigns the pods' user and groups, as OpenShift does.
+    pub cluster_assigns_user: bool,
+    /// While the mesh [grows](super::rolling::growth), the ordinal of the first new daemon that has yet to join.
+    pub first_newcomer: Option<u32>,
+}
+
+impl Dereferenced<'_> {
+    /// The StatefulSet as it is now.
+    pub(super) fn stateful_set(&self) -> Option<&StatefulSet> {
+        self.existing.stateful_set.as_deref()
+    }
+
+    /// Whether the pods share a certificate, or each has its own.
+    pub(super) fn certificate_mode(&self) -> CertificateMode {
+        CertificateMode::new(self.tls_source, self.stateful_set())
+    }
+
+    /// The oldest release among the running daemons, which must be able to read configuration and tokens.
+    pub(super) fn oldest_release(&self) -> Release {
+        earlier_daemons::oldest(self.node, self.existing)
+    }
+}

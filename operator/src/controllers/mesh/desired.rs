@@ -1,0 +1,127 @@
+//! The build step: turns a validated spec into credentials and Kubernetes objects. Sends no request.
+//!
+//! [`crate::build`] defines the objects. This module collects its inputs for a mesh in a cluster.
+
+use std::time::{Duration, SystemTime};
+
+use overlay_core::config::DaemonConfig;
+
+use super::context::Context;
+use super::dereferenced::Dereferenced;
+use super::facts::Built;
+use super::rolling::rollout::TargetConfig;
+use super::rolling::{earlier_daemons, growth};
+use super::trust::credentials::{Subject, ValidCredentials};
+use super::trust::renewal::credentials_for;
+use super::validate::ValidatedNode;
+use crate::api::TlsStatus;
+use crate::build::{self, BuildError, Inputs, MeshClient, Objects, labels, names};
+use crate::controllers::problem::{Problem, Reason};
+use crate::k8s::time;
+
+/// A mesh with valid configuration and credentials.
+pub(super) struct DesiredMesh<'a> {
+    context: &'a Context,
+    mesh: &'a Dereferenced<'a>,
+    valid: &'a ValidatedNode,
+    /// The clients whose Secrets are in the mesh's own namespace.
+    clients: Vec<MeshClient<'a>>,
+    credentials: ValidCredentials,
+    /// The configuration for daemons of version 0.1.
+    earlier_config: DaemonConfig,
+    /// The delay until the first certificate or token is due for renewal.
+    pub renew_after: Duration,
+}
+
+impl<'a> DesiredMesh<'a> {
+    /// Reuses the stored credentials where possible, and issues the others.
+    ///
+    /// # Errors
+    /// A client's name is invalid, a token would be too long, or signing fails.
+    pub(super) fn new(
+        context: &'a Context,
+        mesh: &'a Dereferenced<'a>,
+        valid: &'a ValidatedNode,
+    ) -> Result<Self, Problem> {
+        let clients = build::clients(mesh.node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
+        let credentials = credentials_for(context, &mesh.existing.secrets, mesh.keys, subject(mesh, valid, &clients))?;
+        let renew_after = credentials.renew_at.duration_since(SystemTime::now()).unwrap_or_default();
+        let earlier_config = earlier_daemons::config(mesh.node, mesh.existing, &valid.config);
+        Ok(Self { context, mesh, valid, clients, credentials, earlier_config, renew_after })
+    }
+
+    /// The mesh and the clients for which the credentials were issued.
+    pub(super) fn subject(&self) -> Subject<'_> {
+        subject(self.mesh, self.valid, &self.clients)
+    }
+
+    /// The inputs of [`crate::build`].
+    pub(super) fn inputs(&self) -> Inputs<'_> {
+        Inputs {
+            node: self.mesh.node,
+            config: &self.valid.config,
+            earlier_config: &self.earlier_config,
+            peers: &self.valid.peers,
+            image: self.mesh.image,
+            pull_policy: build::pull_policy(self.mesh.node, self.context.daemon_pull_policy),
+            source: self.mesh.tls_source,
+            cluster_assigns_user: self.mesh.cluster_assigns_user,
+            operator_namespace: &self.context.namespace,
+            credentials: &self.credentials.credentials,
+        }
+    }
+
+    /// The hashes that the daemons report once they run this configuration.
+    ///
+    /// # Errors
+    /// The configuration cannot be written as TOML.
+    pub(super) fn target_config(&self) -> Result<TargetConfig, Problem> {
+        TargetConfig::new(&self.inputs(), self.mesh.oldest_release()).map_err(|error| Problem::invalid_spec(&error))
+    }
+
+    /// The settings that the status shows.
+    pub(super) fn summary(&self, target: &TargetConfig) -> Built {
+        let node = self.mesh.node;
+        let shared_certificate_expiry = self.credentials.not_after;
+        Built {
+            selector: labels::selector_text(names::name(node)),
+            config_hash: target.config_hash().to_owned(),
+            running_hash: target.hash(),
+            effective: build::effective(node, Some(self.mesh.image.to_owned())),
+            tls: TlsStatus {
+                source: self.mesh.tls_source,
+                not_after: shared_certificate_expiry.and_then(time::from_system),
+                secret_name: shared_certificate_expiry.is_some().then(|| names::tls_secret(node)),
+            },
+        }
+    }
+
+    /// The objects that the OverlayNode owns.
+    ///
+    /// # Errors
+    /// The configuration is too large or cannot be written as TOML, or the overrides of the pod are invalid.
+    pub(super) fn objects(&self) -> Result<Objects, Problem> {
+        let mut objects = build::objects(&self.inputs()).map_err(|error| build_problem(&error))?;
+        growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
+        Ok(objects)
+    }
+}
+
+fn subject<'a>(mesh: &Dereferenced<'a>, valid: &'a ValidatedNode, clients: &'a [MeshClient<'a>]) -> Subject<'a> {
+    Subject {
+        uid: mesh.node.metadata.uid.as_deref().unwrap_or_default(),
+        id: &valid.identity,
+        tenants: &valid.config.overlay.tenants,
+        mode: mesh.certificate_mode(),
+        clients,
+        token_version: earlier_daemons::token_version(mesh.oldest_release()),
+    }
+}
+
+fn build_problem(error: &BuildError) -> Problem {
+    let reason = match error {
+        BuildError::ConfigTooLarge { .. } => Reason::ConfigTooLarge,
+        BuildError::Toml(_) | BuildError::PodOverrides(_) => Reason::InvalidSpec,
+    };
+    Problem { reason, message: error.to_string() }
+}

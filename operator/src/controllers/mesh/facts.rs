@@ -1,0 +1,181 @@
+//! The results of the steps of a reconciliation, from which [`status`](super::status) derives the status.
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+
+use super::rolling::Notes;
+use super::rolling::rollout::{Rollout, TargetConfig};
+use super::trust::distributed::Distributed;
+use super::values::ValueState;
+use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
+use crate::controllers::dereference::PodCounts;
+use crate::controllers::files::FilesStatus;
+use crate::controllers::problem::Problem;
+
+/// Everything that a status depends on.
+pub(super) struct Facts<'a> {
+    /// The status that the OverlayNode has now.
+    pub previous: Option<&'a OverlayNodeStatus>,
+    /// The generation of the spec that was reconciled.
+    pub generation: Option<i64>,
+    pub spec: SpecState,
+    pub warnings: Warnings,
+    /// The change to a new default image.
+    pub upgrade: Option<Upgrade>,
+    pub daemons: DaemonFacts,
+    pub trust: TrustFacts,
+    /// None if no daemon can tell, so that the status goes on saying the same about values.
+    pub values: Option<ValueState>,
+    pub files: FileFacts,
+    pub now: Timestamp,
+}
+
+/// How the attempt to apply the spec has ended.
+pub(super) enum SpecState {
+    Applied(Box<Applied>),
+    Held(Box<Held>),
+    Failed {
+        problem: Problem,
+        /// None if the problem prevented the build.
+        built: Option<Box<Built>>,
+    },
+}
+
+impl SpecState {
+    /// The problem that prevents the spec from being applied.
+    pub(super) fn problem(&self) -> Option<&Problem> {
+        match self {
+            Self::Failed { problem, .. } => Some(problem),
+            Self::Applied(_) | Self::Held(_) => None,
+        }
+    }
+
+    /// The held mesh, if `spec.paused` is the reason.
+    pub(super) fn paused(&self) -> Option<&Held> {
+        match self {
+            Self::Held(held) if held.reason == HoldReason::Paused => Some(held),
+            _ => None,
+        }
+    }
+
+    /// The new `status.sidecar`. After a failure there is none, and the status keeps its sidecar.
+    pub(super) fn sidecar_mut(&mut self) -> Option<&mut SidecarStatus> {
+        match self {
+            Self::Applied(applied) => applied.sidecar.as_mut(),
+            Self::Held(held) => held.sidecar.as_mut(),
+            Self::Failed { .. } => None,
+        }
+    }
+
+    /// The delay until the same spec may lead to other objects.
+    pub(super) fn next_check(&self) -> Option<Duration> {
+        match self {
+            Self::Applied(applied) => applied.next_check,
+            Self::Held(held) => match held.reason {
+                HoldReason::AwaitsUpgrade { next_check } => next_check,
+                HoldReason::Paused => None,
+            },
+            Self::Failed { .. } => None,
+        }
+    }
+}
+
+/// A mesh whose objects were written. Its daemons may not have caught up yet.
+pub(super) struct Applied {
+    pub built: Built,
+    /// The configuration that the daemons should run.
+    pub target: TargetConfig,
+    /// The sidecar for new pods of applications.
+    pub sidecar: Option<SidecarStatus>,
+    /// The delay until a credential is due for renewal, or the mesh checks for its turn to upgrade.
+    pub next_check: Option<Duration>,
+}
+
+/// The settings that were built from the spec, whether or not they could be applied.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Built {
+    /// The label selector of the pods.
+    pub selector: String,
+    /// The hash of the common configuration.
+    pub config_hash: String,
+    /// The hash of the common configuration and of every peers file.
+    pub running_hash: String,
+    /// The settings with their defaults filled in.
+    pub effective: Effective,
+    /// Where the certificates come from.
+    pub tls: TlsStatus,
+}
+
+/// A mesh whose objects were left alone on purpose.
+pub(super) struct Held {
+    pub reason: HoldReason,
+    /// The replicas of its StatefulSet, if it has one.
+    pub replicas: Option<i32>,
+    /// The pods of that StatefulSet.
+    pub pods: PodCounts,
+    /// The previous sidecar, with current counts.
+    pub sidecar: Option<SidecarStatus>,
+}
+
+/// Why the objects of a mesh were left alone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HoldReason {
+    /// `spec.paused` is true.
+    Paused,
+    /// Applying the spec would restart the daemons before their turn to upgrade.
+    AwaitsUpgrade { next_check: Option<Duration> },
+}
+
+/// Messages for `status.warnings`.
+#[derive(Default)]
+pub(super) struct Warnings {
+    /// Settings that are probably mistakes, and obstacles to evictions.
+    pub general: Vec<String>,
+    /// The items of `files` that are not applied.
+    pub invalid_files: Vec<String>,
+}
+
+/// The state of the daemons.
+#[derive(Default)]
+pub(super) struct DaemonFacts {
+    /// How many daemons should run.
+    pub replicas: i32,
+    pub pods: PodCounts,
+    /// Why the next daemon is not stopped yet, during a restart or a scale-down.
+    pub gate: Notes,
+    /// Why daemons are not ready, if known.
+    pub cause: Option<Problem>,
+    /// Which daemons run their target configuration. None if the previous status confirms all, or nothing was applied.
+    pub rollout: Option<Rollout>,
+    /// The delay until the daemons have to be checked again.
+    pub next_check: Option<Duration>,
+}
+
+/// The state of certificates and tokens.
+#[derive(Default)]
+pub(super) struct TrustFacts {
+    /// None if the credentials could not be written.
+    pub distributed: Option<Distributed>,
+    /// When the shared certificate expires, if renewal went on without the spec being applied.
+    pub renewed_until: Option<Time>,
+    /// Why such a renewal has failed.
+    pub renewal_error: Option<Problem>,
+}
+
+impl TrustFacts {
+    /// A problem with the mesh's own credentials, or else with a new key or with Secrets in other namespaces.
+    pub(super) fn problem(&self) -> Option<&Problem> {
+        self.renewal_error.as_ref().or_else(|| self.distributed.as_ref()?.problem.as_ref())
+    }
+}
+
+/// The state of ConfigMaps and files.
+#[derive(Default)]
+pub(super) struct FileFacts {
+    /// Which ConfigMaps the mesh has, and which pods have their files.
+    pub status: FilesStatus,
+    /// The operator's Lease, as NAMESPACE/NAME. `overlay-operator wait` reads it to see whether an operator runs.
+    pub lease: Option<String>,
+}

@@ -1,0 +1,112 @@
+//! Looks after a running mesh, whether its spec was applied, is held or has failed.
+//!
+//! A mesh may stay paused or invalid for weeks. Its certificates would expire within a day, and its applications still
+//! need their files. So none of these steps depends on an applied spec, and none can end the reconciliation. Each
+//! returns its part of the [facts](super::facts) for the status.
+
+use super::apply::PodReport;
+use super::context::Context;
+use super::facts::{DaemonFacts, FileFacts, SpecState, TrustFacts};
+use super::trust::distributed::Distributed;
+use super::trust::renewal::renew;
+use crate::api::{ConfigMapStatus, OverlayNode};
+use crate::build::{self, names};
+use crate::controllers::dereference::PodCounts;
+use crate::controllers::files::{FilesStatus, Plan};
+use crate::k8s::time;
+use crate::log_target;
+
+/// Finds out why daemons are not ready, and whether they run the configuration that was applied.
+pub(super) async fn check_daemons(
+    context: &Context,
+    node: &OverlayNode,
+    spec: &SpecState,
+    report: &PodReport,
+) -> DaemonFacts {
+    let Context { reader, writer, diagnoses, rollouts, .. } = context;
+    let pods = match spec {
+        SpecState::Held(held) => held.pods,
+        SpecState::Applied(_) | SpecState::Failed { .. } => report.counts,
+    };
+    // A paused mesh may be scaled by hand. If it is stopped that way, it lacks all daemons of its spec.
+    let replicas = match spec.paused().and_then(|held| held.replicas) {
+        Some(scaled) if scaled > 0 => scaled,
+        _ => node.spec.replicas,
+    };
+    let diagnosis = diagnoses.diagnose(reader, node, replicas, pods, spec.problem().is_some()).await;
+
+    let mut rollout = None;
+    let mut next_rollout_check = None;
+    if let SpecState::Applied(applied) = spec
+        && let Some((checked, delay)) = rollouts.check(reader, writer, node, &applied.target, pods).await
+    {
+        rollout = Some(checked);
+        next_rollout_check = delay;
+    }
+
+    let next_check = [report.gate.next, diagnosis.next, next_rollout_check].into_iter().flatten().min();
+    DaemonFacts { replicas, pods, gate: report.gate.clone(), cause: diagnosis.cause, rollout, next_check }
+}
+
+/// Renews certificates and tokens, unless applying the spec has done so. `distributed` is the result of the apply step,
+/// if it got that far.
+pub(super) async fn keep_credentials_valid(
+    context: &Context,
+    node: &OverlayNode,
+    spec: &SpecState,
+    distributed: Option<Distributed>,
+) -> TrustFacts {
+    let without_renewal = TrustFacts { distributed, ..TrustFacts::default() };
+    if matches!(spec, SpecState::Applied(_)) {
+        return without_renewal;
+    }
+    match renew(context, node).await {
+        Ok(Some(renewed)) => TrustFacts {
+            distributed: Some(renewed.distributed),
+            renewed_until: renewed.not_after.and_then(time::from_system),
+            renewal_error: None,
+        },
+        // The mesh was never applied, and has no credentials.
+        Ok(None) => without_renewal,
+        Err(problem) => {
+            if problem.reason.is_warning() {
+                let namespace = names::namespace(node);
+                let name = names::name(node);
+                tracing::warn!(target: log_target::STEPS, namespace, name, "cannot renew certificate and tokens: {}", problem.message);
+            }
+            TrustFacts { renewal_error: Some(problem), ..without_renewal }
+        }
+    }
+}
+
+/// Tells the [files controller](crate::controllers::files) which ConfigMaps and files the mesh has, and returns their
+/// state. Also corrects the sidecar in `spec`, so that new pods mount only the stable copies of ConfigMaps that exist.
+pub(super) async fn update_files(
+    context: &Context,
+    node: &OverlayNode,
+    spec: &mut SpecState,
+    daemons: PodCounts,
+) -> FileFacts {
+    let lease = context.lease.clone();
+    let Some(plan) = files_plan(node, spec) else {
+        context.links.remove(node);
+        return FileFacts { status: FilesStatus::default(), lease };
+    };
+    let keys = context.installation.keys().await.ok();
+    let status = context.links.update(node, &plan, daemons, keys.as_deref());
+    let missing = context.links.missing_copies(&plan, &status).await;
+    if let Some(sidecar) = spec.sidecar_mut() {
+        plan.avoid_missing_copies(sidecar, &missing);
+    }
+    FileFacts { status, lease }
+}
+
+/// While the spec is held or has failed, the plan comes from the status, which describes the last applied spec.
+fn files_plan(node: &OverlayNode, spec: &SpecState) -> Option<Plan> {
+    if let SpecState::Applied(applied) = spec {
+        return Plan::new(node, build::config_maps(node), applied.sidecar.as_ref());
+    }
+    let status = node.status.as_ref()?;
+    let config_maps: Vec<_> = status.config_maps.iter().map(ConfigMapStatus::source).collect();
+    Plan::new(node, &config_maps, status.sidecar.as_ref())
+}

@@ -1,0 +1,88 @@
+//! Chooses the parts of the daemons' pod template that the spec leaves open: the image, and the source of certificates.
+//!
+//! Every change of the template restarts the daemons, so these choices depend on the pods that run. For example, a new
+//! version of the operator may build another template from the same spec. Applying it would restart all meshes at once,
+//! although they queue for their [upgrade]. So a mesh keeps its objects until its turn comes, or its spec changes.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::jiff::Timestamp;
+
+use super::context::Context;
+use super::rolling::upgrade;
+use super::trust::tls_source;
+use crate::api::{OverlayNode, TlsSource};
+use crate::build::{self, Layout};
+use crate::controllers::diff::is_subset;
+use crate::controllers::problem::{Problem, Reason, describe};
+
+/// The image and the user of a mesh's pods, and the questions that depend on them.
+pub(super) struct TemplateChoice<'a> {
+    context: &'a Context,
+    node: &'a OverlayNode,
+    existing: Option<&'a StatefulSet>,
+    /// The image to apply, and the mesh's place in the queue for a newer image.
+    pub decision: upgrade::Decision,
+    /// Whether the cluster assigns the pods' user and groups, as OpenShift does.
+    pub cluster_assigns_user: bool,
+}
+
+impl<'a> TemplateChoice<'a> {
+    /// Chooses the image for `node`, whose StatefulSet is `existing`.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(super) async fn new(
+        context: &'a Context,
+        node: &'a OverlayNode,
+        existing: Option<&'a StatefulSet>,
+    ) -> Result<Self, Problem> {
+        let cluster_assigns_user = context.capabilities.assigns_users().await.map_err(|error| {
+            let message = format!("cannot find out whether the cluster assigns user ids: {}", describe(&error));
+            Problem { reason: Reason::ApplyFailed, message }
+        })?;
+        let all_nodes = || context.reader.caches.nodes.state();
+        let limit = context.max_concurrent_upgrades;
+        let decision = upgrade::decide(node, existing, &context.daemon_image, limit, Timestamp::now(), all_nodes);
+        Ok(Self { context, node, existing, decision, cluster_assigns_user })
+    }
+
+    /// Whether the mesh waits for its upgrade, and applying its unchanged spec would restart the pods anyway.
+    pub(super) fn would_restart_out_of_turn(&self) -> bool {
+        let Some(set) = self.existing else { return false };
+        let awaits_turn = self.decision.wait.is_some();
+        awaits_turn && self.node.is_spec_applied() && self.restarts_pods(set, tls_source::source_of_set(set))
+    }
+
+    /// Chooses where the certificates come from. Queries the cluster's capabilities only if the choice depends on them.
+    ///
+    /// # Errors
+    /// The cluster does not support the source in the spec, or a request fails.
+    pub(super) async fn choose_tls_source(&self) -> Result<TlsSource, Problem> {
+        let requested = self.node.spec.tls.source;
+        let will_restart = |set: &StatefulSet, source| self.restarts_pods(set, source);
+        if let Some(source) = tls_source::choose(requested, self.existing, will_restart) {
+            return Ok(source);
+        }
+        let cluster = self.context.capabilities.get().await.map_err(|error| {
+            let message =
+                format!("cannot find out whether the cluster supports pod certificates: {}", describe(&error));
+            Problem { reason: Reason::ApplyFailed, message }
+        })?;
+        tls_source::choose_for_cluster(requested, &cluster)
+    }
+
+    /// Whether the spec changes the pods of `set`, and so restarts them, even if they keep `source`.
+    fn restarts_pods(&self, set: &StatefulSet, source: TlsSource) -> bool {
+        let node = self.node;
+        let image = &self.decision.image;
+        let config = build::daemon_config(node, &Layout::pod(node, source));
+        let pull_policy = build::pull_policy(node, self.context.daemon_pull_policy);
+        let template = build::pod_template(node, &config, image, pull_policy, source, self.cluster_assigns_user);
+        // If the template cannot be built, nothing is applied.
+        let (Ok(desired), Some(spec)) = (template.map(serde_json::to_value), &set.spec) else { return false };
+        match (desired, serde_json::to_value(&spec.template)) {
+            (Ok(desired), Ok(existing)) => !is_subset(&desired, &existing),
+            _ => false,
+        }
+    }
+}

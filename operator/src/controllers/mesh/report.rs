@@ -1,0 +1,103 @@
+//! The last step of a reconciliation: writes the status, and publishes an event for each piece of news in it.
+//!
+//! News is a difference from the previous status. But the cached OverlayNode may lack the operator's own last write, and
+//! the same event would then be published twice. So the cache only decides whether anything may have changed. The new
+//! status and the events are derived from a live read.
+
+use k8s_openapi::jiff::Timestamp;
+use kube::Resource;
+use kube::runtime::events::EventType;
+
+use super::conditions::{new_troubles, transition};
+use super::context::Context;
+use super::facts::{DaemonFacts, Facts, Warnings};
+use super::rolling::upgrade;
+use super::status::status;
+use super::values::{self, Answers};
+use crate::api::{OverlayNode, OverlayNodeStatus, Upgrade, ValuesStatus};
+use crate::build::{self, names};
+use crate::controllers::events::{Events, Notice};
+use crate::controllers::files::FilesStatus;
+use crate::k8s::time::whole_seconds;
+
+/// The status names at most so many invalid items of `files`.
+const MAX_NAMED_FILES: usize = 16;
+
+/// Writes the status if it differs from the stored one, and then publishes the events.
+///
+/// # Errors
+/// The OverlayNode cannot be read, or its status cannot be written.
+pub(super) async fn write_status(
+    context: &Context,
+    node: &OverlayNode,
+    cached: Facts<'_>,
+    answers: &Answers,
+) -> Result<(), kube::Error> {
+    if node.status.as_ref() == Some(&status(&cached)) {
+        return Ok(());
+    }
+
+    let live = context.reader.get::<OverlayNode>(names::namespace(node), names::name(node)).await?;
+    let Some(live) = live else { return Ok(()) };
+    // A newer spec, or a new OverlayNode with this name, triggers its own reconciliation.
+    if live.metadata.uid != node.metadata.uid || live.metadata.generation != node.metadata.generation {
+        return Ok(());
+    }
+    let facts = Facts {
+        previous: live.status.as_ref().filter(|status| !status.is_placeholder()),
+        values: values::state(node, stored_values(&live), &answers.reports, cached.now),
+        ..cached
+    };
+    let status = status(&facts);
+    if live.status.as_ref() == Some(&status) {
+        return Ok(());
+    }
+
+    context.writer.apply_status(node, &status).await?;
+    publish_news(&context.writer.events, node, &facts, &status).await;
+    Ok(())
+}
+
+/// Publishes new warnings, new troubles of values, news about files, and a change of the condition `Ready`.
+async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, status: &OverlayNodeStatus) {
+    let object = node.object_ref(&());
+    for warning in &status.warnings {
+        let is_new = facts.previous.is_none_or(|previous| !previous.warnings.contains(warning));
+        if is_new {
+            events.publish(&object, notice(EventType::Warning, "DoubtfulSpec", warning)).await;
+        }
+    }
+    for trouble in new_troubles(facts) {
+        events.publish(&object, notice(EventType::Warning, trouble.reason(), &trouble.to_string())).await;
+    }
+    for event in facts.files.status.events_since(&FilesStatus::of(facts.previous)) {
+        events.publish(&object, notice(event.type_, event.reason, &event.note)).await;
+    }
+    if let Some((reason, message)) = transition(facts) {
+        let type_ = if reason.is_warning() { EventType::Warning } else { EventType::Normal };
+        events.publish(&object, notice(type_, reason.as_str(), &message)).await;
+    }
+}
+
+fn notice<'a>(type_: EventType, reason: &'a str, note: &'a str) -> Notice<'a> {
+    Notice { type_, action: "Reconcile", reason, note }
+}
+
+/// The warnings about the spec as the user has stored it, together with those `about_pods`.
+pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warnings {
+    let mut general = build::warnings(stored);
+    general.extend(about_pods);
+    let invalid_files = build::invalid_files(stored).take(MAX_NAMED_FILES).map(|file| file.warning()).collect();
+    Warnings { general, invalid_files }
+}
+
+/// Completes `status.upgrade` with the time since which the mesh's restart is blocked.
+pub(super) fn upgrade_status(node: &OverlayNode, upgrade: Upgrade, daemons: &DaemonFacts, now: Timestamp) -> Upgrade {
+    let held_since = upgrade::held_since(node, &daemons.gate, daemons.pods, whole_seconds(now));
+    Upgrade { held_since, ..upgrade }
+}
+
+/// The `status.values` that `node` has now.
+pub(super) fn stored_values(node: &OverlayNode) -> Option<&ValuesStatus> {
+    node.status.as_ref()?.values.as_ref()
+}

@@ -24,3 +24,43 @@ pub(crate) const STEPS: &str = "overlay_operator::reconcile::steps";
 pub(crate) const TRUST_INSTALLATION: &str = "overlay_operator::reconcile::trust::installation";
 pub(crate) const TRUST_SIGNER: &str = "overlay_operator::reconcile::trust::signer";
 pub(crate) const WATCH: &str = "overlay_operator::reconcile::watch";
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::{Path, PathBuf};
+
+    fn source_files(folder: &Path) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                files.extend(source_files(&path));
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                files.push(path);
+            }
+        }
+        files
+    }
+
+    #[test]
+    fn every_event_names_a_target() {
+        let mut events = 0;
+        for path in source_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+            let source = fs::read_to_string(&path).unwrap();
+            for name in ["trace", "debug", "info", "warn", "error", "event"] {
+                for (start, call) in source.match_indices(&format!("{name}!(")) {
+                    let is_other_macro = source[..start].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+                    if is_other_macro {
+                        continue;
+                    }
+                    let (before, arguments) = source.split_at(start + call.len());
+                    let has_target = arguments.trim_start().starts_with("target: log_target::");
+                    assert!(has_target, "{}:{}: the event names no target", path.display(), before.lines().count());
+                    events += 1;
+                }
+            }
+        }
+        assert!(events >= 30, "only {events} events were found");
+    }
+}

@@ -23,7 +23,7 @@ use crate::log_target;
 pub(crate) struct Scope(Arc<[String]>);
 
 impl Scope {
-    /// These namespaces. Without any, all of them.
+    /// Creates a scope of these namespaces. An empty list means all namespaces.
     #[must_use]
     pub(crate) fn new(namespaces: &[String]) -> Self {
         let mut namespaces = namespaces.to_vec();
@@ -38,8 +38,8 @@ impl Scope {
         self.0.is_empty() || self.0.iter().any(|own| own == namespace)
     }
 
-    /// Starts `watch` for each namespace, and returns their events as those of one watch. They must be written to
-    /// `store`.
+    /// Starts `watch` for each namespace, and returns their events as those of one watch. The caller must write
+    /// the events to `store`: when one namespace is relisted, the objects of the others are copied from there.
     pub(crate) fn watch<A, K, S>(
         &self,
         client: &Client,
@@ -71,8 +71,9 @@ pub(crate) async fn is_deleted(client: &Client, namespace: &str) -> bool {
     super::namespace::is_deleted(client, namespace).await.unwrap_or(false)
 }
 
-/// The operator's Role is deleted with its namespace, which is no failure. The watch then has an empty list, and pauses
-/// until the namespace exists again.
+/// Replaces the 403 of a deleted namespace with an empty list, and pauses the watch until the namespace exists again.
+///
+/// That 403 is expected, because the operator's Role is deleted with its namespace.
 fn empty_while_deleted<K: Send + 'static>(
     client: Client,
     namespace: String,
@@ -126,6 +127,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
                 let list = self.partial.remove(&namespace).unwrap_or_default();
                 self.complete.insert(namespace, list);
             }
+            // This namespace's list is not in the cache yet, so changes go into the waiting list.
             (Ok(Event::Apply(object)), Some(list)) => drop(list.insert(object.name_any(), object)),
             (Ok(Event::Delete(object)), Some(list)) => drop(list.remove(&object.name_any())),
             // A namespace without the operator's Role must not keep the others from being managed.
@@ -135,6 +137,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
             }
             (other, _) => events.push(other),
         }
+        // The first fill waits for every namespace. After that, each complete list is passed on at once.
         if self.complete.len() >= self.awaited.max(1) {
             self.awaited = 0;
             events.extend(self.take_joined_list().into_iter().map(Ok));
@@ -142,7 +145,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
         events
     }
 
-    /// The events of one list that has the complete lists, and the cached objects of all other namespaces.
+    /// Drains the complete lists into one `Init` to `InitDone` sequence, with the cached objects of other namespaces.
     fn take_joined_list(&mut self) -> Vec<Event<K>> {
         let lists = std::mem::take(&mut self.complete);
         let mut kept = self.store.state();

@@ -28,7 +28,7 @@ pub(super) struct Reporter<'a> {
     log: &'a Log,
     /// The key of the report that the mesh may have.
     written: Option<Topic>,
-    /// See [`Report::since_ms`].
+    /// When this follower first reported since the mesh last lost data: see [`Report::since_ms`].
     since_ms: Option<u64>,
     has_warned: bool,
 }
@@ -67,6 +67,7 @@ impl<'a> Reporter<'a> {
                     self.renewal_interval()
                 }
             };
+            // Write again when the report changes, the mesh loses data (`remembers_since` advances), or the pause ends.
             let has_news =
                 move |now: &Tracked| now.remembers_since != remembers_since || now.selector.guidance() != guidance;
             tokio::select! {
@@ -88,12 +89,15 @@ impl<'a> Reporter<'a> {
         self.options.ttl.mul_f64(0.33 + 0.12 * fastrand::f64())
     }
 
+    /// Writes one report. `outcome` is the result of applying the key. `guidance` tells the operator what this follower
+    /// knows about [targets](crate::target) and the kubelet's volume.
     async fn write(&mut self, outcome: ApplyOutcome, guidance: Guidance) -> Result<(), ValueError> {
         // Reread the token each time, since a new token may name another prefix for reports.
         let token = self.options.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
         let author = Author { application: &application_of(&token), name: &self.options.name };
         let key = author.report_key(&self.following.key, &self.following.path);
         let key = key.ok_or_else(|| ValueError::Invalid("its name can't be a part of a key".to_owned()))?;
+        // `answer` says how the program confirms a version. Whether it has done so is in `outcome`.
         let answer = Some(match self.following.reload {
             Some(Reload::Notify(_)) => Answer::Accepted,
             Some(Reload::Exec(_) | Reload::Signal(_)) => Answer::Told,
@@ -109,6 +113,7 @@ impl<'a> Reporter<'a> {
         };
         let content = serde_json::to_vec(&report).map_err(|error| ValueError::Invalid(error.to_string()))?;
         let options = SetOptions::default().with_content_type("application/json").with_ttl(self.options.ttl);
+        // Remember the key first: a failed or cancelled write may still reach the mesh, and must be withdrawn.
         self.written = Some(key.clone());
         let value = self.values.clone().in_sessions_of_watches().set(&key, &content, options).await?;
         self.since_ms.get_or_insert(value.version().unix_ms());
@@ -116,6 +121,7 @@ impl<'a> Reporter<'a> {
         Ok(())
     }
 
+    /// Warns once until a write succeeds again. Also cancels [`Self::withdraw`] if the deletion would be rejected.
     fn warn_once(&mut self, error: &ValueError) {
         // If the mesh rejects the request or the token, it would reject the deletion too.
         if is_mistake(error) {

@@ -1,10 +1,11 @@
 //! Feeds the [`VersionSelector`] from the mesh and the kubelet, and warns when the files may be stale.
 //!
-//! The driver may spend a minute on one download or reload, and the watch must be read meanwhile. So the tracker runs
-//! beside the driver, and publishes its latest knowledge as [`Tracked`].
+//! The follower's main loop, the *driver*, may spend a minute on one download or reload, and the watch must be read
+//! meanwhile. So the tracker runs beside the driver, and publishes its latest knowledge as [`Tracked`].
 //!
-//! The tracker watches the followed key. If the token permits, it also watches the operator's target and the new
-//! version of a rollout: see [`crate::target`]. The kubelet's volumes and the token are files, which the tracker polls.
+//! The tracker watches the followed key. If the token permits, it also watches two keys that the operator writes:
+//! the [*target*](crate::target), which says which version each follower should have, and the new version of a rollout.
+//! The kubelet's volumes and the token are files, which the tracker polls.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -42,7 +43,7 @@ impl Tracked {
         Self { selector, ..Self::default() }
     }
 
-    /// The value of the mesh with this revision.
+    /// Finds `revision` in the followed key or the rollout's new version. None if neither has it.
     pub(super) fn value(&self, revision: Revision) -> Option<&Value> {
         self.value.iter().chain(&self.new_version).find(|value| value.version() == revision.version)
     }
@@ -65,7 +66,7 @@ pub(super) struct Tracker<'a> {
     subscription: Option<Subscription>,
     /// The folders to which the kubelet's `..data` links pointed at the last read.
     volume_versions: Vec<PathBuf>,
-    /// None until the present watch has sent a state.
+    /// Whether the watch is current and complete. None until the present watch has sent a state.
     state: Option<ValueState>,
     /// The key version of a value from before the mesh's last data loss. An open watch still shows such a value.
     possibly_lost: Option<Version>,
@@ -90,10 +91,11 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    /// Keeps `sender` current. Only a follower that reports gets targets.
+    /// Publishes each change of [`Tracked`] to `sender`. Targets are watched only with `report`, which has the token
+    /// and the name that identify this follower.
     ///
     /// # Errors
-    /// The first watch is refused.
+    /// The first watch is refused, and `retries_refusals` is off.
     pub(super) async fn run(
         mut self,
         report: Option<&ReportOptions>,
@@ -216,6 +218,7 @@ impl<'a> Tracker<'a> {
         tracked.selector.handle_values(tracked.value.as_ref().map(Revision::of), new_version);
     }
 
+    /// Tells the selector whether the watch is current, and detects a data loss: `remembers_since` then advances.
     fn handle_state(&mut self, state: ValueState) {
         let tracked = &mut self.tracked;
         let has_lost_data = tracked.remembers_since.is_some() && state.remembers_since() > tracked.remembers_since;
@@ -247,6 +250,7 @@ impl<'a> Tracker<'a> {
         self.mesh_warning.raise(self.log, format!("{} {consequence}: {cause}", self.options.path.display()));
     }
 
+    /// Why the files may be stale. `doubt` says why the watch is not current, and `unknown` why it may lack keys.
     fn staleness_cause(&self, state: &ValueState) -> Option<String> {
         let key = &self.options.key;
         match (state.doubt(), state.unknown(), &self.tracked.value) {

@@ -1,8 +1,10 @@
-//! The credentials of applications in other namespaces than their mesh.
+//! Creates, renews and deletes the Secrets with credentials for applications outside the mesh's namespace.
 //!
-//! Both sides have to agree: the mesh lists the application, and a pod in its namespace asks for the mesh. Nothing
-//! in that namespace can stop the mesh, so problems are warnings. An owner must be in the same namespace: the Secret
-//! belongs to the application's ServiceAccount, and `status.exportedSecrets` says which ones to delete.
+//! Both sides have to agree: the mesh lists the application, and a pod in its namespace has a label that asks for
+//! the mesh's sidecar. A problem in that namespace must not stop the mesh, so it is reported as a warning.
+//!
+//! An owner reference cannot cross namespaces, so the application's ServiceAccount owns the Secret.
+//! `status.exportedSecrets` lists the Secrets, so that the operator can delete one when its application is removed.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -22,7 +24,7 @@ use crate::controllers::problem::{describe, quote};
 use crate::k8s::kind::ObjectKind;
 use crate::key_secrets::InstallationKeys;
 
-/// Characters of a label's value, at most.
+/// Kubernetes' limit for the length of a label's value.
 const MAX_LABEL: usize = 63;
 
 /// Which changes [`export`] may make.
@@ -30,7 +32,7 @@ const MAX_LABEL: usize = 63;
 pub(crate) enum ExportMode {
     /// The spec is applied: Secrets are created, renewed and deleted.
     FollowSpec,
-    /// The spec is held or has failed: only the Secrets that the status lists are renewed.
+    /// The spec is not being applied: only the Secrets that the status lists are renewed.
     RenewOnly,
 }
 
@@ -84,7 +86,7 @@ pub(crate) async fn export(
     exported
 }
 
-/// Writes the Secret of an application if it is due. An error is the text of a warning.
+/// Creates or renews an application's Secret, and returns whether it exists. An error is the text of a warning.
 async fn write(
     Context { reader, writer, metrics, .. }: &Context,
     user: SidecarUser<'_>,
@@ -96,6 +98,7 @@ async fn write(
     if !reader.scope.contains(namespace) {
         return Err("the operator does not manage this namespace: add it to the chart's value namespaces".to_owned());
     }
+    // `reference` is NAME.NAMESPACE of the mesh. Pods ask for the sidecar with a label that has this value.
     if reference.len() > MAX_LABEL {
         return Err(format!("{reference} is too long for the label of a pod: give the OverlayNode a shorter name"));
     }
@@ -115,6 +118,7 @@ async fn write(
         return Ok(if existing.is_some() { SecretState::Present } else { SecretState::Absent });
     };
 
+    // Reuse the existing credentials if possible, and apply the Secret only if it differs.
     let client = user.client(subject.id).map_err(|error| error.to_string())?;
     let valid = clients::reuse_or_issue(existing.as_ref(), keys, subject, &client, SystemTime::now());
     let valid = valid.map_err(|error| error.to_string())?;
@@ -131,6 +135,7 @@ async fn write(
     Ok(SecretState::Present)
 }
 
+/// Deletes the Secret `id` (NAMESPACE/NAME), if this mesh exported it and the operator still manages its namespace.
 async fn delete(Context { reader, writer, .. }: &Context, node: &OverlayNode, id: &str) -> Result<(), kube::Error> {
     let Some((namespace, name)) = id.split_once('/').filter(|(at, _)| reader.scope.contains(at)) else { return Ok(()) };
     match reader.secret(namespace, name).await?.filter(|secret| is_exported_by(node, secret)) {

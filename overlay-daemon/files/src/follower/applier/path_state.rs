@@ -2,6 +2,11 @@
 //!
 //! Installed files are not yet *applied*. For example, nginx may be down when its configuration arrives. A write counts
 //! as applied only while its files are in place, intact, and accepted by the program.
+//!
+//! A *version* is a set of files, identified by its hash ([`ObjectName`]). A *key version* ([`Version`]) identifies one
+//! write of the key, so writing the same files again changes only the key version.
+//!
+//! All times are durations since the follower started.
 
 use std::time::Duration;
 
@@ -13,11 +18,12 @@ use crate::timing::{INSPECTION_INTERVAL, LONGEST_TELL_PAUSE, STARTUP_GRACE};
 
 #[derive(Debug)]
 pub(super) struct PathState {
-    /// None if the path has no version, or its files are damaged.
+    /// The installed version. None if the path has no version, or its files are damaged.
     pub(super) in_place: Option<InPlace>,
-    /// See [`Stored::has_edited_file`].
+    /// Whether the path is a single file that somebody else has changed: see [`Stored::has_edited_file`].
     pub(super) has_edited_file: bool,
-    /// Whether the program had accepted the version that the last installation replaced.
+    /// Whether the program had accepted the version that the last installation replaced. If not, the program may
+    /// only have been down, so a first refusal of the new version is retried.
     pub(super) has_accepted_predecessor: bool,
     /// The time of the last installation or rollback.
     pub(super) switched_at: Duration,
@@ -25,7 +31,7 @@ pub(super) struct PathState {
     pub(super) version: Option<Version>,
     /// Until this time, the program may be starting, and a failed notification is not a refusal.
     pub(super) grace_until: Duration,
-    /// The schedule of notifications.
+    /// The backoff between attempts to notify the program of the installed files.
     pub(super) tell: Retry,
     /// When the files are next checked for damage.
     pub(super) inspect_at: Duration,

@@ -1,8 +1,10 @@
 //! Names and verifies the subfolder that holds one version of a followed folder.
 //!
-//! The follower's state may be missing, for example after somebody has copied the folder. So the subfolder's name says
-//! enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`. The final `_r` means that the follower kept a record.
-//! Release 0.4 does not write that part, and ignores it.
+//! The follower's saved state, its *record*, may be missing, for example after somebody has copied the folder. So the
+//! subfolder's name says enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`.
+//!
+//! The final `_r` means that the follower kept a record. Release 0.4 does not write that part, and ignores it. This
+//! distinguishes files that predate records, which may count as accepted, from files whose record was lost.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,6 +19,7 @@ use crate::source::Snapshot;
 
 pub(super) const PREFIX: &str = "..v1_";
 
+/// The parsed name of a subfolder: the version's hash, and the total size of its files.
 #[derive(Clone, Debug)]
 pub(super) struct VersionName {
     pub(super) content: ObjectName,
@@ -36,10 +39,14 @@ impl VersionName {
         let mut parts = name.strip_prefix(PREFIX).filter(|rest| !rest.contains('/'))?.split('_');
         let content = ObjectName(blake3::Hash::from_hex(parts.next()?).ok()?.into());
         let bytes = parts.next()?.parse().ok()?;
+        // `nth(1)` skips RANDOM, and finds the final `r`.
         Some(Self { content, bytes, has_record: parts.nth(1).is_some() })
     }
 
-    /// The version in `folder`, unless it is damaged. A file that was written after `installed` is changed or foreign.
+    /// Returns this version's files in `folder`, or None if they are damaged.
+    ///
+    /// `installed` is the modification time of the `..data` link. Somebody else has edited, added or copied any file
+    /// that is newer.
     pub(super) fn verify(&self, folder: &Path, installed: SystemTime) -> Option<FileSet> {
         // If the files from before the installation add up to the right size, no hashing is needed.
         let all = Inventory::scan(folder);

@@ -9,13 +9,13 @@
 use std::collections::BTreeSet;
 
 use overlay_client::{ObjectName, Topic, TopicFilter, decode_claims};
+use overlay_core::grant::TARGET_PREFIX;
 use serde::{Deserialize, Serialize};
 
 pub use crate::timing::{LAPSE, RENEWAL_INTERVAL};
 
 /// The format number of [`Target`]. Adding a member does not change the number.
 const FORMAT: u32 = 1;
-const TARGET_PREFIX: &str = ".overlay/targets/";
 
 /// The two keys that accompany a ConfigMap's key. They are named after its hash, since that key may already have the
 /// maximum length.

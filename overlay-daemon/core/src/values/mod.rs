@@ -48,6 +48,7 @@ pub use cache::state::{Answer, Change, State};
 pub use client::drafts::Drafts;
 pub use client::view::{MirrorId, View};
 pub use client::write::{Write, WriteError, WriteId, begin, handle_begun};
+pub use freshness::promise::CURRENT_MS;
 pub use model::entry::{Entry, InvalidVersion, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
 pub use model::wire::{Batch, BatchContents};
 pub use records::client_record::{KeyChange, Request, Scope, Update};

@@ -10,8 +10,8 @@ use crate::gossip::{MAX_ANNOUNCE_MS, MAX_LAG_MS};
 use crate::subscriber::GRACE_MS;
 use crate::time::TICK_MS;
 
-/// The promise.
-const CURRENT_MS: u64 = 10_000;
+/// The promise: a reader that is current has every write that was confirmed this long ago.
+pub const CURRENT_MS: u64 = 10_000;
 /// The part of it that is left for news to cross the mesh and reach the client.
 const TRANSIT_MS: u64 = 1_000;
 

@@ -38,7 +38,7 @@ runs:
       shell: bash
       env:
         COMMAND: ${{ inputs.command }}
-      run: sudo env "PATH=$PATH" "HOME=$HOME" CARGO_INCREMENTAL=0 bash -c "$COMMAND"
+      run: sudo env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" CARGO_INCREMENTAL=0 bash -c "$COMMAND"
     - name: Make the builds readable for the cache
       if: inputs.cache == 'true' && steps.restored.outputs.cache-hit != 'true'
       shell: bash

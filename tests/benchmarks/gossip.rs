@@ -108,7 +108,7 @@ pub(crate) fn starts(count: u32, scale: Scale, meshes: &[Kind], publishers: u8) 
             let round = warm_up(mesh.as_ref(), publishers)?.run(PACED, scale.time(SPAN))?;
             let median = percentile(&round.delays, 50);
             medians.push(median);
-            cells.push(format!("{median:.1}{}", losses(round.lost())));
+            cells.push(format!("{median:.1}{}", losses("", round.lost())));
         }
         println!("| {number} | {} |", cells.join(" | "));
     }
@@ -176,11 +176,11 @@ impl Row {
 
     fn cells(&self) -> String {
         let cells = [
-            format!("{:.1}, {:.1}{}", self.p50_ms, self.p99_ms, losses(self.lost_when_paced)),
+            format!("{:.1}, {:.1}{}", self.p50_ms, self.p99_ms, losses("up to ", self.lost_when_paced)),
             format!("{:.2}", self.copies),
             format!("{:.0}", self.wire_bytes),
             format!("{:.0}", self.cpu_us),
-            format!("{:.0}{}", self.rate, losses(self.lost_when_saturated)),
+            format!("{:.0}{}", self.rate, losses("up to ", self.lost_when_saturated)),
             format!("{:.1}", self.idle_percent),
         ];
         cells.join(" | ")
@@ -188,8 +188,8 @@ impl Row {
 }
 
 /// What follows a figure if this part of the messages was lost.
-fn losses(lost: f64) -> String {
-    if lost > 0.0 { format!(", and up to {:.2} % lost", 100.0 * lost) } else { String::new() }
+fn losses(qualifier: &str, lost: f64) -> String {
+    if lost > 0.0 { format!(", and {qualifier}{:.2} % lost", 100.0 * lost) } else { String::new() }
 }
 
 /// CPU time of all nodes.

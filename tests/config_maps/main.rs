@@ -9,8 +9,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use overlay_tests::cases::{self, Case};
-use overlay_tests::cluster::reloader;
 use overlay_tests::cluster::world::{SYSTEM, World};
+use overlay_tests::cluster::{release, reloader};
 
 const CASES: &[Case<World>] = &[
     (
@@ -18,7 +18,8 @@ const CASES: &[Case<World>] = &[
         volumes::a_signal_reaches_the_master_or_the_status_has_the_fix,
     ),
     ("what_a_change_does_not_reach_is_named", volumes::what_a_change_does_not_reach_is_named),
-    ("a_release_and_its_rollback_need_no_help", releases::a_release_and_its_rollback_need_no_help),
+    ("a_single_daemon_with_only_config_maps_is_drained", volumes::a_single_daemon_with_only_config_maps_is_drained),
+    ("a_release_and_its_rollback_need_no_help", release::a_release_and_its_rollback_need_no_help),
     ("with_stable_a_release_names_the_field", releases::with_stable_a_release_names_the_field),
     ("files_that_are_read_only_at_the_start", releases::files_that_are_read_only_at_the_start),
     ("two_config_maps_change_together", releases::two_config_maps_change_together),

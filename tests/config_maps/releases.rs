@@ -4,18 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use overlay_tests::cluster::release::{LATEST, release};
 use overlay_tests::cluster::reloader::{NOTIFY, Shop, template};
 use overlay_tests::cluster::world::World;
 use overlay_tests::{objects, wait};
 use serde_json::{Value, json};
-
-const LATEST: &str = "rollout: {newTemplates: Latest, observe: 5s}";
-
-fn release(number: &str) -> Value {
-    let mut pod = template("web");
-    pod["spec"]["containers"][0]["env"] = json!([{ "name": "RELEASE", "value": number }]);
-    pod
-}
 
 /// A pod that also mounts this volume at `/etc/other`.
 fn with_other(mut volume: Value) -> Value {
@@ -26,29 +19,6 @@ fn with_other(mut volume: Value) -> Value {
     let mounts = &mut spec["containers"][0]["volumeMounts"];
     *mounts = json!([mounts[0], { "name": "other", "mountPath": "/etc/other" }]);
     pod
-}
-
-/// Each image runs only with its own configuration, and the outgoing pods refuse that of the next.
-pub(crate) fn a_release_and_its_rollback_need_no_help(world: &World) -> Result<()> {
-    let shop = Shop { world, namespace: "release" }.open(LATEST, NOTIFY)?;
-    shop.deploy(&release("0"), 1)?;
-    shop.expect_applied(1)?;
-    for number in ["1", "2", "1"] {
-        let content = format!("only-{number}");
-        shop.configure(&content)?;
-        shop.expect_message("it is for another release")?;
-        shop.deploy(&release(number), 1)?;
-        shop.expect_applied(1)?;
-        shop.expect_histories("web", &[&content])?;
-        ensure!(shop.pods("web")?[0]["status"]["containerStatuses"][0]["restartCount"] == 0);
-    }
-
-    // The template is listed by now, so its further pods are protected.
-    shop.configure("refused")?;
-    shop.expect("wait configmap/app", 1, "was rolled back")?;
-    shop.deploy(&release("1"), 2)?;
-    shop.expect_histories("web", &["only-1"; 2])?;
-    shop.close()
 }
 
 pub(crate) fn with_stable_a_release_names_the_field(world: &World) -> Result<()> {

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use overlay_tests::cluster::reloader::{NOTIFY, Shop, template};
 use overlay_tests::cluster::world::{SYSTEM, World};
+use overlay_tests::objects;
 use serde_json::json;
 
 pub(crate) fn a_signal_reaches_the_master_or_the_status_has_the_fix(world: &World) -> Result<()> {
@@ -83,4 +84,28 @@ pub(crate) fn pods_need_no_operator_and_no_daemon(world: &World) -> Result<()> {
     ensure!(shops[0].run_job("afterwards")? == "fourth");
     ensure!(shops[0].pods("afterwards")?[0]["spec"]["initContainers"].is_null());
     Ok(())
+}
+
+/// The operator writes a ConfigMap again, so only an application's own value keeps a single daemon on its node.
+pub(crate) fn a_single_daemon_with_only_config_maps_is_drained(world: &World) -> Result<()> {
+    let shop = Shop { world, namespace: "drained" }.open("rollout: {observe: 5s}", NOTIFY)?;
+    shop.kubectl("scale overlaynode/mesh --replicas=1")?;
+    world.wait_ready(shop.namespace, "mesh")?;
+    shop.deploy(&template("web"), 1)?;
+    shop.expect_applied(1)?;
+    let await_allowed_evictions = |count: u32| {
+        shop.kubectl(&format!("wait pdb/mesh --for=jsonpath={{.status.disruptionsAllowed}}={count} --timeout=300s"))
+    };
+    objects::output(&mut world.exec(shop.namespace, "mesh-0", &["value", "set", "flag", "on"]))?;
+    await_allowed_evictions(0)?;
+    objects::output(&mut world.exec(shop.namespace, "mesh-0", &["value", "del", "flag"]))?;
+
+    // The cluster has one node, so all other pods stay.
+    shop.kubectl("label pod mesh-0 drained=yes")?;
+    let drained = world.kubectl("drain node --pod-selector=drained --delete-emptydir-data --timeout=300s");
+    world.kubectl("uncordon node")?;
+    ensure!(drained?.contains("pod/mesh-0 evicted"));
+    shop.configure("second")?;
+    shop.expect_histories("web", &["first second"])?;
+    shop.close()
 }

@@ -1,7 +1,7 @@
 //! ConfigMaps and files, as far as they go without a kubelet: what pods get, and what the operator may do.
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::wait;
+use overlay_tests::{http, wait};
 use serde_json::{Value, json};
 
 use crate::injection::{agreed, by_command, pod_with, unlabelled, yaml};
@@ -166,4 +166,23 @@ pub(crate) fn only_meshes_with_files_admit_the_operator(world: &World) -> Result
         })?;
     }
     Ok(())
+}
+
+pub(crate) fn writes_of_a_stable_copy_are_counted(world: &World) -> Result<()> {
+    let namespace = "counted";
+    let writes = || {
+        let metrics = world.operator.borrow().get("/metrics")?.body;
+        http::sample(&metrics, "overlay_operator_writes_total", r#"kind="ConfigMap""#)
+    };
+    let spec = "{replicas: 0, values: {configMaps: [{name: app, key: conf, rollout: {newTemplates: Stable}}]}}";
+    world.apply_node(namespace, "mesh", spec)?;
+    world.settled(namespace, "mesh")?;
+    let before = writes()?;
+
+    world.admin().run(&["create", "configmap", "app", "-n", namespace, "--from-literal=conf=first"])?;
+    world.node_where(namespace, "mesh", "a stable version", |node| {
+        node["status"]["configMaps"][0]["rollout"]["stable"].is_string()
+    })?;
+    assert_eq!(writes()? - before, 1.0);
+    world.admin().run(&["delete", "overlaynode", "mesh", "-n", namespace]).map(drop)
 }

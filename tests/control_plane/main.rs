@@ -63,6 +63,7 @@ const CASES: &[Case<World>] = &[
     ("mesh_pods_are_restricted", mesh::pods_are_restricted),
     ("mesh_a_drain_evicts_one_daemon_at_a_time", mesh::a_drain_evicts_one_daemon_at_a_time),
     ("mesh_an_unchanged_mesh_causes_no_writes", mesh::an_unchanged_mesh_causes_no_writes),
+    ("files_writes_of_a_stable_copy_are_counted", files::writes_of_a_stable_copy_are_counted),
     ("pods_all_fields_reach_the_stateful_set", pods::all_fields_reach_the_stateful_set),
     ("pods_overrides_that_break_the_daemon_are_refused", pods::overrides_that_break_the_daemon_are_refused),
     ("sidecars_pods_with_the_label_get_one", sidecars::pods_with_the_label_get_one),

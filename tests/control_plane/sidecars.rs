@@ -33,8 +33,7 @@ pub(crate) fn pod(name: &str, mesh: &str) -> Value {
 
 /// Sends the pod to the API server, which returns it as it would store it.
 pub(crate) fn admitted(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
-    let arguments = ["create", "-n", namespace, "--dry-run=server", "-o", "json", "-f", "-"];
-    Ok(serde_json::from_str(&world.admin().run_with(&arguments, Some(&pod.to_string()))?)?)
+    world.admin().admit_pod(namespace, pod)
 }
 
 /// `overlay-operator inject -`.

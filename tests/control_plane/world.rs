@@ -115,11 +115,14 @@ impl World {
     /// Marks all pods of an OverlayNode as ready, as the kubelet would.
     pub(crate) fn mark_ready(&self, namespace: &str, name: &str) -> Result<()> {
         let ready = r#"{"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True"}]}}"#;
-        let label = format!("overlay.rustyonions.io/name={name}");
-        let pods = self.admin().run(&["get", "pods", "-n", namespace, "-l", &label, "-o", "name"])?;
-        for pod in pods.lines() {
+        let query = format!("labelSelector=overlay.rustyonions.io/name={name}");
+        for pod in self.admin().list(namespace, "pod", &query)? {
+            if find_condition(&pod, "Ready").is_some_and(|condition| condition["status"] == "True") {
+                continue;
+            }
+            let pod = pod["metadata"]["name"].as_str().context("a pod without a name")?;
             // A pod may have been replaced since.
-            let patch = ["patch", "-n", namespace, pod, "--subresource=status", "--type=merge", "-p", ready];
+            let patch = ["patch", "-n", namespace, "pod", pod, "--subresource=status", "--type=merge", "-p", ready];
             self.admin().try_run(&patch, None)?;
         }
         Ok(())

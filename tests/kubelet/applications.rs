@@ -67,7 +67,7 @@ pub(crate) fn a_pod_subscribes_while_no_operator_runs(world: &World) -> Result<(
     world.admin().apply(APPS, &pod.to_string())?;
     let message = world.cluster.folder().join("order");
     std::fs::write(&message, "an order")?;
-    let log = || world.kubectl(&format!("logs -n {APPS} subscriber -c app"));
+    let log = || world.admin().logs(APPS, "subscriber", "app");
     wait::until("a message in the application's log", || {
         // Again and again: a subscription begins with new messages.
         world.publish(APPS, "mesh-0", "orders.paid", &message)?;

@@ -21,13 +21,14 @@ mod network_policy;
 mod rotation;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cases::{self, Case};
-use overlay_tests::cluster::Cluster;
 use overlay_tests::cluster::footprint::Footprint;
 use overlay_tests::cluster::world::{self, World};
-use overlay_tests::wait;
+use overlay_tests::cluster::{Cluster, release, reloader};
+use overlay_tests::wait::{self, Poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 const CASES: &[Case<World>] = &[
@@ -75,6 +76,10 @@ const CASES: &[Case<World>] = &[
     ("volumes_private_files_are_those_of_the_kubelet", volumes::private_files_are_those_of_the_kubelet),
     ("volumes_items_and_modes_are_those_of_the_kubelet", volumes::items_and_modes_are_those_of_the_kubelet),
     ("volumes_many_entries_fit_or_the_status_names_the_field", volumes::many_entries_fit_or_the_status_names_the_field),
+    ("a_release_and_its_rollback_need_no_help", |world| {
+        reloader::load_image(world)?;
+        release::a_release_and_its_rollback_need_no_help(world)
+    }),
     ("a_gossip_setting_changes_in_running_daemons", path::a_gossip_setting_changes_in_running_daemons),
     ("a_deleted_pod_rejoins_under_traffic", path::a_deleted_pod_rejoins_under_traffic),
     ("another_operator_takes_over", path::another_operator_takes_over),
@@ -113,11 +118,20 @@ fn main() -> ExitCode {
     let before = Footprint::take();
     let after = || {
         let before = before?;
+        wait_for_other_tiers()?;
         before.wait_for_return()?;
         the_next_start_cleans_up_after_a_crash()?;
         before.wait_for_return()
     };
     cases::run_and_then(World::start, CASES, ("the_cluster_leaves_nothing_behind", after))
+}
+
+/// `tests/run` names a file that exists while tiers with their own namespaces run beside this one.
+fn wait_for_other_tiers() -> Result<()> {
+    let Some(marker) = std::env::var_os("OVERLAY_OTHER_TIERS") else { return Ok(()) };
+    wait::within(Duration::from_secs(2 * 3_600), "the other tiers to end", || {
+        Ok(if std::fs::exists(&marker)? { Poll::Pending("they still run".to_owned()) } else { Poll::Ready(()) })
+    })
 }
 
 fn the_next_start_cleans_up_after_a_crash() -> Result<()> {

@@ -137,7 +137,7 @@ fn shell(world: &World, pod: &str, script: &str) -> Result<String> {
 }
 
 fn log(world: &World, namespace: &str, pod: &str) -> Result<String> {
-    world.kubectl(&format!("logs -n {namespace} {pod} -c app"))
+    world.admin().logs(namespace, pod, "app")
 }
 
 fn published(world: &World, name: &str) -> Result<usize> {

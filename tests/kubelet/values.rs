@@ -60,7 +60,7 @@ pub(crate) fn outlast_a_rolling_restart_and_scaling_from_seven_to_two(world: &Wo
     start_pod(world, "late")?;
     let count = run(world, "late", "value list revoked/* -o json", "")?.lines().count();
     ensure!(count == 1_000 && run(world, "late", "value get models/prod", "")? == model, "it has {count} keys");
-    let watched = world.kubectl(&format!("logs -n {NAMESPACE} early -c app"))?;
+    let watched = world.admin().logs(NAMESPACE, "early", "app")?;
     ensure!(watched.matches(r#""key":"models/prod""#).count() == 1, "{watched}");
     world.kubectl(&format!("delete -n {NAMESPACE} overlaynode/mesh pod/early pod/late")).map(drop)
 }

@@ -58,9 +58,9 @@ fn deliver(world: &World, data: &Value, pods: usize) -> Result<()> {
 
 /// The program may not listen yet: for an unchanged content, `wait` can still count the pods that were just deleted.
 fn ask(world: &World, pod: &str, path: &str) -> Result<Vec<String>> {
-    let request = format!("get --raw /api/v1/namespaces/{NAMESPACE}/pods/{pod}:8080/proxy/{path}");
+    let request = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}:8080/proxy/{path}");
     let answer = wait::until("the program to answer", || {
-        Ok(world.kubectl(&request).map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
+        Ok(world.admin().get_raw(&request).map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
     })?;
     Ok(answer.lines().map(|line| line.trim_end().to_owned()).collect())
 }

@@ -103,8 +103,7 @@ impl ControlPlane {
         // The controller manager would wait for ten seconds only.
         wait::until("the API server", || {
             api_server.check()?;
-            let ready = admin.try_run(&["get", "--raw", "/readyz"], None)?;
-            Ok(if ready.ok { Poll::Ready(()) } else { Poll::Pending(ready.stderr) })
+            Ok(admin.get_raw("/readyz").map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
         })?;
         let controllers = start_controllers(&programs, at, admin.kubeconfig())?;
         let folder = at.to_owned();
@@ -163,11 +162,10 @@ impl ControlPlane {
     }
 
     fn wait_until_ready(&mut self) -> Result<()> {
-        wait::until("the control plane", || {
+        wait::until_true("the control plane", || {
             self.check()?;
             // The controller manager creates it, and pods need it.
-            let account = self.admin.try_run(&["get", "-n", "default", "serviceaccount", "default"], None)?;
-            Ok(if account.ok { Poll::Ready(()) } else { Poll::Pending(account.stderr) })
+            Ok(self.admin.get("default", "serviceaccount", "default")?.is_some())
         })
     }
 }

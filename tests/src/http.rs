@@ -17,6 +17,16 @@ pub struct Answer {
     pub body: String,
 }
 
+impl Answer {
+    /// Parses a whole response without chunks.
+    pub(crate) fn parse(response: &[u8]) -> Result<Self> {
+        let text = String::from_utf8_lossy(response);
+        let (head, body) = text.split_once("\r\n\r\n").context("an answer without an end of headers")?;
+        let status = head.split_whitespace().nth(1).context("an answer without a status")?.parse()?;
+        Ok(Self { status, body: body.to_owned() })
+    }
+}
+
 /// Sends GET and reads the answer.
 ///
 /// # Errors
@@ -55,10 +65,7 @@ pub fn send(address: SocketAddr, request: &str) -> Result<Answer> {
     stream.write_all(request.as_bytes())?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let (head, body) = text.split_once("\r\n\r\n").context("an answer without an end of headers")?;
-    let status = head.split_whitespace().nth(1).context("an answer without a status")?.parse()?;
-    Ok(Answer { status, body: body.to_owned() })
+    Answer::parse(&bytes)
 }
 
 /// The sum of a metric over its labels. `None` if there is no sample.

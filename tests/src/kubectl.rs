@@ -1,4 +1,4 @@
-//! Runs kubectl. Tests talk to the API server through it alone, so that they check what a user sees.
+//! Runs kubectl, so that tests check what a user sees. Frequent reads and dry runs go directly to the API server.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,8 @@ use std::thread;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
+use crate::api_server::{ApiServer, collection_path};
+use crate::http::Answer;
 use crate::wait::{self, Poll};
 
 /// kubectl with a kubeconfig.
@@ -112,6 +114,16 @@ impl Kubectl {
 
     /// An object, or a list if `name` is empty. `None` if the object does not exist.
     pub fn get(&self, namespace: &str, kind: &str, name: &str) -> Result<Option<Value>> {
+        if !name.is_empty()
+            && let Some(collection) = collection_path(namespace, kind)
+        {
+            let answer = self.send("GET", &format!("{collection}/{name}"), "")?;
+            // An unknown path gets 404 too, but without the name.
+            if answer.status == 404 && answer.body.contains(name) {
+                return Ok(None);
+            }
+            return Ok(Some(successful_body(answer)?.parse()?));
+        }
         let mut arguments =
             vec!["get", "-n", namespace, kind, "-o", "json", "--ignore-not-found", "--show-managed-fields"];
         if !name.is_empty() {
@@ -121,15 +133,47 @@ impl Kubectl {
         if text.trim().is_empty() { Ok(None) } else { Ok(Some(serde_json::from_str(&text)?)) }
     }
 
+    /// The objects of a kind such as `pod` that match a query such as `labelSelector=app=web`.
+    pub fn list(&self, namespace: &str, kind: &str, query: &str) -> Result<Vec<Value>> {
+        let collection = collection_path(namespace, kind).with_context(|| format!("the path of {kind} is unknown"))?;
+        let mut list: Value = self.get_raw(&format!("{collection}?{query}"))?.parse()?;
+        Ok(serde_json::from_value(list["items"].take())?)
+    }
+
+    /// As `kubectl get --raw`.
+    pub fn get_raw(&self, path: &str) -> Result<String> {
+        successful_body(self.send("GET", path, "")?)
+    }
+
+    /// As `kubectl logs`.
+    pub fn logs(&self, namespace: &str, pod: &str, container: &str) -> Result<String> {
+        self.get_raw(&format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={container}"))
+    }
+
+    /// As `kubectl create --dry-run=server`: returns the pod as the API server would store it.
+    pub fn admit_pod(&self, namespace: &str, pod: &Value) -> Result<Value> {
+        let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All&fieldValidation=Strict");
+        let answer = self.send("POST", &path, &pod.to_string())?;
+        let mut admitted: Value = successful_body(answer)?.parse()?;
+        admitted["metadata"].as_object_mut().context("a pod without metadata")?.remove("managedFields");
+        Ok(admitted)
+    }
+
+    fn send(&self, method: &str, path: &str, body: &str) -> Result<Answer> {
+        ApiServer::new(&self.kubeconfig, self.network_of)?.send(method, path, body)
+    }
+
     /// Waits for an event about an object, and returns its message.
     ///
     /// # Errors
     /// There is none.
     pub fn event(&self, namespace: &str, kind: &str, name: &str, reason: &str) -> Result<String> {
         let about = format!("involvedObject.kind={kind},involvedObject.name={name},reason={reason}");
-        let query = ["get", "events", "-n", namespace, "--field-selector", &about, "-o", "jsonpath={..message}"];
+        let query = format!("fieldSelector={about}");
         wait::until(&format!("an event {reason} about {kind} {namespace}/{name}"), || {
-            let message = self.run(&query)?;
+            let events = self.list(namespace, "event", &query)?;
+            let messages: Vec<&str> = events.iter().filter_map(|event| event["message"].as_str()).collect();
+            let message = messages.join(" ");
             Ok(if message.is_empty() { Poll::Pending(message) } else { Poll::Ready(message) })
         })
     }
@@ -138,4 +182,13 @@ impl Kubectl {
     pub fn must_get(&self, namespace: &str, kind: &str, name: &str) -> Result<Value> {
         self.get(namespace, kind, name)?.with_context(|| format!("there is no {kind} {namespace}/{name}"))
     }
+}
+
+/// Turns a failure into an error with the API server's message.
+fn successful_body(answer: Answer) -> Result<String> {
+    if (200..300).contains(&answer.status) {
+        return Ok(answer.body);
+    }
+    let failure: Value = answer.body.parse().unwrap_or_default();
+    bail!("status {}: {}", answer.status, failure["message"].as_str().unwrap_or(&answer.body))
 }

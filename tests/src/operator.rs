@@ -207,7 +207,7 @@ pub fn helm_template(plane: &ControlPlane, arguments: &[&str]) -> Result<String>
     let chart = programs::repository().join("charts/overlay-operator");
     let mut all = vec!["template", RELEASE];
     let chart = chart.to_string_lossy();
-    let server: Value = serde_json::from_str(&plane.admin().run(&["get", "--raw", "/version"])?)?;
+    let server: Value = serde_json::from_str(&plane.admin().get_raw("/version")?)?;
     all.extend([
         &*chart,
         "--namespace",

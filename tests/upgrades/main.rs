@@ -101,9 +101,9 @@ fn upgrade(world: &World) -> Result<()> {
 /// Waits until all three daemons have the image with this tag, and the mesh is ready.
 fn wait_for_version(world: &World, tag: &str) -> Result<()> {
     world.until(&format!("daemons of version {tag}"), || {
-        let images = "jsonpath={.items[*].spec.containers[0].image}";
-        let images = world.kubectl(&format!("get pods -n {APPS} -l overlay.rustyonions.io/name=mesh -o {images}"))?;
-        Ok(if images.matches(tag).count() == 3 { Poll::Ready(()) } else { Poll::Pending(images) })
+        let pods = world.pods(APPS, "mesh")?;
+        let updated = pods.iter().filter(|pod| pod.image.contains(tag)).count();
+        Ok(if updated == 3 { Poll::Ready(()) } else { Poll::Pending(format!("{pods:?}")) })
     })?;
     world.wait_ready(APPS, "mesh")
 }
@@ -183,10 +183,10 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
         applications::start_all(world)?;
         // Its daemons evict after two minutes.
         world.until("the logs to be full", || {
-            let pod =
-                |words: &str| world.kubectl(&format!("logs -n {APPS} {} -c app {words}", applications::PUBLISHERS[0]));
-            let first = pod("--limit-bytes=30").ok();
-            let recent = pod("--limit-bytes=30 --since=125s").ok();
+            let pod = applications::PUBLISHERS[0];
+            let log = format!("/api/v1/namespaces/{APPS}/pods/{pod}/log?container=app&limitBytes=30");
+            let first = world.admin().get_raw(&log).ok();
+            let recent = world.admin().get_raw(&format!("{log}&sinceSeconds=125")).ok();
             let is_full = first.as_ref().is_some_and(|first| first.len() >= 30) && recent.is_some() && first != recent;
             Ok(if is_full { Poll::Ready(()) } else { Poll::Pending(String::new()) })
         })?;

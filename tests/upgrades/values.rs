@@ -95,7 +95,7 @@ fn further_writes(world: &World, writer: &str) -> Result<Vec<Write>> {
 }
 
 fn writes(world: &World, writer: &str) -> Result<Vec<Write>> {
-    let log = world.kubectl(&format!("logs -n {APPS} {writer} -c app"))?;
+    let log = world.admin().logs(APPS, writer, "app")?;
     let parse = |line: &str| {
         let [step, key, content, status] = line.split(' ').collect::<Vec<_>>()[..] else { bail!("{writer}: {line}") };
         let is_accepted = status.starts_with('2');

@@ -37,7 +37,7 @@ impl Clients {
         Ok(clients)
     }
 
-    fn read_deliveries(&mut self) -> Result<u64> {
+    fn read_counts(&mut self) -> Result<u64> {
         let mut line = String::new();
         let deliveries = self.control.read_line(&mut line).ok().and_then(|_| line.trim_end().parse().ok());
         deliveries.with_context(|| format!("the clients failed:\n{}", self.process.log_tail()))
@@ -53,13 +53,13 @@ impl Generator for Clients {
         std::thread::park_timeout(span);
         self.process.check()?;
         self.control.get_mut().write_all(b"\n")?;
-        self.read_deliveries()
+        self.read_counts()
     }
 
     fn finish(mut self) -> Result<Option<u64>> {
         self.control.get_ref().shutdown(Shutdown::Write)?;
-        let delivered = self.read_deliveries()?;
-        let lost = self.read_deliveries()?;
+        let delivered = self.read_counts()?;
+        let lost = self.read_counts()?;
         if lost > 0 {
             eprintln!("zenoh has lost {lost} of {} deliveries in a round", delivered + lost);
         }

@@ -17,9 +17,13 @@ pub(super) fn rows(world: &World, scale: Scale) -> Result<()> {
     let shop = Shop { world, namespace: "startup" }.open("", NOTIFY)?;
     let mut plain = template("app");
     plain["metadata"]["labels"] = json!({ "app": "app" });
+    let mut guaranteed = template("app");
+    guaranteed["spec"]["containers"][0]["resources"] = json!({ "limits": { "cpu": "500m", "memory": "64Mi" } });
+    let pods =
+        [("without the label", plain), ("with the label, Guaranteed", guaranteed), ("with the label", template("app"))];
     println!();
     print_head(&["a pod with a ConfigMap volume", "ms from its creation until its program has read the file"]);
-    for (name, pod) in [("without the label", plain), ("with the label", template("app"))] {
+    for (name, pod) in pods {
         let mut times = Figures::new();
         for _ in (0..scale.repeat).flat_map(|_| 0..PODS_PER_ROUND) {
             times.push(start_ms(shop, pod.clone())?);

@@ -56,7 +56,7 @@ fn a_source_that_is_held_up_after_its_reading_loses_to_a_later_write() -> Result
     Ok(())
 }
 
-/// An original whose key somebody writes between its reading and its write, at the daemon of this socket.
+/// An input whose key somebody writes between its reading and its write, at the daemon of this socket.
 struct Overtaken<'a>(&'a Path);
 
 impl Input for Overtaken<'_> {

@@ -120,7 +120,7 @@ pub fn client_pod(mesh: &str, name: &str, topic: &str, tag: &str) -> Value {
 }
 
 fn log(world: &World, pod: &str) -> Result<String> {
-    world.kubectl(&format!("logs -n {APPS} {pod} -c app"))
+    world.admin().logs(APPS, pod, "app")
 }
 
 fn subscribed(world: &World) -> Result<Poll<()>> {

@@ -25,6 +25,7 @@ pub mod footprint;
 pub mod world;
 pub mod applications;
 pub mod reloader;
+pub mod release;
 pub mod prometheus;
 pub mod image;
 pub mod node;

@@ -86,5 +86,5 @@ pub fn query(world: &World, expression: &str) -> Result<Vec<Value>> {
 /// The data of an answer of Prometheus' API.
 fn get(world: &World, route: &str) -> Result<Value> {
     let path = format!("/api/v1/namespaces/monitoring/services/prometheus-operated:web/proxy/api/v1/{route}");
-    Ok(world.admin().run(&["get", "--raw", &path])?.parse::<Value>()?["data"].take())
+    Ok(world.admin().get_raw(&path)?.parse::<Value>()?["data"].take())
 }

@@ -110,9 +110,9 @@ impl Shop<'_> {
 
     /// The pods of a workload that are not being deleted.
     pub fn pods(self, workload: &str) -> Result<Vec<Value>> {
-        let list: Value = serde_json::from_str(&self.kubectl(&format!("get pods -l app={workload} -o json"))?)?;
-        let pods = list["items"].as_array().into_iter().flatten();
-        Ok(pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).cloned().collect())
+        let mut pods = self.world.admin().list(self.namespace, "pod", &format!("labelSelector=app={workload}"))?;
+        pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        Ok(pods)
     }
 
     /// For each pod of a workload, the contents that its present run has loaded, such as `first second`. They are sorted.
@@ -120,7 +120,7 @@ impl Shop<'_> {
         let mut histories = Vec::new();
         for pod in self.pods(workload)? {
             let name = pod["metadata"]["name"].as_str().context("no name")?;
-            let log = self.kubectl(&format!("logs {name} -c app")).unwrap_or_else(|error| error.to_string());
+            let log = self.world.admin().logs(self.namespace, name, "app").unwrap_or_else(|error| error.to_string());
             let mut contents: Vec<&str> = log.lines().collect();
             contents.dedup();
             histories.push(contents.join(" "));

@@ -106,10 +106,8 @@ impl World {
 
     /// The pods of an OverlayNode, sorted by name.
     pub fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>> {
-        let label = format!("overlay.rustyonions.io/name={name}");
-        let text = self.admin().run(&["get", "pods", "-n", namespace, "-l", &label, "-o", "json"])?;
-        let list: Value = serde_json::from_str(&text)?;
-        let mut pods: Vec<Pod> = list["items"].as_array().into_iter().flatten().map(Pod::read).collect();
+        let query = format!("labelSelector=overlay.rustyonions.io/name={name}");
+        let mut pods: Vec<Pod> = self.admin().list(namespace, "pod", &query)?.iter().map(Pod::read).collect();
         pods.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(pods)
     }
@@ -117,7 +115,7 @@ impl World {
     /// Sends GET to the admin server of a pod, through the API server.
     pub fn admin_route(&self, namespace: &str, pod: &str, route: &str) -> Result<String> {
         let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:9600/proxy{route}");
-        self.admin().run(&["get", "--raw", &path])
+        self.admin().get_raw(&path)
     }
 
     /// The sum of a metric of a pod over its labels.
@@ -176,9 +174,8 @@ impl World {
         self.until("the operator to be scaled", || {
             let deployment = self.admin().must_get(SYSTEM, "deployment", "overlay-operator")?;
             let ready = deployment["status"]["readyReplicas"].as_u64().unwrap_or(0);
-            let pods =
-                self.kubectl(&format!("get pods -n {SYSTEM} -l app.kubernetes.io/component=operator -o name"))?;
-            let is_scaled = ready == replicas as u64 && pods.lines().count() == replicas;
+            let pods = self.admin().list(SYSTEM, "pod", "labelSelector=app.kubernetes.io/component=operator")?.len();
+            let is_scaled = ready == replicas as u64 && pods == replicas;
             Ok(if is_scaled { Poll::Ready(()) } else { Poll::Pending(format!("{ready} are ready of {pods}")) })
         })
     }

@@ -11,7 +11,7 @@
 //! gets them as one batch. If the writer is still sending, the messages stay in the node until the writer is done.
 //!
 //! Other tasks can't read the node. So the hub regularly publishes a [`Heartbeat`], a snapshot of the node's state for
-//! the readiness monitor and the drain, and updates the metrics.
+//! the readiness monitor and the *drain* (the graceful shutdown), and updates the metrics.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -61,6 +61,7 @@ pub(super) struct HubState {
     /// Decides when problems, such as an unreachable peer, are logged.
     outages: Outages,
     heartbeat: watch::Sender<Heartbeat>,
+    /// The latest value that was sent on `heartbeat`.
     last_heartbeat: Heartbeat,
     /// Whether any input but a control frame, such as HELLO or a ping, has arrived since the last heartbeat.
     has_activity: bool,
@@ -104,7 +105,7 @@ impl HubState {
         self.node.handle_reader_memory(read_bytes);
     }
 
-    /// Passes on the readiness monitor's latest result, which says whether to shed writes.
+    /// Passes on the readiness monitor's latest result: whether to shed writes, and when the credentials expire.
     pub(super) fn handle_readiness(&mut self, ReadinessState { report, shedding, expiry }: ReadinessState) {
         self.node.handle_readiness(report, shedding);
         self.node.handle_credential_expiry(expiry);
@@ -127,7 +128,8 @@ impl HubState {
         }
         match input {
             Input::Connected { id, session, group, writer, gate } => {
-                // Add the handle first, because the node may send HELLO at once.
+                // Add the handle even if the node refuses the session: `remove_session` needs the handle to pause the
+                // session's reader.
                 let handle = SessionHandle { idle_writer: Some(writer), gate, key_exchange: group, active: None };
                 self.sessions.insert(id, handle);
                 let is_open = self.node.handle_open(id, session, self.time.now);
@@ -275,8 +277,10 @@ impl HubState {
             ),
             // A draining daemon closes its own sessions and serves no more readers, so falling behind is no outage.
             Output::Current(_) if self.node.is_draining() => {}
+            // `doubt` is the reason why the daemon may be missing data, or `None` if it is up to date again.
             Output::Current(doubt) => self.outages.handle_doubt(doubt, self.time.now),
             Output::RequestEnded { route, received_at } => {
+                // Both durations count from `clock_origin`.
                 let latency = self.clock_origin.elapsed().saturating_sub(received_at);
                 self.metrics.latency(route).observe(latency.as_secs_f64());
             }

@@ -5,6 +5,9 @@
 //! memory is used. Uploads of objects continue up to 90%, and new sessions and streams are admitted up to 100%.
 //!
 //! For a request, the quotas are checked first, and then the memory. `request_kind` has the rules for each kind.
+//!
+//! The *working memory* is the part of the budget that stored objects and values leave. The second argument of
+//! `has_memory_for` is a percentage of it. The *drain* is the graceful shutdown.
 
 use super::context::Context;
 use super::events::{Arrival, NewSession, SessionId};

@@ -11,9 +11,10 @@ use super::session_state::StreamKind;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::status::{Reason, Rejection};
 
-/// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the records.
+/// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the wire format.
 ///
-/// Such a client expects the answers to all complete messages before a renewal gives the stream a new `corr_id`.
+/// Call it before a *renewal*, which gives the stream a new token and a new `corr_id`. Such a client expects the
+/// answers to all complete messages before that.
 pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
     if cx.sessions.get(id).is_none_or(|state| state.version1().is_none()) {
         return;
@@ -29,6 +30,7 @@ pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
 /// Sends a publish stream's answers, up to the first message that is still unconfirmed.
 pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(stream) = cx.sessions.stream(id, corr_id) else { return };
+    // This frame is never sent. It only supplies the header fields of the responses.
     let request = Frame::new(Flags::REQ, AppProto::PUBSUB, stream.tenant, corr_id, Bytes::new());
     while let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id)
         && let Some(answer) = publisher.poll_answer()

@@ -31,6 +31,7 @@ pub(super) struct Context {
     pub(super) values: values::Engine,
     /// Whether writes are rejected because of overload, and why.
     pub(super) shedding: Shedding,
+    /// Whether the graceful shutdown has begun.
     pub(super) is_draining: bool,
 }
 
@@ -119,6 +120,7 @@ impl Context {
     /// Describes a link for the object engine. A link is the stream that carries objects to and from the peer `daemon`.
     pub(super) fn link_to(&self, daemon: Incarnation) -> Purpose {
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
+        // Whether the peer is new enough to know which part of an object's lifetime is only for a value.
         let knows_leases =
             self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
         Purpose::Link { daemon, shares_node, knows_leases }

@@ -59,7 +59,8 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// Takes the memory for the next piece of an idle reader. Returns false if there is not enough.
+    /// Takes the memory for the next piece of an idle reader. Returns false if there is not enough. Either way, this
+    /// uses up one of `spare_readers`, if any is left.
     fn take_first_piece(&mut self) -> bool {
         let limit = if self.spare_readers > 0 { self.below_limit } else { self.below_shedding / 4 * 3 };
         self.spare_readers = self.spare_readers.saturating_sub(1);
@@ -121,6 +122,7 @@ impl Downloads {
         }
     }
 
+    /// Computes how much memory the readers use now, and how much they may use.
     fn allowance(&self, cx: &Context) -> Allowance {
         let mut unsent = 0;
         let mut requested = 0;

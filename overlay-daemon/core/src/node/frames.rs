@@ -3,6 +3,9 @@
 //! The session's protocol state machine first validates a frame, and turns it into an [`Event`]. The event selects the
 //! handler. For example, a START goes to `start`, and the later frames of a publish stream go to `publishing`. Flow
 //! control runs last, because the handler decides whether the frame counts as [useless](crate::flood).
+//!
+//! START is the frame that opens a stream. A *useless* frame costs work and carries no data, so a session may send only
+//! a limited number. A *record* is a frame's binary payload, and `records` is the version of the records' format.
 
 use bytes::Bytes;
 
@@ -205,6 +208,7 @@ impl Node {
         self.update_other_memory();
     }
 
+    /// Handles a record from an old peer, by translating it into the current format.
     fn handle_version1_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
         // A record that can't be translated is not an error: version 1 has a PRUNE without a current counterpart.
         let Some(received) = Received::decode(copy_payload(frame), frame.tenant) else { return };
@@ -236,6 +240,7 @@ impl Node {
         self.finish_gossip(result, time.now);
     }
 
+    /// Counts a record that the gossip engine has rejected, and passes the engine's output on.
     fn finish_gossip(&mut self, result: Result<(), Reason>, now: Millis) {
         // Not counted as useless: an honest peer may pass on a message that is too old.
         if let Err(reason) = result {
@@ -246,6 +251,7 @@ impl Node {
 
     /// Registers a session after HELLO. `daemon` is None unless the other end has introduced itself as a daemon.
     fn handle_daemon_hello(&mut self, id: SessionId, daemon: Option<DaemonHello>, time: Time) {
+        // A transfer session is a second session with a peer, which carries only objects.
         let is_for_transfers = self.cx.sessions.get(id).is_some_and(|state| state.kind == SessionKind::Transfers);
         if is_for_transfers {
             let Some(daemon) = daemon else { return self.cx.sessions.close(id, None) };

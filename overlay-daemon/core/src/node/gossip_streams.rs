@@ -7,6 +7,9 @@
 //!
 //! If a peer rejects a stream that is not a renewal, the session enters [`State::Backoff`], in which it opens no
 //! streams.
+//!
+//! A stream is identified by the `corr_id` of its frames. Its first frame has the flag START, and its last has END. Its
+//! payloads are *records*, and `peer.records` is the version of their format that a peer speaks.
 
 use bytes::Bytes;
 
@@ -137,10 +140,12 @@ impl GossipStreams {
         let Some(state) = cx.sessions.get_mut(id) else { return };
         let corr_id = response.corr_id;
         let tenant = response.tenant;
+        // If the response answers a renewal, this is the `corr_id` of the old stream.
         let renews = state.protocol.stream(corr_id).and_then(|stream| match stream.kind {
             StreamKind::GossipOut { renews, .. } => renews,
             _ => None,
         });
+        // Whether the response is on the stream that carries the tenant's gossip now.
         let is_current = state.peer().is_some_and(|peer| peer.streams.get(&tenant) == Some(&corr_id));
         let has_end = response.flags.has(Flags::END);
         let is_accepted = response.code == 200 && !has_end;

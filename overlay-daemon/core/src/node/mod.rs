@@ -52,6 +52,10 @@
 //! | stream | The frames of a session that share a `corr_id`, from the frame with the flag START to the frame with END. |
 //! | peer | Another daemon that the peers file lists. |
 //! | engine | A state machine for one kind of data: messages ([`crate::gossip`]), values ([`crate::values`]) or objects ([`crate::transfer`]). The node owns the first two. The shell runs the object engine on another thread. |
+//! | record | The binary payload of a frame. A field named `records` holds the version of their format. |
+//! | incarnation | A random number that identifies one process of a daemon. |
+//! | current, doubt | A daemon is *current* unless it has a *doubt*: a reason why it may be missing data. |
+//! | drain | The graceful shutdown: see [`Node::handle_drain`]. |
 //! | tick | The housekeeping that runs once a second. |
 //! | I-6, G-6, F6 | Rows of `tests/REQUIREMENTS.md` and `tests/ATTACKS.md`. |
 //!

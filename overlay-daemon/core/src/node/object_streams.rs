@@ -6,6 +6,8 @@
 //!
 //! A client's stream is one request, such as a put or a get. A peer's stream is a *link*, which stays open and carries
 //! all transfers of a tenant.
+//!
+//! The payload of each frame after the START is a *record*, such as a piece of an object or a request for pieces.
 
 use bytes::Bytes;
 
@@ -44,7 +46,8 @@ impl Node {
         }
     }
 
-    /// Opens a stream of objects, and accepts its START. The engine sends all further answers.
+    /// Opens a stream of objects, and accepts its START. The engine sends all further answers. Returns which side acts
+    /// next.
     pub(super) fn open_object_stream(
         &mut self,
         id: SessionId,
@@ -79,6 +82,7 @@ impl Node {
         let permit = |action| grant.permit(action, tenant);
         match purpose {
             Purpose::Get(name) | Purpose::Has(name) => match permit(Action::Get) {
+                // The token may read a value that refers to this object.
                 Err(_) if self.cx.values.shows_object(*name, grant, tenant) => Ok(()),
                 result => result,
             },
@@ -100,6 +104,7 @@ impl Node {
         }
     }
 
+    /// Admits a record, notes the progress of its request, and queues the record.
     fn accept_object_record(&mut self, id: SessionId, frame: Frame, arrival: Arrival) -> Result<(), Rejection> {
         let stream = stream_id(id, frame.corr_id);
         match ObjectRecord::decode(frame.payload.clone()) {
@@ -133,6 +138,7 @@ impl Node {
             let purpose = self.cx.link_to(daemon);
             self.streams.objects.push(Event::Opened(stream_id(id, response.corr_id), response.tenant, purpose));
         }
+        // The response carried no data, so it counts against the session's flood limit.
         self.cx.sessions.count_useless(id, 1);
     }
 

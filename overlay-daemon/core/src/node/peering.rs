@@ -6,6 +6,10 @@
 //! Daemons don't get a new peers file at the same moment. For example, a new daemon `m-3` may dial `m-0` before `m-0`
 //! has read the file that lists `m-3`. So the session of an unknown daemon stays open, and is matched again when the
 //! file changes. Likewise, the session of a removed peer stays open for a while.
+//!
+//! Three values describe a daemon. Its *identity* comes from its certificate, and all daemons of a mesh may share it.
+//! Its *name*, such as `m-3`, comes from its HELLO, the first exchange of a session. Its *incarnation* is a random
+//! number that changes with every restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,12 +43,16 @@ const MIN_LINGER_MS: u64 = 5_000;
 pub(super) struct Peering {
     /// The name in a peer's HELLO, if it differs from the name in the peers file.
     hello_names: BTreeMap<PeerIndex, String>,
-    /// Peers that were added while this daemon ran, and had no session yet.
+    /// Peers that were added while this daemon ran, and have had no session yet. While there are any, the sessions in
+    /// `removed` stay open.
     awaited: BTreeSet<PeerIndex>,
-    /// Sessions with peers that are no longer configured, and when they are closed.
+    /// Sessions with peers that are no longer configured, each with the earliest time at which it is closed.
     removed: BTreeMap<SessionId, Millis>,
+    /// The Kubernetes node of each peer.
     placement: Placement,
+    /// Whether messages can be exchanged with each peer, and if not, why.
     pub(super) health: PeerHealthTable,
+    /// Opens and renews this daemon's gossip streams to its peers.
     pub(super) streams: GossipStreams,
 }
 
@@ -65,6 +73,7 @@ impl Peering {
         table.iter().map(|(index, peer)| self.hello_names.get(&index).unwrap_or(&peer.name).as_str().into()).collect()
     }
 
+    /// Cancels the delayed close of a session that has ended.
     pub(super) fn forget_session(&mut self, id: SessionId) {
         self.removed.remove(&id);
     }
@@ -85,7 +94,9 @@ impl Peering {
             return dialed.filter(|index| table.get(*index).is_some_and(has_identity));
         }
         let with_identity = || table.iter().filter(|(_, peer)| has_identity(peer));
+        // True if the entry has exactly this identity, and the identity names a pod rather than the whole mesh.
         let is_pod = |peer: &Peer| peer.identity == *identity && identity.without_pod() != *identity;
+        // Try the name in the peers file, then the name from an earlier HELLO, and last the pod's identity.
         let found = with_identity()
             .find(|(_, peer)| peer.name == name)
             .or_else(|| with_identity().find(|(index, _)| self.hello_names.get(index).is_some_and(|own| own == name)))
@@ -107,13 +118,16 @@ impl Peering {
         cx.hello.node.as_deref().filter(|node| self.placement.excludes(node)).map(Name::from)
     }
 
+    /// Tells the gossip engine whether peers on this daemon's Kubernetes node may hold the second copy of a message.
     fn update_placement(&mut self, cx: &mut Context, now: Millis) {
         let node = self.excluded_node(cx);
         let may_exclude = cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node));
         cx.gossip.handle_placement(may_exclude, node, now);
     }
 
-    /// Turns a session into a peer session, if its HELLO and certificate match a configured peer.
+    /// Turns a session into a peer session, if its HELLO and certificate match a configured peer. Without a match, a
+    /// session that this daemon dialed is closed. `daemon` is None unless the other end has introduced itself as a
+    /// daemon.
     pub(super) fn handle_peer_hello(
         &mut self,
         cx: &mut Context,
@@ -152,7 +166,7 @@ impl Peering {
             return;
         };
 
-        // The peer may have dialed earlier under this name, without being recognized.
+        // The peer may have dialed earlier under this name, without being recognized. Match such sessions again.
         let is_new_name = self.learn_name(&cx.peers, index, &daemon.name);
         if is_new_name {
             cx.gossip.handle_peers(self.names(&cx.peers), time.now);
@@ -174,6 +188,7 @@ impl Peering {
         index: PeerIndex,
         time: Time,
     ) {
+        // Describe the peer to the gossip engine. `daemon.records` is the version of the peer's wire format.
         let name = daemon.name.as_str().into();
         let version = PeerVersion::of(daemon.records);
         let shares_node = daemon.node.is_some() && daemon.node == cx.hello.node;
@@ -191,6 +206,7 @@ impl Peering {
         let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
         let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };
 
+        // The engine has accepted the link, so the session is a peer session from now on.
         cx.sessions.add_link(link, id, cx.config.gossip.burst_frames, time.now);
         self.awaited.remove(&index);
         self.placement.handle_hello(index, daemon.node.as_deref());
@@ -238,6 +254,7 @@ impl Peering {
         let is_other = |other: SessionId| other != id && !cx.sessions.is_closing(other);
         let other = cx.sessions.peers().find(|(other, _, peer)| is_other(*other) && is_same(peer));
         let Some((other, ..)) = other else { return true };
+        // Equal roles mean that one daemon dialed both sessions. Session `id` is then the newer session.
         let role = |id| cx.sessions.get(id).map(|state| state.protocol.role());
         let is_lower = (&cx.identity, cx.hello.incarnation) < (identity, daemon.incarnation);
         let kept_role = if is_lower { Role::Dialer } else { Role::Acceptor };
@@ -281,7 +298,7 @@ impl Peering {
         }
     }
 
-    /// Closes the sessions of removed peers that have had time to drain.
+    /// Closes the sessions of removed peers that have had time to *drain*, that is, to shut down gracefully.
     pub(super) fn close_removed_peers(&mut self, cx: &mut Context, now: Millis) {
         // A growing mesh keeps its old connections until the new daemons are up.
         if !self.awaited.is_empty() {
@@ -315,7 +332,7 @@ impl Peering {
         }
     }
 
-    /// See [`super::Node::handle_peers`].
+    /// Switches to a new peers file. [`super::Node::handle_peers`] lists the effects on open sessions.
     pub(super) fn replace_peers(&mut self, cx: &mut Context, table: PeerTable, time: Time) {
         let old = std::mem::replace(&mut cx.peers, table);
 
@@ -330,9 +347,11 @@ impl Peering {
         let added = cx.peers.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         self.awaited = added.chain(self.awaited.iter().copied().filter(|index| is_same(*index))).collect();
         cx.gossip.handle_peers(self.names(&cx.peers), time.now);
+        // The file marks daemons that are joining as newcomers. Their absence does not mean that messages are missing.
         cx.gossip.handle_newcomers(&cx.peers.newcomers, time.now);
         self.update_placement(cx, time.now);
 
+        // Match the open sessions against the new file.
         self.detach_changed_peers(cx, &old, time.now);
         self.restore_removed_peers(cx);
         self.recognize_daemons(cx, time);

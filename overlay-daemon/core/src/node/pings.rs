@@ -1,4 +1,5 @@
-//! Answers pings. The answer, a *pong*, proves that a session is [fresh](crate::freshness).
+//! Answers pings. The answer, a *pong*, proves that a session is [fresh](crate::freshness): all frames that were sent
+//! before the ping have arrived.
 //!
 //! A client takes a pong to mean that it has everything that the daemon had when the ping arrived. Suppose that the log
 //! ends at message 100, and a slow subscriber has been sent 60. An immediate pong would make the subscriber believe
@@ -65,6 +66,7 @@ impl Node {
         self.release_pong(id, now);
     }
 
+    /// Handles the answer to a ping that this daemon sent at `asked_at`.
     pub(super) fn handle_pong(&mut self, id: SessionId, asked_at: Millis, now: Millis) {
         self.cx.sessions.count_useless(id, 1);
         // The session's deadline was its idle timeout. Now the next ping is due before that.

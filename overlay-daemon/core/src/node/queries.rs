@@ -1,4 +1,6 @@
 //! Read-only accessors, from which the shell computes readiness and metrics, and follows the drain.
+//!
+//! The *shell* is the code that owns the sockets and drives the node. The *drain* is the graceful shutdown.
 
 use std::collections::BTreeSet;
 
@@ -95,7 +97,7 @@ impl Node {
         self.cx.sessions.queue_utilization()
     }
 
-    /// Whether the daemon has just started, and lacks recent messages.
+    /// Whether the daemon has just started, and still lacks recent messages or is loading values.
     #[must_use]
     pub fn is_starting(&self, now: Millis) -> bool {
         self.cx.gossip.is_starting(now) || self.cx.values.is_loading()

@@ -27,6 +27,7 @@ impl Node {
             .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
             .collect();
         let (messages, bytes) = self.cx.gossip.logged_size();
+        // A doubt is a reason why the daemon may be missing data. Without a doubt, the daemon is "current".
         let doubt = self.cx.gossip.doubt();
         control::json(&json!({
             "format": REPORT_FORMAT,

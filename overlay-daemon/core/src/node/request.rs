@@ -13,7 +13,8 @@ use super::request_kind::RequestKind;
 #[must_use = "pass it to end_request"]
 pub(super) struct Request {
     pub(super) kind: RequestKind,
-    /// When the request's latest frame was read. Latency is measured from then, so it excludes the time of an upload.
+    /// When the request's latest frame was read, on the clock of [`super::Arrival::received_at`]. Latency is measured
+    /// from then, so it excludes the time of an upload.
     pub(super) received_at: Duration,
     /// Whether the request holds a *slot*, that is, counts against the limits on requests in flight.
     pub(super) has_slot: bool,

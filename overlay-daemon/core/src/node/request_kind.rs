@@ -2,6 +2,9 @@
 //!
 //! To add a kind, add a variant. [`RequestKind::rules`] then does not compile until it says whether the request is a
 //! write, which limits bind it, and under which route it is timed. `docs/limits.md` has the same table for users.
+//!
+//! An overloaded daemon *sheds* writes: it rejects them, and goes on serving reads. The *drain* is the graceful
+//! shutdown. START is the frame that opens a stream.
 
 /// The label `route` of `request_latency_seconds`, for the requests of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,13 +23,13 @@ pub enum Route {
     Gossip,
     /// The daemon's state, over the Unix socket.
     Status,
-    /// The read of a key, or keys that a client adds to its copy.
+    /// The read of a key, or keys that a client adds to its *copy*, the values that it keeps in memory.
     ValueRead,
     /// The START of a watch, a list or a copy.
     ValueWatch,
     /// A write or deletion of values.
     ValueWrite,
-    /// A follower's report.
+    /// A write in which a follower of files says which version it has applied.
     ValueReport,
     /// A request that changes no object.
     ObjectRead,
@@ -91,6 +94,7 @@ pub(super) enum RequestKind {
     MalformedMessage,
     /// A message of one frame, or the START of a publish stream.
     Publish,
+    /// A message of over 64 KiB, which arrives in several frames.
     ChunkedPublish,
     Subscribe,
     Renew,
@@ -114,9 +118,9 @@ pub(super) enum RequestKind {
 /// When a daemon that is overloaded or stopping refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Always served.
+    /// Never shed, and served during the drain too.
     Control,
-    /// Refused only during the drain.
+    /// Never shed, but refused during the drain.
     Read,
     /// A write that takes no memory, such as a deletion. Like [`Self::Write`], but not shed for lack of memory alone.
     LightWrite,

@@ -2,6 +2,8 @@
 //!
 //! Two of them limit the other end: its [useless frames](crate::flood), and its gossip if it is a peer. The third is
 //! this daemon's own backoff after the peer has rejected a stream.
+//!
+//! A *useless* frame costs work and carries no data, like a ping. A *record* is the payload of one gossip frame.
 
 use crate::admission::TokenBucket;
 use crate::backoff::{Backoff, Jitter, MAX_DELAY_MS};

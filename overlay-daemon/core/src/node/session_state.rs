@@ -3,6 +3,9 @@
 //! An accepted session starts as [`SessionKind::Client`], and changes its kind if the other end proves to be a peer.
 //! Each open stream keeps its state in a [`StreamKind`]. *Records* are the binary payloads of frames. Their format has
 //! versions, and the session remembers which version the other end speaks.
+//!
+//! A stream is identified by the `corr_id` of its frames. To *renew* a stream is to continue it with a new token, under
+//! a new `corr_id`.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +36,7 @@ use crate::transport::Transport;
 pub(super) struct SessionState {
     /// The protocol's state machine, with the open streams.
     pub(super) protocol: Session<StreamKind>,
+    /// The authenticated identity of the other end.
     pub(super) principal: Principal,
     /// The configured peer that this daemon dialed for gossip.
     pub(super) dialed: Option<PeerIndex>,
@@ -49,6 +53,7 @@ pub(super) struct SessionState {
     pub(super) quota: Quota,
     /// The share of the daemon's quota that the session's application has.
     pub(super) share: ShareIndex,
+    /// The limits on floods and on gossip, and the backoff after a peer's rejections.
     pub(super) limits: SessionLimits,
     /// Set if the session was not admitted. It stays open only until its HELLO is answered with this rejection.
     pub(super) rejection: Option<Rejection>,
@@ -92,6 +97,7 @@ pub(super) enum SessionKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerSession {
     pub(super) identity: SpiffeId,
+    /// A random number that changes whenever the peer restarts.
     pub(super) incarnation: Incarnation,
     pub(super) name: String,
     /// The peer's entry in the peers file. None after that entry was removed or replaced.
@@ -160,7 +166,9 @@ impl StreamKind {
 /// The metadata of a message, which a publisher sends ahead of the payload.
 #[derive(Debug)]
 pub(super) struct Announcement {
+    /// Bit flags. The lowest bit is the publisher's flag APP_E2E.
     pub(super) attributes: u8,
+    /// The message's position in its publisher's sequence. 0 stands for the next number.
     pub(super) number: u64,
     pub(super) headers: Bytes,
     pub(super) size: u32,

@@ -59,7 +59,7 @@ struct Share {
 #[derive(Debug)]
 pub(super) struct SharedQuota {
     total: Quota,
-    /// Detects requests that stay in flight for a whole tick.
+    /// Detects *stalled* requests, which stay in flight for a whole tick of one second.
     backlog: Backlog,
     /// How many requests in flight made progress before the last tick. These don't count as stalled.
     progressing: u32,

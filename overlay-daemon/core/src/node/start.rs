@@ -243,6 +243,7 @@ impl Node {
         Ok(Publisher::new(publisher, after))
     }
 
+    /// Validates and opens a subscription. If it begins in the past, it catches up from the log of messages.
     fn subscribe(
         &mut self,
         id: SessionId,
@@ -265,6 +266,7 @@ impl Node {
         }
 
         let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
+        // Unlike a plain subscriber, a follower is told its position among the messages, starting with this answer.
         let answer = match kind {
             SubscriptionKind::Follower => Record::Progress(progress).encode(),
             SubscriptionKind::Plain => Bytes::new(),

@@ -31,6 +31,7 @@ pub(super) enum StartRequest {
         after: Option<LastMessage>,
     },
     Subscribe(Follow, SubscriptionKind),
+    /// Continues the open stream with the id `stream` under a new token.
     Renew {
         stream: u64,
         app: AppProto,
@@ -116,6 +117,7 @@ fn object_kind(purpose: &Purpose) -> RequestKind {
     }
 }
 
+/// Classifies a request for values. A write of single keys stays unclassified until its first batch of entries arrives.
 fn value_kind(request: &values::Request) -> RequestKind {
     use values::Request::{Begin, Commit, Copy, Read, Watch, Write};
     match request {

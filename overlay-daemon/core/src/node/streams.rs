@@ -43,6 +43,7 @@ impl Streams {
         // The memory for the pieces of a download was granted when they were requested.
         let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
         let opened_here = stream.opened_here;
+        // A template with the stream's header fields, for the frames below.
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
             // The side that opened a stream sends requests, and the other side sends responses.

@@ -93,6 +93,7 @@ impl Subscriptions {
         let of_any = entry.topic().is_none().then(|| topics.all(entry.tenant)).into_iter().flatten();
         for subscriber in of_topic.chain(of_any) {
             let step = cx.sessions.serve(subscriber, |cursor, capacity| cursor.offer(delivery, log_end, capacity));
+            // The subscriber's session has fallen behind. A deadline of zero makes the timer due at once.
             if matches!(step, Step::Full) {
                 self.behind.entry(subscriber.0).or_insert(Wakeup::Timer);
                 self.timer.by(Millis(0));
@@ -189,8 +190,8 @@ impl Subscriptions {
         waiting
     }
 
-    /// Starts the drain: marks every subscription to end after the messages that are in the log now. Returns all
-    /// sessions.
+    /// Starts the drain (the graceful shutdown): marks every subscription to end after the messages that are in the
+    /// log now. Returns all sessions.
     pub(super) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
         self.topics.clear();
         let mut ids = Vec::new();

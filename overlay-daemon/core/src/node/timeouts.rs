@@ -86,6 +86,7 @@ impl Node {
     /// When [`Self::handle_timeout`] has something to do next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
+        // Work that can't wait gets the deadline `Millis(0)`, which is always due.
         let has_work_now = self.transfers.is_due() || !self.cx.values.has_ticked();
         let deadlines = [
             self.cx.sessions.poll_timeout(),

@@ -47,7 +47,8 @@ impl StreamTokens {
         if self.trusts(key) { Ok(()) } else { Err(KEY_REMOVED) }
     }
 
-    /// Whether a key is trusted. A key from a newer set counts as trusted, because that set arrives soon.
+    /// Whether a key is trusted. A session's reader may get a new set of keys before this table does, so a key from a
+    /// newer set counts as trusted.
     fn trusts(&self, key: SignedBy) -> bool {
         key.generation >= self.generation || self.trusted.contains(&key.key)
     }

@@ -90,6 +90,7 @@ impl TransferSessions {
                 missing.push((state.dialed, peer.link, tenant));
             }
         }
+        // Here, `link` is the gossip engine's id for the gossip session, and not a stream of objects.
         for (dialed, link, tenant) in missing {
             if let Some(peer) = dialed {
                 cx.sessions.output(Output::DialTransfers(peer));

@@ -23,7 +23,7 @@ const STALLED: Rejection = Rejection::new(
     "the next chunk did not come within overlay.read_timeout_ms (spec.limits.timeouts.read), or that of Tor",
 );
 
-/// Begins the request of a message with this number and size.
+/// Admits a message, and begins its request. `number` is the message's position in its publisher's sequence.
 pub(super) fn begin_message(
     cx: &mut Context,
     id: SessionId,

@@ -27,7 +27,7 @@ const NO_KEY_CHANGE: Rejection =
 const RESUME_FRAMES: u32 = 20;
 
 impl Node {
-    /// Opens a stream of values. The engine sends all its answers.
+    /// Opens a stream of values. The engine sends all its answers. Returns which side acts next.
     pub(super) fn open_value_stream(
         &mut self,
         id: SessionId,
@@ -97,6 +97,7 @@ impl Node {
     /// Adds keys to a copy or removes keys. Only additions count as a request.
     fn change_copied_keys(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
         let change = KeyChange::decode(&frame.payload).ok_or(NO_KEY_CHANGE)?;
+        // Charge the session's flood limit. A change with a position in `after` resumes an earlier copy.
         self.cx.sessions.count_useless(id, if change.after.is_some() { RESUME_FRAMES } else { 1 });
         if change.adds_keys() {
             let request = admission::begin_request(&mut self.cx, id, RequestKind::KeyLoad, 0, arrival)?;

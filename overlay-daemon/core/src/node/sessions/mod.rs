@@ -233,7 +233,7 @@ impl SessionTable {
         self.entries.is_empty()
     }
 
-    /// Sessions that were admitted.
+    /// The number of sessions that were admitted.
     pub(super) fn admitted(&self) -> usize {
         self.entries.len() - self.rejected
     }

@@ -24,6 +24,7 @@ const LONG_WRITE_TICKS: u8 = 2;
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     request: Request,
+    /// Which side acts next: the client that still sends, or the daemon that owes the answer.
     turn: Turn,
     /// How many ticks have passed since its start.
     ticks: u8,

@@ -9,6 +9,8 @@
 //! | `serve` | messages for subscribers | The subscription catches up from the log later. |
 //! | `push_message` | gossip for peers | The frame is refused, and the engine is notified. |
 //! | `push_last` | objects, values, and frames that must follow messages | The frame is queued anyway. The caller enforces a bound. |
+//!
+//! A *link* is a gossip session with a peer. A *watcher* is a client's stream that receives updates of values.
 
 use std::collections::VecDeque;
 

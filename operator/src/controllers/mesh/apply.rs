@@ -27,7 +27,7 @@ pub(super) struct PodReport {
     pub warnings: Vec<String>,
 }
 
-/// Writes the `objects` that differ from the existing ones, and deletes the pods whose turn it is.
+/// Writes the `objects` that differ from the existing ones, and deletes the outdated pods that may restart now.
 ///
 /// # Errors
 /// A name belongs to something else, or a request fails. `report` then has the findings up to that point.
@@ -41,7 +41,7 @@ pub(super) async fn apply_objects(
     let Context { reader, writer, metrics, .. } = context;
     let node = mesh.node;
 
-    // A shared certificate is renewed in its Secret. A pod's own certificate is renewed early only with the pod.
+    // A shared certificate is renewed in its Secret. A pod's own certificate is renewed early only by replacing the pod.
     let ca_renewal = match mesh.certificate_mode() {
         CertificateMode::Shared => None,
         CertificateMode::PerPod { .. } => mesh.keys.renewal(),
@@ -51,14 +51,14 @@ pub(super) async fn apply_objects(
 
     // Kubernetes evicts no pod that has two disruption budgets, so the user's budget takes precedence.
     let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
-    if let Some(other) = reader.foreign_budget(node, &pod_labels).await? {
+    if let Some(user_budget) = reader.foreign_budget(node, &pod_labels).await? {
         let kind = ObjectKind::PodDisruptionBudget;
         let name = names::name(node);
         desired.retain(|object| object.kind != kind);
         let has_own_budget = reader.caches.object(kind, names::namespace(node), name).is_some();
         if has_own_budget {
             report.warnings.push(format!(
-                "no drain can evict the pods, which have the {kind}s {name} and {other}: delete one of them"
+                "no drain can evict the pods, which have the {kind}s {name} and {user_budget}: delete one of them"
             ));
         }
     }
@@ -67,10 +67,16 @@ pub(super) async fn apply_objects(
     for pod in &step.delete {
         // A failure does not block the spec: in most cases Kubernetes deletes the pod too.
         if let Err(error) = writer.delete_pod(pod).await {
-            tracing::warn!(target: log_target::STEPS, pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
+            tracing::warn!(
+                target: log_target::STEPS,
+                pod = pod.metadata.name,
+                "cannot delete an outdated pod: {}",
+                describe(&error)
+            );
         }
     }
 
+    // Add the messages of the restart to those of a scale-down, and warn the user if data may be lost.
     report.gate = std::mem::take(&mut report.gate).and(step.notes);
     report.warnings.extend(report.gate.eviction_warning.take());
     loss::record(writer, metrics, node, &report.gate).await;

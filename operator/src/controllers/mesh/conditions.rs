@@ -7,7 +7,7 @@
 //! | `Stalled` | a person has to solve a problem first |
 //! | `Degraded` | daemons are missing that were ready with the same spec |
 //! | `TrustReady` | certificates and tokens are valid, and are being renewed |
-//! | `ValuesReady` | the mesh's values have no trouble |
+//! | `ValuesReady` | the mesh's key-value store has no [`Trouble`], such as being full or having lost values |
 //! | `FilesApplied` | all ConfigMaps are written, and all pods have applied their files |
 //!
 //! `Reconciling` and `Stalled` follow the kstatus convention. `lastTransitionTime` changes only with the condition's
@@ -25,7 +25,7 @@ use crate::k8s::time::whole_seconds;
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.
 pub(super) const MAX_MESSAGE: usize = 1_024;
-/// Pods that a message names.
+/// The most pods that a message names.
 const MAX_NAMES: usize = 5;
 
 /// All conditions except [`files_applied`].
@@ -41,8 +41,8 @@ pub(super) fn of_mesh(facts: &Facts<'_>) -> Vec<Condition> {
     conditions
 }
 
-/// The reason and message of `Ready`, if its reason or the generation has changed. A new OverlayNode that makes
-/// progress returns None.
+/// The reason and message of `Ready` for an event. None if reason and generation are unchanged, or if a new OverlayNode
+/// has nothing to warn about.
 #[must_use]
 pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
     let Assessment { reason, message, .. } = ready(facts);
@@ -103,14 +103,13 @@ fn ready(facts: &Facts<'_>) -> Assessment {
     } else if let Some(held) = facts.spec.paused() {
         let message = format!("{}; no change is applied until you remove spec.paused", ready_count(facts));
         let (reason, message) = with_cause(facts, Reason::Paused, message);
-        Assessment {
-            is_true: held.replicas.is_some() && facts.daemons.pods.ready >= facts.daemons.replicas,
-            reason,
-            message,
+        let has_stateful_set = held.replicas.is_some();
+        Assessment { is_true: has_stateful_set && facts.daemons.pods.ready >= facts.daemons.replicas, reason, message }
+    } else if are_all_pods_ready_and_updated(facts) {
+        if facts.daemons.replicas == 0 {
+            return Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0");
         }
-    } else if is_complete(facts) {
-        match pending_rollout(facts) {
-            _ if facts.daemons.replicas == 0 => Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0"),
+        match pending_config(facts) {
             Some((reason, message)) => Assessment::no(reason, message),
             None => {
                 let parts = [ready_count(facts), values_note(facts), files_note(facts), upgrade_note(facts)];
@@ -131,7 +130,7 @@ fn reconciling(facts: &Facts<'_>) -> Assessment {
         Some(problem) if problem.reason.is_stall() => Assessment::no(problem.reason, ""),
         Some(problem) => Assessment::yes(problem.reason, problem.message.clone()),
         None if facts.spec.paused().is_some() => Assessment::no(Reason::Paused, ""),
-        None if is_complete(facts) => match pending_rollout(facts) {
+        None if are_all_pods_ready_and_updated(facts) => match pending_config(facts) {
             Some((reason, message)) => Assessment::yes(reason, message),
             None => Assessment::no(Reason::UpToDate, ""),
         },
@@ -156,7 +155,7 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
         Assessment::yes(reason, message)
     } else if let Some(problem) = facts.spec.problem() {
         Assessment::no(problem.reason, "")
-    } else if is_complete(facts) {
+    } else if are_all_pods_ready_and_updated(facts) {
         Assessment::no(if facts.daemons.replicas == 0 { Reason::ScaledToZero } else { Reason::AllReady }, "")
     } else {
         Assessment::no(Reason::Progressing, "")
@@ -165,7 +164,9 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
 
 fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
     const KIND: &str = "TrustReady";
-    let assessment = match (facts.spec.problem(), facts.trust.problem(), &facts.spec) {
+    let spec_problem = facts.spec.problem();
+    let credential_problem = facts.trust.problem();
+    let assessment = match (spec_problem, credential_problem, &facts.spec) {
         (Some(problem), ..) | (_, Some(problem), _) if problem.reason.is_about_trust() => {
             Assessment::no(problem.reason, problem.message.clone())
         }
@@ -185,6 +186,7 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
         }
         // Other problems do not affect trust, once there are credentials.
         _ => {
+            // A mesh without `status.tls` was never applied, and lacks the condition.
             facts.previous?.tls.as_ref()?;
             Assessment::yes(Reason::Issued, "certificates and tokens are renewed, although the spec is not applied")
         }
@@ -233,6 +235,7 @@ fn files_note(facts: &Facts<'_>) -> String {
     let failed = facts.files.status.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
     let refused = facts.files.status.files.iter().find(|file| file.state == FileState::Refused);
     match (failed, refused) {
+        // `trial` is the rollout of a new version, if that explains the state.
         (Some(config_map), _) if config_map.trial().is_some() => {
             format!("; ConfigMap {} was rolled back", config_map.name)
         }
@@ -243,7 +246,7 @@ fn files_note(facts: &Facts<'_>) -> String {
 }
 
 /// Whether exactly the desired pods exist, up to date and ready.
-fn is_complete(facts: &Facts<'_>) -> bool {
+fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;
     let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
@@ -261,8 +264,8 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
         && (was_true("Ready") || was_true("Degraded"))
 }
 
-/// Reason and message while some daemons do not run their target configuration.
-fn pending_rollout(facts: &Facts<'_>) -> Option<(Reason, String)> {
+/// Reason and message while some daemons do not run the configuration that was written for them.
+fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
     let rollout = facts.daemons.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
     if rollout.is_for_other_release {
         return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
@@ -300,7 +303,9 @@ fn progress_message(facts: &Facts<'_>) -> String {
     }
 }
 
-/// Appends the diagnosed cause, and why the next daemon is not stopped. The first of the two replaces `general_reason`.
+/// Appends the diagnosed cause, and why the next daemon is not stopped.
+///
+/// The reason is that of the cause, or else `WaitingForMesh` if a stop is delayed, or else `general_reason`.
 fn with_cause(facts: &Facts<'_>, general_reason: Reason, mut message: String) -> (Reason, String) {
     let mut reason = None;
     if let Some(cause) = &facts.daemons.cause {

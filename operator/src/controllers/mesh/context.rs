@@ -13,20 +13,23 @@ use crate::controllers::installation::Installation;
 use crate::controllers::writer::Writer;
 use crate::telemetry::metrics::Metrics;
 
-/// The installation's settings, its clients and its caches.
+/// The operator's settings, its clients and its caches.
 pub(crate) struct Context {
+    // Settings.
     /// The operator's namespace.
     pub namespace: String,
-    /// Its Lease, as NAMESPACE/NAME. None without leader election.
+    /// The operator's Lease, as NAMESPACE/NAME. None without leader election.
     pub lease: Option<String>,
-    /// The installation's trust domain.
+    /// The trust domain of all SPIFFE ids that the operator issues.
     pub trust_domain: String,
     /// The daemon's image, for OverlayNodes without `spec.image`.
     pub daemon_image: String,
-    /// When it is pulled, for OverlayNodes without `spec.image.pullPolicy`.
+    /// When that image is pulled, for OverlayNodes without `spec.image.pullPolicy`.
     pub daemon_pull_policy: Option<PullPolicy>,
     /// How many meshes change to a new `daemon_image` at the same time.
     pub max_concurrent_upgrades: usize,
+
+    // Access to the cluster.
     /// Reads from caches and API server.
     pub reader: Reader,
     /// Writes to the API server.
@@ -35,14 +38,18 @@ pub(crate) struct Context {
     pub installation: Arc<Installation>,
     /// What the cluster supports.
     pub capabilities: CapabilityCache,
+
+    // State of each mesh that outlasts a reconciliation.
     /// Why daemons are not ready.
     pub diagnoses: Diagnoses,
-    /// Which daemons run their target configuration.
+    /// Which daemons run the configuration that was written for them.
     pub rollouts: RolloutChecks,
-    /// What daemons say about their values.
+    /// The daemons' last reports about their key-value store.
     pub values: ValuePolls,
     /// The operator's sessions with the meshes that have ConfigMaps or files.
     pub links: Arc<Links>,
+
+    // Telemetry.
     /// The operator's metrics.
     pub metrics: Arc<Metrics>,
 }

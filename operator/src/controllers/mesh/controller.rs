@@ -42,7 +42,7 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The sources of reconciliations, apart from timers.
 pub(crate) struct Triggers {
     pub watches: Watches,
-    /// The installation's keys have changed, which concerns all meshes.
+    /// The keys that sign certificates and tokens have changed, which concerns all meshes.
     pub key_changes: mpsc::Receiver<()>,
     /// The files controller has news for the status of this mesh.
     pub file_changes: mpsc::Receiver<ObjectRef<OverlayNode>>,
@@ -54,6 +54,11 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
     let nodes = context.reader.caches.nodes.clone();
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
+    // No event reports an object that was deleted while a watch was broken. So each new list triggers all meshes.
+    let relists = futures::stream::unfold(watches.listed, |listed| async move {
+        listed.notified().await;
+        Some(((), listed))
+    });
     let controller = Controller::for_stream(watches.nodes, nodes)
         .with_config(controller::Config::default().concurrency(CONCURRENCY).debounce(DEBOUNCE))
         .watches_stream(watches.stateful_sets, overlay_nodes_of)
@@ -62,10 +67,7 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
         .watches_stream(watches.service_accounts, overlay_nodes_of)
         .watches_stream(watches.disruption_budgets, overlay_nodes_of)
         .watches_stream(watches.applications, overlay_nodes_of)
-        .reconcile_all_on(futures::stream::unfold(watches.listed, |listed| async move {
-            listed.notified().await;
-            Some(((), listed))
-        }))
+        .reconcile_all_on(relists)
         .reconcile_all_on(key_changes)
         .reconcile_on(file_changes)
         .graceful_shutdown_on(stop.cancelled_owned())
@@ -84,7 +86,6 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
     tokio::select! {
         () = controller => {}
         () = stopped_early => {}
-
     }
 }
 
@@ -93,10 +94,11 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
 fn overlay_nodes_of<K: Resource>(object: K) -> Vec<ObjectRef<OverlayNode>> {
     let owners = object.owner_references().iter().filter(|owner| owner.kind == KIND).map(|owner| &owner.name);
     let labels = [labels::NAME, labels::SIDECAR].into_iter().filter_map(|label| object.labels().get(label));
-    let mut names: Vec<&String> = owners.chain(labels).collect();
-    names.dedup();
+    let mut references: Vec<&String> = owners.chain(labels).collect();
+    references.dedup();
+    // A reference is NAME, or NAME.NAMESPACE for a mesh in another namespace.
     let namespace = object.namespace().unwrap_or_default();
-    let nodes = names.into_iter().map(|reference| names::resolve(reference, &namespace));
+    let nodes = references.into_iter().map(|reference| names::resolve(reference, &namespace));
     nodes.map(|(name, namespace)| ObjectRef::new(name).within(namespace)).collect()
 }
 
@@ -114,6 +116,7 @@ async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Resul
     }
     let started = Instant::now();
     let outcome = steps::reconcile(context, &node).await;
+    // A retry is pointless in a namespace that is being deleted.
     if outcome.is_err() && scope::is_deleted(&context.reader.client, names::namespace(&node)).await {
         return Ok(Action::await_change());
     }
@@ -149,5 +152,7 @@ fn handle_error(node: Arc<OverlayNode>, error: &kube::Error, reconciler: Arc<Rec
 /// A part of [`RESYNC_SPREAD`] that is always the same for an OverlayNode.
 fn resync_offset(node: &OverlayNode) -> Duration {
     let uid = node.metadata.uid.as_deref().unwrap_or_default();
-    RESYNC_SPREAD.mul_f64(f64::from(blake3::hash(uid.as_bytes()).as_bytes()[0]) / 256.0)
+    let [first_byte, ..] = *blake3::hash(uid.as_bytes()).as_bytes();
+    let fraction = f64::from(first_byte) / 256.0;
+    RESYNC_SPREAD.mul_f64(fraction)
 }

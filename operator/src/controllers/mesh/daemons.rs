@@ -3,6 +3,9 @@
 //! Kubernetes knows only whether a pod is ready. Sessions, objects, values and the configuration in use are known only
 //! to the daemon. A pod may run any image, so every query is limited in time and in size, and only the parsed result of
 //! a response is kept.
+//!
+//! An *object* is a blob that the mesh stores at two daemons, its *keepers*. *Values* are the mesh's key-value store.
+//! A large value is stored as an object. A *source* is a program that writes its values again after a loss.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -56,13 +59,14 @@ impl Report {
         let mut report = Self::parse(metrics);
         report.values = report.values.map(|values| values.with_restored_keys(restored_keys(node)));
 
+        // A single daemon has the only copy of its objects, but the operator can restore those that hold ConfigMaps.
         // Metrics don't say which value an object belongs to, so all values must be the operator's.
-        let is_only_source =
+        let is_operator_only_source =
             !config_maps(node).is_empty() && node.spec.values.iter().all(|values| values.sources.is_empty());
         let has_other_values = report.values.is_none_or(|values| values.has_values_without_source());
-        if report.configured_peers == 0 && is_only_source && !has_other_values {
-            let contents = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
-            report.only_copies = report.only_copies.saturating_sub(usize::try_from(contents).unwrap_or(0));
+        if report.configured_peers == 0 && is_operator_only_source && !has_other_values {
+            let restorable_objects = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
+            report.only_copies = report.only_copies.saturating_sub(usize::try_from(restorable_objects).unwrap_or(0));
         }
         report
     }
@@ -106,18 +110,19 @@ async fn query<T>(
     max_bytes: usize,
     parse: impl Fn(&str, StatusCode, &str) -> Option<T>,
 ) -> Responses<T> {
+    // Every daemon starts as None, and stays so if the deadline passes before it responds.
     let mut responses = Responses::new();
-    let mut targets = Vec::new();
+    let mut addresses = Vec::new();
     for pod in pods {
         if let Some(address) = admin_address(pod) {
             responses.insert(pod.name_any(), None);
-            targets.push((pod.name_any(), address));
+            addresses.push((pod.name_any(), address));
         }
     }
 
     let batches = u32::try_from(responses.len().div_ceil(BATCH_SIZE)).unwrap_or(1);
     let deadline = Instant::now() + BATCH_TIMEOUT * batches;
-    let requests = futures::stream::iter(targets).map(|(name, address)| async move {
+    let requests = futures::stream::iter(addresses).map(|(name, address)| async move {
         let response = timeout(DAEMON_TIMEOUT, admin_client::get(address, path, max_bytes)).await;
         (name, response.ok().flatten())
     });

@@ -1,6 +1,6 @@
 //! The result of the first step of a reconciliation: a spec, with everything that it needs from the cluster.
 //!
-//! The same spec leads to different objects, depending on the daemons that run and on the installation's keys. All of
+//! The same spec leads to different objects, depending on the daemons that run and on the operator's signing keys. All of
 //! that is read first, so that validating and building need no request.
 
 use k8s_openapi::api::apps::v1::StatefulSet;

@@ -11,7 +11,7 @@ use super::dereferenced::Dereferenced;
 use super::facts::Built;
 use super::rolling::rollout::TargetConfig;
 use super::rolling::{earlier_daemons, growth};
-use super::trust::credentials::{Subject, ValidCredentials};
+use super::trust::credentials::{MeshProfile, ValidCredentials};
 use super::trust::renewal::credentials_for;
 use super::validate::ValidatedNode;
 use crate::api::TlsStatus;
@@ -44,15 +44,15 @@ impl<'a> DesiredMesh<'a> {
         valid: &'a ValidatedNode,
     ) -> Result<Self, Problem> {
         let clients = build::clients(mesh.node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
-        let credentials = credentials_for(context, &mesh.existing.secrets, mesh.keys, subject(mesh, valid, &clients))?;
+        let credentials = credentials_for(context, &mesh.existing.secrets, mesh.keys, profile(mesh, valid, &clients))?;
         let renew_after = credentials.renew_at.duration_since(SystemTime::now()).unwrap_or_default();
         let earlier_config = earlier_daemons::config(mesh.node, mesh.existing, &valid.config);
         Ok(Self { context, mesh, valid, clients, credentials, earlier_config, renew_after })
     }
 
     /// The mesh and the clients for which the credentials were issued.
-    pub(super) fn subject(&self) -> Subject<'_> {
-        subject(self.mesh, self.valid, &self.clients)
+    pub(super) fn profile(&self) -> MeshProfile<'_> {
+        profile(self.mesh, self.valid, &self.clients)
     }
 
     /// The inputs of [`crate::build`].
@@ -107,8 +107,8 @@ impl<'a> DesiredMesh<'a> {
     }
 }
 
-fn subject<'a>(mesh: &Dereferenced<'a>, valid: &'a ValidatedNode, clients: &'a [MeshClient<'a>]) -> Subject<'a> {
-    Subject {
+fn profile<'a>(mesh: &Dereferenced<'a>, valid: &'a ValidatedNode, clients: &'a [MeshClient<'a>]) -> MeshProfile<'a> {
+    MeshProfile {
         uid: mesh.node.metadata.uid.as_deref().unwrap_or_default(),
         id: &valid.identity,
         tenants: &valid.config.overlay.tenants,

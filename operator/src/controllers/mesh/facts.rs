@@ -1,4 +1,7 @@
 //! The results of the steps of a reconciliation, from which [`status`](super::status) derives the status.
+//!
+//! The spec is *applied* if its Kubernetes objects were written. The mesh is *held* if they were left alone on purpose:
+//! it is paused, or waits for its turn to get a new default image.
 
 use std::time::Duration;
 
@@ -26,7 +29,7 @@ pub(super) struct Facts<'a> {
     pub upgrade: Option<Upgrade>,
     pub daemons: DaemonFacts,
     pub trust: TrustFacts,
-    /// None if no daemon can tell, so that the status goes on saying the same about values.
+    /// The state of the mesh's key-value store. None if no daemon can tell: that part of the status then stays.
     pub values: Option<ValueState>,
     pub files: FileFacts,
     pub now: Timestamp,
@@ -38,7 +41,7 @@ pub(super) enum SpecState {
     Held(Box<Held>),
     Failed {
         problem: Problem,
-        /// None if the problem prevented the build.
+        /// None if the problem arose before the settings were known.
         built: Option<Box<Built>>,
     },
 }
@@ -69,7 +72,7 @@ impl SpecState {
         }
     }
 
-    /// The delay until the same spec may lead to other objects.
+    /// The delay until a credential is due for renewal, or the mesh checks for its turn to upgrade.
     pub(super) fn next_check(&self) -> Option<Duration> {
         match self {
             Self::Applied(applied) => applied.next_check,
@@ -85,7 +88,7 @@ impl SpecState {
 /// A mesh whose objects were written. Its daemons may not have caught up yet.
 pub(super) struct Applied {
     pub built: Built,
-    /// The configuration that the daemons should run.
+    /// The hashes of the configuration that the daemons should run.
     pub target: TargetConfig,
     /// The sidecar for new pods of applications.
     pub sidecar: Option<SidecarStatus>,
@@ -100,7 +103,7 @@ pub(super) struct Built {
     pub selector: String,
     /// The hash of the common configuration.
     pub config_hash: String,
-    /// The hash of the common configuration and of every peers file.
+    /// The hash of the common configuration and of each daemon's list of peers.
     pub running_hash: String,
     /// The settings with their defaults filled in.
     pub effective: Effective,
@@ -147,7 +150,8 @@ pub(super) struct DaemonFacts {
     pub gate: Notes,
     /// Why daemons are not ready, if known.
     pub cause: Option<Problem>,
-    /// Which daemons run their target configuration. None if the previous status confirms all, or nothing was applied.
+    /// Which daemons run the applied configuration. None if nothing was applied, or the previous status already
+    /// confirms that all do.
     pub rollout: Option<Rollout>,
     /// The delay until the daemons have to be checked again.
     pub next_check: Option<Duration>,

@@ -1,8 +1,10 @@
-//! Looks after a running mesh, whether its spec was applied, is held or has failed.
+//! Looks after a running mesh: checks its daemons, renews its credentials, and updates its files.
 //!
 //! A mesh may stay paused or invalid for weeks. Its certificates would expire within a day, and its applications still
-//! need their files. So none of these steps depends on an applied spec, and none can end the reconciliation. Each
-//! returns its part of the [facts](super::facts) for the status.
+//! need their files. So each step also runs without an applied spec: after a failure, and while the mesh is *held*
+//! (paused, or waiting for its turn to upgrade).
+//!
+//! No step can end the reconciliation. Each returns its part of the [facts](super::facts) for the status.
 
 use super::apply::PodReport;
 use super::context::Context;
@@ -28,7 +30,7 @@ pub(super) async fn check_daemons(
         SpecState::Held(held) => held.pods,
         SpecState::Applied(_) | SpecState::Failed { .. } => report.counts,
     };
-    // A paused mesh may be scaled by hand. If it is stopped that way, it lacks all daemons of its spec.
+    // A paused mesh may be scaled by hand. If it is scaled to 0, all daemons of its spec count as missing.
     let replicas = match spec.paused().and_then(|held| held.replicas) {
         Some(scaled) if scaled > 0 => scaled,
         _ => node.spec.replicas,
@@ -72,7 +74,13 @@ pub(super) async fn keep_credentials_valid(
             if problem.reason.is_warning() {
                 let namespace = names::namespace(node);
                 let name = names::name(node);
-                tracing::warn!(target: log_target::STEPS, namespace, name, "cannot renew certificate and tokens: {}", problem.message);
+                tracing::warn!(
+                    target: log_target::STEPS,
+                    namespace,
+                    name,
+                    "cannot renew certificate and tokens: {}",
+                    problem.message
+                );
             }
             TrustFacts { renewal_error: Some(problem), ..without_renewal }
         }
@@ -80,8 +88,11 @@ pub(super) async fn keep_credentials_valid(
 }
 
 /// Tells the [files controller](crate::controllers::files) which ConfigMaps and files the mesh has, and returns their
-/// state. Also corrects the sidecar in `spec`, so that new pods mount only the stable copies of ConfigMaps that exist.
-pub(super) async fn update_files(
+/// state.
+///
+/// Also corrects the sidecar in `spec`. For a ConfigMap with staged rollouts, new pods mount the *stable copy*, in which
+/// the operator keeps the last good version. While that copy is missing, they must mount the user's ConfigMap.
+pub(super) async fn update_files_and_sidecar(
     context: &Context,
     node: &OverlayNode,
     spec: &mut SpecState,
@@ -101,6 +112,8 @@ pub(super) async fn update_files(
     FileFacts { status, lease }
 }
 
+/// The ConfigMaps and files that the files controller should look after.
+///
 /// While the spec is held or has failed, the plan comes from the status, which describes the last applied spec.
 fn files_plan(node: &OverlayNode, spec: &SpecState) -> Option<Plan> {
     if let SpecState::Applied(applied) = spec {

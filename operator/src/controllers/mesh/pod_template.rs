@@ -15,7 +15,7 @@ use crate::build::{self, Layout};
 use crate::controllers::diff::is_subset;
 use crate::controllers::problem::{Problem, Reason, describe};
 
-/// The image and the user of a mesh's pods, and the questions that depend on them.
+/// The chosen image and user id of a mesh's pods. With these, it can tell whether applying the spec restarts the pods.
 pub(super) struct TemplateChoice<'a> {
     context: &'a Context,
     node: &'a OverlayNode,

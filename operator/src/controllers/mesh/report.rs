@@ -25,6 +25,9 @@ const MAX_NAMED_FILES: usize = 16;
 
 /// Writes the status if it differs from the stored one, and then publishes the events.
 ///
+/// `cached` has the status of the cached `node` as its previous status.
+/// `answers` is the last poll of the daemons' values.
+///
 /// # Errors
 /// The OverlayNode cannot be read, or its status cannot be written.
 pub(super) async fn write_status(
@@ -58,7 +61,7 @@ pub(super) async fn write_status(
     Ok(())
 }
 
-/// Publishes new warnings, new troubles of values, news about files, and a change of the condition `Ready`.
+/// Publishes new warnings, new problems of the key-value store, news about files, and a change of the condition `Ready`.
 async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, status: &OverlayNodeStatus) {
     let object = node.object_ref(&());
     for warning in &status.warnings {

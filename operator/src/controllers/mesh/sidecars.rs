@@ -20,9 +20,9 @@ use crate::controllers::problem::Problem;
 enum State {
     Current,
     Outdated,
-    /// It was created without injection.
+    /// The pod was created without injection.
     Missing,
-    /// It uses the network of its node.
+    /// The pod got no sidecar, because it uses the network of its node.
     HostNetwork,
 }
 
@@ -56,7 +56,8 @@ fn with_counts(reader: &Reader, node: &OverlayNode, mut status: SidecarStatus) -
     status
 }
 
-/// Chooses between the container of `latest` and that of the previous sidecar.
+/// Chooses between the container of `latest` and that of the previous sidecar. `is_proven` is about the image of
+/// `latest`. None if there is no previous sidecar to fall back on.
 fn handed_out(
     node: &OverlayNode,
     latest: SidecarStatus,
@@ -69,31 +70,35 @@ fn handed_out(
         node.spec.image.iter().all(|i| i.repository.is_none() && i.tag.is_none() && i.digest.is_none());
     Ok(match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
         Some(previous) if !is_proven && image_source(previous) != image_source(&latest) => {
+            // Keep the previous container, but for the applications of the current spec.
             Some(build::sidecar_with_users_of(previous, node)?)
         }
         Some(_) => Some(latest),
         // No daemon will try the image of a mesh without replicas. The default image needs no proof.
-        None => (is_proven || node.spec.replicas == 0 && is_default_image).then_some(latest),
+        None => (is_proven || (node.spec.replicas == 0 && is_default_image)).then_some(latest),
     })
 }
 
-/// Fills in the counts and the message of `status` from the running pods that have the label.
+/// Fills in the counts and the message of `status` from the running pods whose label asks for the sidecar.
 fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a PartialObjectMeta<Pod>>) {
     let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
-    let versions: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
+    // Injection annotates a pod with the hash of its sidecar, or with the reason why it got none.
+    let annotations: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
     for application in &mut status.applications {
-        application.pods = to_i32(
-            versions.iter().filter(|version| version.is_some_and(|hash| hash == application.latest_hash())).count(),
-        );
+        let current = annotations.iter().flatten().filter(|hash| hash.as_str() == application.latest_hash()).count();
+        application.pods = to_i32(current);
     }
-    let states: Vec<State> = versions.into_iter().map(|version| state(version, status)).collect();
+    let states: Vec<State> = annotations.into_iter().map(|annotation| state(annotation, status)).collect();
     let count = |wanted: State| states.iter().filter(|state| **state == wanted).count();
-    let [current, outdated, missing, host_network] =
-        [State::Current, State::Outdated, State::Missing, State::HostNetwork].map(count);
+    let current = count(State::Current);
+    let outdated = count(State::Outdated);
+    let missing = count(State::Missing);
+    let host_network = count(State::HostNetwork);
     status.pods = to_i32(current + outdated);
     status.outdated_pods = to_i32(outdated);
     status.missing_pods = to_i32(missing + host_network);
+
     let advice = [
         (
             outdated,

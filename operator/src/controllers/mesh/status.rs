@@ -14,7 +14,8 @@ use crate::k8s::foreign_text::clean_messages;
 #[must_use]
 pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     let mut status = facts.previous.cloned().unwrap_or_default();
-    // This comes first: the status of an early operator implies the generation by fields that are overwritten below.
+    // This comes first: early operators wrote no `appliedGeneration`, and `last_applied` then infers it from fields that
+    // are overwritten below.
     status.applied_generation = status.last_applied();
     status.observed_generation = facts.generation;
     status.versions = Some(Versions::current());

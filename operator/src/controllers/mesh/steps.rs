@@ -42,14 +42,15 @@ pub(super) enum Outcome {
 /// # Errors
 /// The status cannot be written. Other problems are in the outcome and in the status.
 pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result<Outcome, kube::Error> {
-    // An invalid item of `files` must not block the rest of the spec. Only the warnings are about the stored spec.
+    // An invalid item of `files` must not block the rest of the spec. So all steps use `node`, which has only valid
+    // items. Only the warnings use `stored`.
     let node = &*build::with_last_valid_files(stored);
 
     let mut partial = PartialResults::new(context, node);
     let mut spec = match apply_spec(context, node, &mut partial).await {
         Ok(spec) => spec,
         Err(problem) => {
-            // Kubernetes deletes the objects of a namespace in any order, and creates none there.
+            // Kubernetes deletes the objects of a deleted namespace in any order, and creates none there.
             if scope::is_deleted(&context.reader.client, names::namespace(node)).await {
                 return Ok(Outcome::Done { requeue_after: None });
             }
@@ -61,7 +62,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     // Follow up: look after the daemons that run, whatever has become of the spec.
     let daemons = follow_up::check_daemons(context, node, &spec, &partial.pods).await;
     let trust = follow_up::keep_credentials_valid(context, node, &spec, partial.distributed).await;
-    let files = follow_up::update_files(context, node, &mut spec, daemons.pods).await;
+    let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
 
     // Report.
     let now = Timestamp::now();
@@ -82,7 +83,8 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     Ok(outcome)
 }
 
-/// Brings the objects of `node` in line with its spec, unless the mesh is [held](Held).
+/// Brings the objects of `node` in line with its spec, unless the mesh is *held*: paused, or waiting for its turn to
+/// upgrade. Each step stores its result in `partial`, which outlasts an error.
 async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut PartialResults) -> Result<SpecState, Problem> {
     // Dereference: read the mesh as it is.
     let reader = &context.reader;
@@ -127,7 +129,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
 
     // Apply: first the mesh's own objects, then the credentials and the sidecar of its applications.
     apply_objects(context, &mesh, objects, &partial.values, &mut partial.pods).await?;
-    partial.distributed = Some(distribute(context, mesh.node, &keys, desired.subject(), ExportMode::FollowSpec).await?);
+    partial.distributed = Some(distribute(context, mesh.node, &keys, desired.profile(), ExportMode::FollowSpec).await?);
     let sidecar = sidecars::for_new_pods(reader, &desired.inputs(), &valid.identity, partial.pods.counts)?;
 
     let next_check = earliest([Some(desired.renew_after), template.decision.wait]);
@@ -140,8 +142,10 @@ struct PartialResults {
     values: Answers,
     /// The mesh's place in the queue for a new default image.
     upgrade: Option<Upgrade>,
+    /// The settings that were built from the spec.
     built: Option<Built>,
     pods: PodReport,
+    /// The credentials that were written.
     distributed: Option<Distributed>,
 }
 

@@ -41,7 +41,8 @@ pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<Va
 }
 
 /// Builds and checks the configuration of `node`. `pod_identities` says whether peers are configured with the
-/// identities of their pods, rather than with the OverlayNode's.
+/// identities of their pods, rather than with the OverlayNode's. While the mesh grows, `first_newcomer` is the lowest
+/// ordinal of a daemon that has yet to join.
 fn configure(
     node: &OverlayNode,
     trust_domain: &str,
@@ -54,6 +55,8 @@ fn configure(
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
     config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
     config.applications = build::applications(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
+
+    // Each daemon also gets a peers file, with the address and the expected identity of each of its peers.
     let identities = (0..names::replicas(node)).map(|ordinal| match pod_identities {
         true => identity.pod(&names::daemon(node, ordinal)),
         false => Ok(identity.clone()),

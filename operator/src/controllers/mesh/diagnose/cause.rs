@@ -17,7 +17,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use crate::controllers::problem::{Problem, Reason, quote};
 use crate::k8s::pods::{condition, is_ready, is_terminating};
 
-/// Pods that a message names.
+/// The most pods that a message names.
 const MAX_NAMES: usize = 3;
 /// How long a mount event counts. The kubelet retries every two minutes. But after 25 events about a pod, it sends only
 /// one in five minutes, and that may be about something else.
@@ -34,7 +34,7 @@ const CRASH_AGE: SignedDuration = SignedDuration::from_mins(5);
 #[must_use]
 pub(super) fn cause(pods: &[Pod], events: &[Event], replicas: i32, now: Timestamp) -> Option<Problem> {
     let mut newest_first: Vec<&Event> = events.iter().collect();
-    newest_first.sort_by_key(|event| Reverse(time(event)));
+    newest_first.sort_by_key(|event| Reverse(last_seen(event)));
     let observed = Observed { pods, events: &newest_first, replicas, now };
     observed
         .failed_pull()
@@ -52,8 +52,8 @@ pub(super) fn is_unready(pod: &Pod) -> bool {
     !is_ready(pod) && !is_terminating(pod)
 }
 
-/// When the event last happened.
-fn time(event: &Event) -> Timestamp {
+/// When the event last happened. Which of its fields says so depends on the component that reported it.
+fn last_seen(event: &Event) -> Timestamp {
     let series = event.series.as_ref().and_then(|s| s.last_observed_time.as_ref()).map(|t| t.0);
     let last = event.last_timestamp.as_ref().map(|t| t.0);
     let at = event.event_time.as_ref().map(|t| t.0);
@@ -88,7 +88,8 @@ impl<'a> Observed<'a> {
         })
     }
 
-    /// A problem of one or more pods: quotes the message for the first, and counts the others.
+    /// A problem of one or more pods: quotes the message for the first, and counts the others. `message`
+    /// returns None for a pod that lacks the problem.
     fn pod_problem(&self, reason: Reason, message: impl Fn(&Pod) -> Option<String>) -> Option<Problem> {
         let mut affected = self.unready_pods().filter_map(|pod| Some((name(pod), message(pod)?)));
         let (pod, text) = affected.next()?;
@@ -144,10 +145,11 @@ impl<'a> Observed<'a> {
         }
         let event = self.events.iter().find(|event| is_create(event, "FailedCreate"))?;
         // Both times are in whole seconds. If they are equal, the rejection may be the later one.
-        if time(event).as_second() < self.last_created().map_or(i64::MIN, Timestamp::as_second) {
+        if last_seen(event).as_second() < self.last_created().map_or(i64::MIN, Timestamp::as_second) {
             return None;
         }
         let text = event.message.as_deref().unwrap_or_default();
+        // The StatefulSet's controller puts its own words before the error of the API server.
         let text = text.split_once(" failed error: ").map_or(text, |(_, cause)| cause);
         let reason = if text.contains("exceeded quota") || text.contains("failed quota") {
             Reason::QuotaExceeded
@@ -166,7 +168,8 @@ impl<'a> Observed<'a> {
     /// When the last pod of the StatefulSet was created.
     fn last_created(&self) -> Option<Timestamp> {
         let pods = self.pods.iter().filter_map(|pod| pod.metadata.creation_timestamp.as_ref().map(|t| t.0));
-        let events = self.events.iter().filter(|event| is_create(event, "SuccessfulCreate")).map(|event| time(event));
+        let events =
+            self.events.iter().filter(|event| is_create(event, "SuccessfulCreate")).map(|event| last_seen(event));
         pods.chain(events).max()
     }
 
@@ -189,7 +192,7 @@ impl<'a> Observed<'a> {
                     return None;
                 }
                 let mut events = self.events_of(pod, event_reason);
-                let event = events.find(|event| self.now.duration_since(time(event)) < MOUNT_EVENT_AGE)?;
+                let event = events.find(|event| self.now.duration_since(last_seen(event)) < MOUNT_EVENT_AGE)?;
                 Some(quote(event.message.as_deref().unwrap_or(event_reason)))
             })
         };
@@ -224,9 +227,10 @@ impl<'a> Observed<'a> {
         if running.len() > MAX_NAMES {
             message.push_str(", …");
         }
+        // Quote a failed probe, but none from before the last start of a container.
         let unhealthy = running.iter().find_map(|pod| {
             let since = statuses(pod).filter_map(started).max()?;
-            let event = self.events_of(pod, "Unhealthy").find(|event| time(event) >= since)?;
+            let event = self.events_of(pod, "Unhealthy").find(|event| last_seen(event) >= since)?;
             Some(format!("; {}: {}", name(pod), quote(event.message.as_deref()?)))
         });
         message.push_str(&unhealthy.unwrap_or_default());

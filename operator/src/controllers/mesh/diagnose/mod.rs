@@ -20,7 +20,7 @@ use crate::controllers::dereference::{PodCounts, Reader, belongs_to};
 use crate::controllers::problem::{Problem, describe};
 use crate::log_target;
 
-/// Pods whose events are read. Usually all pods have the same problem.
+/// The most pods whose events are read. Usually all pods have the same problem.
 const PODS_WITH_EVENTS: usize = 4;
 
 /// Diagnoses OverlayNodes, and remembers the results until the next diagnosis is due.
@@ -29,7 +29,7 @@ pub(crate) struct Diagnoses {
     schedule: Schedule,
 }
 
-/// What is known about an OverlayNode.
+/// The latest diagnosis of an OverlayNode.
 #[derive(Default)]
 pub(crate) struct Diagnosis {
     /// Why daemons are not ready. None if all are, or if pods and events do not tell.
@@ -40,16 +40,16 @@ pub(crate) struct Diagnosis {
 
 impl Diagnoses {
     /// Diagnoses `node`, if fewer than `replicas` daemons are ready for long enough and a diagnosis is due.
-    /// `has_problem` says that the spec could not be applied, which explains missing daemons.
+    /// `has_spec_failed` says that the spec could not be applied, which explains missing daemons.
     pub(crate) async fn diagnose(
         &self,
         reader: &Reader,
         node: &OverlayNode,
         replicas: i32,
         pods: PodCounts,
-        has_problem: bool,
+        has_spec_failed: bool,
     ) -> Diagnosis {
-        if has_problem || (pods.ready >= replicas && pods.existing >= replicas) {
+        if has_spec_failed || (pods.ready >= replicas && pods.existing >= replicas) {
             self.schedule.remove(node);
             return Diagnosis::default();
         }
@@ -60,11 +60,24 @@ impl Diagnoses {
         let name = names::name(node);
         let previous = self.schedule.cause(node);
         let cause = find_cause(reader, node, replicas).await.unwrap_or_else(|error| {
-            tracing::warn!(target: log_target::DIAGNOSE, namespace, name, "cannot read pods and events: {}", describe(&error));
+            tracing::warn!(
+                target: log_target::DIAGNOSE,
+                namespace,
+                name,
+                "cannot read pods and events: {}",
+                describe(&error)
+            );
             previous.clone()
         });
         if let Some(cause) = cause.as_ref().filter(|cause| previous.as_ref() != Some(cause)) {
-            tracing::warn!(target: log_target::DIAGNOSE, namespace, name, reason = cause.reason.as_str(), "daemons are not ready: {}", cause.message);
+            tracing::warn!(
+                target: log_target::DIAGNOSE,
+                namespace,
+                name,
+                reason = cause.reason.as_str(),
+                "daemons are not ready: {}",
+                cause.message
+            );
         }
         let next = self.schedule.handle_diagnosis(node, cause.clone(), Instant::now());
         Diagnosis { cause, next: Some(next) }
@@ -75,10 +88,10 @@ async fn find_cause(reader: &Reader, node: &OverlayNode, replicas: i32) -> Resul
     let namespace = names::namespace(node);
     let name = names::name(node);
     let set = reader.caches.stateful_set(namespace, name).filter(|set| belongs_to(node, set));
-    let Some(uid) = set.and_then(|set| set.metadata.uid.clone()) else { return Ok(None) };
+    let Some(set_uid) = set.and_then(|set| set.metadata.uid.clone()) else { return Ok(None) };
     let pods = reader.pods(namespace, name).await?;
     let unready = pods.iter().filter(|pod| cause::is_unready(pod)).filter_map(|pod| pod.metadata.uid.clone());
-    let uids: Vec<String> = [uid].into_iter().chain(unready.take(PODS_WITH_EVENTS)).collect();
+    let uids: Vec<String> = [set_uid].into_iter().chain(unready.take(PODS_WITH_EVENTS)).collect();
     let events = reader.events(namespace, &uids).await?;
     Ok(cause::cause(&pods, &events, replicas, Timestamp::now()))
 }

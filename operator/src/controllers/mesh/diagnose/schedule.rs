@@ -34,13 +34,14 @@ const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Schedule(Mutex<HashMap<ObjectRef<OverlayNode>, Entry>>);
 
 struct Entry {
-    since: Instant,
+    /// When the grace period began.
+    unready_since: Instant,
     pods: PodCounts,
     last_diagnosis: Option<Instant>,
     /// Diagnoses with the same result since the pods last changed.
-    diagnoses: u32,
+    same_results: u32,
     /// Whether the pods have changed since the last diagnosis.
-    changed: bool,
+    have_pods_changed: bool,
     cause: Option<Problem>,
 }
 
@@ -54,34 +55,34 @@ pub(super) enum Next {
 }
 
 impl Schedule {
-    /// Decides whether a diagnosis of `node` is due. `existing` are all OverlayNodes.
+    /// Records the `pods` of `node`, and decides whether a diagnosis is due.
     pub(super) fn next(
         &self,
         node: &OverlayNode,
         pods: PodCounts,
-        existing: &Store<OverlayNode>,
+        all_nodes: &Store<OverlayNode>,
         now: Instant,
     ) -> Next {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = ObjectRef::from_obj(node);
         if !entries.contains_key(&key) {
-            entries.retain(|node, _| existing.get(node).is_some());
+            entries.retain(|node, _| all_nodes.get(node).is_some());
         }
         let entry = entries.entry(key).or_insert_with(|| {
             // After a change of leader, the grace period has often passed already.
             let passed = unready_for(node.status.as_ref(), Timestamp::now()).min(GRACE);
-            let since = now.checked_sub(passed).unwrap_or(now);
-            Entry { since, pods, last_diagnosis: None, diagnoses: 0, changed: false, cause: None }
+            let unready_since = now.checked_sub(passed).unwrap_or(now);
+            Entry { unready_since, pods, last_diagnosis: None, same_results: 0, have_pods_changed: false, cause: None }
         });
         if entry.pods != pods {
             entry.pods = pods;
-            entry.diagnoses = 0;
-            entry.changed = true;
+            entry.same_results = 0;
+            entry.have_pods_changed = true;
         }
         let due = match entry.last_diagnosis {
-            None => entry.since + GRACE,
-            Some(last) if entry.changed => last + SHORTEST_INTERVAL,
-            Some(last) => last + interval(entry.diagnoses),
+            None => entry.unready_since + GRACE,
+            Some(last) if entry.have_pods_changed => last + SHORTEST_INTERVAL,
+            Some(last) => last + interval(entry.same_results),
         };
         let delay = due.saturating_duration_since(now);
         if delay.is_zero() { Next::Diagnose } else { Next::Wait(entry.cause.clone(), delay) }
@@ -91,11 +92,11 @@ impl Schedule {
     pub(super) fn handle_diagnosis(&self, node: &OverlayNode, cause: Option<Problem>, now: Instant) -> Duration {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(entry) = entries.get_mut(&ObjectRef::from_obj(node)) else { return INTERVAL };
-        entry.diagnoses = if entry.cause == cause { entry.diagnoses.saturating_add(1) } else { 1 };
+        entry.same_results = if entry.cause == cause { entry.same_results.saturating_add(1) } else { 1 };
         entry.last_diagnosis = Some(now);
-        entry.changed = false;
+        entry.have_pods_changed = false;
         entry.cause = cause;
-        interval(entry.diagnoses)
+        interval(entry.same_results)
     }
 
     /// The result of the last diagnosis.
@@ -111,8 +112,8 @@ impl Schedule {
     }
 }
 
-fn interval(diagnoses: u32) -> Duration {
-    doubled(INTERVAL, diagnoses.saturating_sub(STEADY_DIAGNOSES), LONGEST_INTERVAL)
+fn interval(same_results: u32) -> Duration {
+    doubled(INTERVAL, same_results.saturating_sub(STEADY_DIAGNOSES), LONGEST_INTERVAL)
 }
 
 /// How long the status has reported that daemons are not ready.

@@ -5,6 +5,9 @@
 //!
 //! For example, let `m-0` have sessions with `m-1` and `m-2`, which have none with each other. All three may be ready,
 //! but stopping `m-0` would split the mesh. The gate notices that `m-1` has only one of its two sessions, and waits.
+//!
+//! A *member* is one ordinal of the StatefulSet, with its pod and the report of its daemon. *Static peers* are daemons
+//! outside the StatefulSet, which the spec lists by address.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

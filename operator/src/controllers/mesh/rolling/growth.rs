@@ -1,4 +1,4 @@
-//! Scales a mesh up without making its readers doubt that they are current.
+//! Scales a mesh up while its running daemons stay *current*: sure that they have missed no write.
 //!
 //! A running daemon can't tell a peer whose pod is still pending from one that accepts writes behind a partition. So the
 //! peers files name the added daemons as *newcomers*. A newcomer accepts nothing before the running mesh has met it, and

@@ -2,6 +2,9 @@
 //!
 //! A stopped daemon can't report what was lost with it. So the operator works that out beforehand, and records it in its
 //! own log and in an event.
+//!
+//! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
+//! An *object* is a blob that the mesh stores at two daemons, its *keepers*.
 
 use std::ops::Range;
 

@@ -1,4 +1,7 @@
 //! What scaling and restarting tell the rest of a reconciliation: messages for the user, and when to requeue.
+//!
+//! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
+//! It is *closed* while they cannot.
 
 use std::time::Duration;
 

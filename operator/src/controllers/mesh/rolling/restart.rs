@@ -1,4 +1,4 @@
-//! Replaces the pods of a mesh one at a time, each when the gate allows it.
+//! Replaces the pods of a mesh one at a time, each when the [gate](super::gate) finds that it is safe to stop.
 //!
 //! A StatefulSet with the policy `Parallel` doesn't do that by itself. Kubernetes 1.37 replaces all unready pods at once,
 //! although an overloaded daemon is unready and still holds messages. In earlier versions, unready pods can block the
@@ -96,6 +96,7 @@ struct Pacer<'a> {
     desired_replicas: usize,
     /// The digest of the desired pod template.
     template_digest: String,
+    /// A rotation of the CA, for which older pods have to be replaced.
     renewal: Option<CaRenewal<'a>>,
     /// What the daemons said about their values in the last poll.
     values: &'a Answers,
@@ -110,7 +111,7 @@ struct Plan {
     partition: usize,
     is_foreign: bool,
     blocks_evictions: bool,
-    /// Every member has a pod, and none of these pods is outdated.
+    /// Every ordinal has a pod, and none of these pods is outdated.
     is_complete: bool,
     step: Step,
 }
@@ -179,7 +180,8 @@ impl Pacer<'_> {
         foreign_fields::taken_over(ObjectKind::StatefulSet, &object).is_some()
     }
 
-    /// Whether the mesh has values without a source, and the last poll doesn't show that any one daemon can be replaced.
+    /// Whether the mesh has values that no program would write again, and the last poll doesn't show that any one
+    /// daemon can be replaced.
     fn may_lose_values(&self, set: &StatefulSet) -> bool {
         if !self.values.has_values_without_source() {
             return false;

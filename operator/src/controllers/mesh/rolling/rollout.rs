@@ -3,7 +3,10 @@
 //! Most changes need no restart, because they reach a pod through its volumes. But the kubelet updates volumes only
 //! about once a minute, and Kubernetes doesn't say when it has. So the operator changes an annotation of each pod, which
 //! makes the kubelet refresh its volumes at once. It then compares the hashes in each daemon's `/readyz` with those of
-//! the files that it wrote.
+//! the files that it wrote, the *target*.
+//!
+//! A *rollout* here is this spread of a configuration, and not the staged delivery of a ConfigMap to applications. The
+//! *first* and the *second release* are two builds of version 0.1: see [`Release`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

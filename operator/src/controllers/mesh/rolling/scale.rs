@@ -5,6 +5,10 @@
 //! which every daemon keeps objects goes to two replicas by way of four and three.
 //!
 //! Scaling to 0 gives up the objects in any case, and waits only for values.
+//!
+//! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
+//! An *object* is a blob that the mesh stores at two daemons, its *keepers*.
+//! A *source* is a program that writes its values again after a loss.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -64,7 +68,7 @@ struct ScaleDown<'a> {
     current: usize,
     target: usize,
     fanout: u32,
-    /// The lowest ordinal of a newcomer, if the peers files name any.
+    /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
     first_newcomer: Option<u32>,
     value_settings: &'a ValueSettings,
 }

@@ -107,7 +107,7 @@ impl Member {
         self.report?.sessions
     }
 
-    /// Whether the daemon is known to be a keeper of any object.
+    /// Whether the daemon is known to keep any object. Each object is kept by two daemons.
     pub(super) fn keeps_objects(&self) -> bool {
         self.report.is_some_and(|report| report.kept_objects > 0)
     }

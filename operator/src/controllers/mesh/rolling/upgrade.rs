@@ -11,7 +11,8 @@
 //! 2. When the cache shows that claim, it also shows all earlier ones. If these leave a turn free, the mesh gets the new
 //!    image. Otherwise it goes back to `Waiting`.
 //!
-//! A mesh whose restart is held by the gate keeps the new image, but lets others pass, unless the image may be the cause.
+//! A mesh is *held* while the [gate](super::gate) finds it unsafe to stop the next daemon. Such a mesh keeps the new
+//! image, but lets others pass, unless the image may be the cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,6 +85,7 @@ pub(crate) fn decide(
         return Decision::without_queueing(node, new_image);
     };
 
+    // Step 2: a claim becomes a turn, if the other meshes leave one free.
     let mut others = all_nodes();
     others.retain(|other| !is_same_mesh(other, node) && !other.spec.paused && !other.is_being_deleted());
     let turns_taken = others.iter().filter(|other| is_rolling(other) && !lets_others_pass(other, now)).count();
@@ -91,6 +93,7 @@ pub(crate) fn decide(
         return Decision::rolling(new_image);
     }
 
+    // Step 1: claim a turn if the mesh is at the front of the queue, and otherwise wait.
     let is_ahead = |other: &OverlayNode| is_queued(other, default_image) && queue_rank(other) < queue_rank(node);
     let queued_ahead = others.iter().filter(|other| is_ahead(other)).count();
     let batches_ahead = u32::try_from((turns_taken + queued_ahead) / limit.max(1)).unwrap_or(u32::MAX);

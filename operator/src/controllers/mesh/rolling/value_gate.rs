@@ -1,8 +1,8 @@
-//! The gate's rules for values. This module performs no I/O.
+//! Decides whether daemons can be stopped without losing values, the mesh's key-value store. This module performs no I/O.
 //!
-//! Values live only in the daemons' memory. Those under a source are written again after a loss, but the others would be
-//! gone for good. A daemon that has values without a source is therefore stopped only while another daemon has them all,
-//! and it is replaced only if the new daemon will have room for them.
+//! Values live only in the daemons' memory. Some have a *source*, a program that writes them again after a loss, but the
+//! others would be gone for good. A daemon that has values without a source is therefore stopped only while another
+//! daemon has them all, and it is replaced only if the new daemon will have room for them.
 //!
 //! Every daemon normally has all values, so these rules rarely delay anything. They do if, for example, a user lowers
 //! `spec.values.memory` far below what the values take: each new daemon would drop some, and after the last restart

@@ -1,9 +1,11 @@
 //! The certificates and tokens of an OverlayNode and its clients: reuses what its Secrets hold, and issues what
 //! is missing, invalid or due for renewal.
 //!
-//! Renewal is due after a third of a lifetime, and whenever the CA, the token root, the identity or
-//! the tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no
-//! writes.
+//! Renewal is due after a third of a lifetime, and whenever the CA, the key that signs tokens, the identity or the
+//! tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no writes.
+//!
+//! The daemons have a pair of tokens: they present the *peer token* to each other, and clients present the *local token*
+//! on a daemon's Unix socket.
 
 pub(crate) mod clients;
 mod stored;
@@ -15,9 +17,8 @@ use k8s_openapi::api::core::v1::Secret;
 use overlay_core::grant::TOKEN_VERSION;
 use serde_json::Value;
 
-use self::clients::ValidClient;
 use self::stored::{Certificate, bytes, reusable_certificate, text};
-pub(crate) use self::subject::Subject;
+pub(crate) use self::subject::MeshProfile;
 use super::tls_source::CertificateMode;
 use crate::build::{self, Credentials, TlsSecret};
 use crate::controllers::dereference::ExistingSecrets;
@@ -29,7 +30,7 @@ use crate::trust::{TokenPair, TrustError};
 pub(crate) struct ValidCredentials {
     /// The contents of the Secrets.
     pub credentials: Credentials,
-    /// When the first of them is due for renewal.
+    /// When the first certificate or token is due for renewal.
     pub renew_at: SystemTime,
     /// When the certificate expires that the pods share, if they do.
     pub not_after: Option<SystemTime>,
@@ -39,47 +40,55 @@ pub(crate) struct ValidCredentials {
     pub issued_tokens: u64,
 }
 
-/// Returns valid credentials for `subject`: from `existing` where possible, else new ones.
+/// Returns valid credentials for a mesh and its clients: from `existing` where possible, else new ones.
 ///
 /// # Errors
 /// Signing fails.
 pub(crate) fn reuse_or_issue(
     existing: &ExistingSecrets,
     keys: &InstallationKeys,
-    subject: Subject<'_>,
+    profile: MeshProfile<'_>,
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
-    let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, subject, now));
+    let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, profile, now));
     // Keep the stored version of the tokens, because running daemons may be unable to read another.
-    let version = subject.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
+    let version = profile.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
     let reusable = reusable.filter(|tokens| tokens.pair.version == version);
-    let issued_tokens = reusable.is_none();
-    let tokens = reusable.map_or_else(|| Tokens::issue(keys, subject, version, now), Ok)?;
+    let are_tokens_new = reusable.is_none();
+    let tokens = match reusable {
+        Some(tokens) => tokens,
+        None => Tokens::issue(keys, profile, version, now)?,
+    };
 
+    // Only a shared certificate is issued here. Otherwise each pod requests its own.
     let mut certificate = None;
-    let mut issued_certificate = false;
-    if subject.mode == CertificateMode::Shared {
-        let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, keys, subject.id, now));
-        issued_certificate = reusable.is_none();
-        certificate = Some(reusable.map_or_else(|| Certificate::issue(&keys.ca, subject.id, now), Ok)?);
+    let mut is_certificate_new = false;
+    if profile.mode == CertificateMode::Shared {
+        let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, keys, profile.id, now));
+        is_certificate_new = reusable.is_none();
+        certificate = match reusable {
+            Some(stored) => Some(stored),
+            None => Some(Certificate::issue(&keys.ca, profile.id, now)?),
+        };
     }
     // The shared key is removed once every pod has its own certificate.
-    let has_unused_key = subject.mode == CertificateMode::PerPod { complete: true } && holds_key(existing, subject.uid);
+    let has_unused_key = profile.mode == CertificateMode::PerPod { complete: true } && holds_key(existing, profile.uid);
 
-    let clients = subject
+    let clients = profile
         .clients
         .iter()
-        .map(|client| clients::reuse_or_issue(existing.clients.get(&client.secret), keys, subject, client, now));
+        .map(|client| clients::reuse_or_issue(existing.clients.get(&client.secret), keys, profile, client, now));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
 
     let certificate_due = certificate.as_ref().map(|certificate| certificate.renew_at);
     let due = clients.iter().map(|client| client.renew_at).chain(certificate_due);
-    let issued = |is_issued: fn(&ValidClient) -> bool| clients.iter().filter(|client| is_issued(client)).count() as u64;
+    let new_client_certificates = clients.iter().filter(|client| client.issued_certificate).count() as u64;
+    let new_client_tokens = clients.iter().filter(|client| client.issued_token).count() as u64;
     Ok(ValidCredentials {
         renew_at: due.fold(tokens.pair.renew_at, SystemTime::min),
         not_after: certificate.as_ref().map(|certificate| certificate.not_after),
-        issued_certificates: u64::from(issued_certificate) + issued(|client| client.issued_certificate),
-        issued_tokens: u64::from(issued_tokens) + issued(|client| client.issued_token),
+        issued_certificates: u64::from(is_certificate_new) + new_client_certificates,
+        issued_tokens: u64::from(are_tokens_new) + new_client_tokens,
         credentials: Credentials {
             tls_secret: match certificate {
                 Some(Certificate { certificate, key, .. }) => {
@@ -113,20 +122,30 @@ struct Tokens {
 }
 
 impl Tokens {
-    fn issue(keys: &InstallationKeys, subject: Subject<'_>, version: u16, now: SystemTime) -> Result<Self, TrustError> {
+    fn issue(
+        keys: &InstallationKeys,
+        profile: MeshProfile<'_>,
+        version: u16,
+        now: SystemTime,
+    ) -> Result<Self, TrustError> {
         let pair = TokenPair::mint(
             &keys.tokens,
-            subject.id,
-            subject.tenants,
-            (version, subject.allows_objects_and_values()),
+            profile.id,
+            profile.tenants,
+            (version, profile.allows_objects_and_values()),
             now,
         )?;
         Ok(Self { pair, verification_keys: keys.token_keys.clone() })
     }
 }
 
-/// The tokens in `secret`, if they fit `keys` and `subject` and are not due for renewal.
-fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_>, now: SystemTime) -> Option<Tokens> {
+/// The tokens in `secret`, if they fit `keys` and `profile` and are not due for renewal.
+fn reusable_tokens(
+    secret: &Secret,
+    keys: &InstallationKeys,
+    profile: MeshProfile<'_>,
+    now: SystemTime,
+) -> Option<Tokens> {
     let json = |text: &str| serde_json::from_str::<Value>(text).ok();
     let verification_keys = text(secret, build::TOKEN_KEYS)?;
     if json(verification_keys)? != json(&keys.token_keys)? {
@@ -135,8 +154,8 @@ fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_
     let peer = text(secret, build::PEER_TOKEN)?;
     let local = text(secret, build::LOCAL_TOKEN)?;
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
-    let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
-    let has_same_permissions = pair.allows_objects_and_values == subject.allows_objects_and_values();
+    let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, profile.id, profile.tenants)?;
+    let has_same_permissions = pair.allows_objects_and_values == profile.allows_objects_and_values();
     let is_reusable = now < pair.renew_at && pair.peer() == peer && has_same_permissions;
     is_reusable.then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
 }

@@ -1,4 +1,4 @@
-//! What the status says about the credentials of a mesh.
+//! The result of [writing a mesh's credentials](super::distribution) for its daemons and applications, for the status.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::api::TrustStatus;
 use crate::controllers::problem::Problem;
 
-/// When a Secret in another namespace that could not be written is tried again.
+/// The delay before a failed write or deletion of a Secret in another namespace is retried.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// Credentials that were written.

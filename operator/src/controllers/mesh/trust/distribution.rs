@@ -3,12 +3,14 @@
 //! A new CA may sign only when everybody trusts it, and the rotation learns that from `status.trust` of each mesh. So the
 //! status names new keys only after the Secrets in other namespaces are written too, and the kubelets were prompted to
 //! update the daemons' files.
+//!
+//! The *installation's keys* are the CAs and the token keys that one operator uses for all its meshes.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::credentials::Subject;
+use super::credentials::MeshProfile;
 use super::distributed::Distributed;
 use super::exported_secrets::{ExportMode, export};
 use super::tls_source::CertificateMode;
@@ -28,15 +30,18 @@ pub(crate) async fn distribute(
     context: &Context,
     node: &OverlayNode,
     keys: &InstallationKeys,
-    subject: Subject<'_>,
+    profile: MeshProfile<'_>,
     mode: ExportMode,
 ) -> Result<Distributed, Problem> {
-    let exported = export(context, node, keys, subject, mode).await;
+    let exported = export(context, node, keys, profile, mode).await;
+
+    // Running daemons need a prompt only if the keys differ from those that the status names.
     let previous = node.status.as_ref().and_then(|status| status.trust.as_ref());
     if previous.is_some_and(|trust| *trust != keys.status) {
-        let updated = update_daemons(context, node, keys, subject.mode).await;
+        let updated = update_daemons(context, node, keys, profile.mode).await;
         updated.map_err(|error| Problem::request_failed("the pods of StatefulSet", names::name(node), &error))?;
     }
+
     let failure = exported.renewal_failure.clone().map(|message| Problem { reason: Reason::RenewalFailed, message });
     // A rotation must wait for sidecars that lack the new keys.
     let trust = match previous {
@@ -62,6 +67,7 @@ async fn update_daemons(
     let is_revoked =
         |pod: &Pod| pod.creation_timestamp().zip(revoked_before).is_some_and(|(created, limit)| created.0 < limit);
     let pods = reader.pods(names::namespace(node), names::name(node)).await?;
+    // These pods are deleted at once, whatever data they hold, so warn the user first.
     if pods.iter().any(is_revoked) {
         loss::record_all(reader, writer, metrics, node).await;
     }

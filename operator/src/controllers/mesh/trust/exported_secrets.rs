@@ -11,18 +11,20 @@ use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::{Resource, ResourceExt};
+use overlay_core::identity::NameError;
 use serde_json::json;
 
-use super::credentials::{Subject, clients};
+use super::credentials::{MeshProfile, clients};
 use super::distributed::Exported;
 use crate::api::OverlayNode;
 use crate::build::{self, SidecarUser, labels, names};
 use crate::controllers::dereference::Reader;
 use crate::controllers::diff::{DesiredObject, is_subset};
 use crate::controllers::mesh::context::Context;
-use crate::controllers::problem::{describe, quote};
+use crate::controllers::problem::{Problem, describe, quote};
 use crate::k8s::kind::ObjectKind;
 use crate::key_secrets::InstallationKeys;
+use crate::trust::TrustError;
 
 /// Kubernetes' limit for the length of a label's value.
 const MAX_LABEL: usize = 63;
@@ -42,28 +44,61 @@ enum SecretState {
     Absent,
 }
 
+/// The result of [`check`].
+enum Checked {
+    /// The Secret may be written, with the application's ServiceAccount as its owner.
+    Write { existing: Option<Box<Secret>>, owner: Box<ServiceAccount> },
+    /// The Secret stays in this state, because no pod asks for it or the ServiceAccount is missing.
+    Skip(SecretState),
+}
+
+/// Why a Secret cannot be written. In the warning, the text follows "Secret NAMESPACE/NAME: ".
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error("the operator does not manage this namespace: add it to the chart's value namespaces")]
+    UnmanagedNamespace,
+    #[error("{0} is too long for the label of a pod: give the OverlayNode a shorter name")]
+    LabelTooLong(String),
+    #[error("it belongs to something else: rename that")]
+    NameConflict,
+    #[error("{}", describe(.0))]
+    Request(#[from] kube::Error),
+    #[error(transparent)]
+    Identity(#[from] NameError),
+    #[error(transparent)]
+    Signing(#[from] TrustError),
+    #[error("{}", .0.message)]
+    Manifest(Problem),
+}
+
 /// Brings the Secrets in other namespaces up to date.
 pub(crate) async fn export(
     context: &Context,
     node: &OverlayNode,
     keys: &InstallationKeys,
-    subject: Subject<'_>,
+    profile: MeshProfile<'_>,
     mode: ExportMode,
 ) -> Exported {
     let secrets: BTreeSet<String> = node.status.iter().flat_map(|status| status.exported_secrets.clone()).collect();
-    let mut removed = secrets.clone();
+    let mut unvisited = secrets.clone();
     let mut exported = Exported { secrets, ..Exported::default() };
+
+    // A `user` stands for the pods of one application, whose sidecars share a Secret.
     for user in build::sidecar_users(node).filter(|user| user.namespace() != names::namespace(node)) {
         let id = format!("{}/{}", user.namespace(), user.secret());
-        let was_exported = removed.remove(&id);
+        let was_exported = unvisited.remove(&id);
         if !was_exported && mode == ExportMode::RenewOnly {
             continue;
         }
-        match write(context, user, keys, subject).await {
-            Ok(SecretState::Present) => drop(exported.secrets.insert(id)),
-            Ok(SecretState::Absent) => drop(exported.secrets.remove(&id)),
-            Err(cause) => {
-                let failure = format!("Secret {id}: {}", quote(&cause));
+        match write(context, user, keys, profile).await {
+            Ok(SecretState::Present) => {
+                exported.secrets.insert(id);
+            }
+            Ok(SecretState::Absent) => {
+                exported.secrets.remove(&id);
+            }
+            Err(error) => {
+                let failure = format!("Secret {id}: {}", quote(&error.to_string()));
                 exported.warnings.push(format!("spec.sidecar.applications: {failure}"));
                 // Sidecars may be using an existing Secret, whose credentials will expire.
                 if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
@@ -77,67 +112,104 @@ pub(crate) async fn export(
     }
 
     // The remaining Secrets belong to applications that the spec no longer lists.
-    for id in removed {
+    for id in unvisited {
         match delete(context, node, &id).await {
-            Ok(()) => drop(exported.secrets.remove(&id)),
+            Ok(()) => {
+                exported.secrets.remove(&id);
+            }
             Err(error) => exported.warnings.push(format!("cannot delete Secret {id}: {}", quote(&describe(&error)))),
         }
     }
     exported
 }
 
-/// Creates or renews an application's Secret, and returns whether it exists. An error is the text of a warning.
+/// Creates or renews an application's Secret, and returns whether it exists.
 async fn write(
-    Context { reader, writer, metrics, .. }: &Context,
+    context: &Context,
     user: SidecarUser<'_>,
     keys: &InstallationKeys,
-    subject: Subject<'_>,
-) -> Result<SecretState, String> {
-    let namespace = user.namespace();
-    let reference = names::reference(user.node, user.namespace());
-    if !reader.scope.contains(namespace) {
-        return Err("the operator does not manage this namespace: add it to the chart's value namespaces".to_owned());
+    profile: MeshProfile<'_>,
+) -> Result<SecretState, ExportError> {
+    match check(&context.reader, user).await? {
+        Checked::Skip(state) => Ok(state),
+        Checked::Write { existing, owner } => {
+            let existing = existing.as_deref();
+            let desired = build_secret(context, user, keys, profile, existing, &owner)?;
+            apply_if_changed(context, user.namespace(), &desired, existing).await?;
+            Ok(SecretState::Present)
+        }
     }
-    // `reference` is NAME.NAMESPACE of the mesh. Pods ask for the sidecar with a label that has this value.
-    if reference.len() > MAX_LABEL {
-        return Err(format!("{reference} is too long for the label of a pod: give the OverlayNode a shorter name"));
+}
+
+/// Decides whether the operator may write the application's Secret.
+async fn check(reader: &Reader, user: SidecarUser<'_>) -> Result<Checked, ExportError> {
+    let namespace = user.namespace();
+    if !reader.scope.contains(namespace) {
+        return Err(ExportError::UnmanagedNamespace);
+    }
+    // Pods ask for the sidecar with a label whose value is NAME.NAMESPACE of the mesh.
+    let label_value = names::reference(user.node, namespace);
+    if label_value.len() > MAX_LABEL {
+        return Err(ExportError::LabelTooLong(label_value));
     }
 
-    // A new Secret needs the consent of its namespace, and a ServiceAccount as its owner.
-    let existing = reader.secret(namespace, &user.secret()).await.map_err(|error| describe(&error))?;
+    // An existing Secret must be this mesh's. A new Secret needs the consent of its namespace.
+    let existing = reader.secret(namespace, &user.secret()).await?;
     match &existing {
-        Some(secret) if !is_exported_by(user.node, secret) => {
-            return Err("it belongs to something else: rename that".to_owned());
-        }
-        None if !has_asking_pod(reader, user) => return Ok(SecretState::Absent),
+        Some(secret) if !is_exported_by(user.node, secret) => return Err(ExportError::NameConflict),
+        None if !has_asking_pod(reader, user) => return Ok(Checked::Skip(SecretState::Absent)),
         Some(_) | None => {}
     }
-    let Some(application) = user.application else { return Ok(SecretState::Absent) };
-    let account = reader.get::<ServiceAccount>(namespace, &application.service_account).await;
-    let Some(account) = account.map_err(|error| describe(&error))? else {
-        return Ok(if existing.is_some() { SecretState::Present } else { SecretState::Absent });
-    };
 
-    // Reuse the existing credentials if possible, and apply the Secret only if it differs.
-    let client = user.client(subject.id).map_err(|error| error.to_string())?;
-    let valid = clients::reuse_or_issue(existing.as_ref(), keys, subject, &client, SystemTime::now());
-    let valid = valid.map_err(|error| error.to_string())?;
-    metrics.certificates.inc_by(valid.issued_certificate.into());
-    metrics.tokens.inc_by(valid.issued_token.into());
+    // The Secret needs an owner, so that Kubernetes deletes it with the application.
+    let Some(application) = user.application else { return Ok(Checked::Skip(SecretState::Absent)) };
+    match reader.get::<ServiceAccount>(namespace, &application.service_account).await? {
+        Some(owner) => Ok(Checked::Write { existing: existing.map(Box::new), owner: Box::new(owner) }),
+        None if existing.is_some() => Ok(Checked::Skip(SecretState::Present)),
+        None => Ok(Checked::Skip(SecretState::Absent)),
+    }
+}
+
+/// Builds the Secret, with the `existing` credentials where possible. Counts new credentials in the metrics.
+fn build_secret(
+    context: &Context,
+    user: SidecarUser<'_>,
+    keys: &InstallationKeys,
+    profile: MeshProfile<'_>,
+    existing: Option<&Secret>,
+    owner: &ServiceAccount,
+) -> Result<DesiredObject, ExportError> {
+    let client = user.client(profile.id)?;
+    let valid = clients::reuse_or_issue(existing, keys, profile, &client, SystemTime::now())?;
+    context.metrics.certificates.inc_by(valid.issued_certificate.into());
+    context.metrics.tokens.inc_by(valid.issued_token.into());
+
+    let namespace = user.namespace();
     let mut secret = build::client_secret(user.node, &valid.credentials, keys.ca_bundle.as_bytes());
     secret.metadata.namespace = Some(namespace.to_owned());
-    secret.metadata.labels = Some(labels::labels(&reference));
-    secret.metadata.owner_references = Some(account.owner_ref(&()).into_iter().collect());
-    let desired = DesiredObject::new(ObjectKind::Secret, &secret).map_err(|problem| problem.message)?;
+    secret.metadata.labels = Some(labels::labels(&names::reference(user.node, namespace)));
+    secret.metadata.owner_references = Some(owner.owner_ref(&()).into_iter().collect());
+    DesiredObject::new(ObjectKind::Secret, &secret).map_err(ExportError::Manifest)
+}
+
+async fn apply_if_changed(
+    context: &Context,
+    namespace: &str,
+    desired: &DesiredObject,
+    existing: Option<&Secret>,
+) -> Result<(), kube::Error> {
     if !is_subset(&desired.manifest, &json!(existing)) {
-        writer.apply(namespace, &desired).await.map_err(|error| describe(&error))?;
+        context.writer.apply(namespace, desired).await?;
     }
-    Ok(SecretState::Present)
+    Ok(())
 }
 
 /// Deletes the Secret `id` (NAMESPACE/NAME), if this mesh exported it and the operator still manages its namespace.
 async fn delete(Context { reader, writer, .. }: &Context, node: &OverlayNode, id: &str) -> Result<(), kube::Error> {
-    let Some((namespace, name)) = id.split_once('/').filter(|(at, _)| reader.scope.contains(at)) else { return Ok(()) };
+    let Some((namespace, name)) = id.split_once('/') else { return Ok(()) };
+    if !reader.scope.contains(namespace) {
+        return Ok(());
+    }
     match reader.secret(namespace, name).await?.filter(|secret| is_exported_by(node, secret)) {
         Some(secret) => writer.delete_unused(ObjectKind::Secret, &secret).await,
         None => Ok(()),

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use kube::ResourceExt;
 use overlay_core::identity::{SpiffeId, TenantId};
 
-use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
+use super::credentials::{MeshProfile, ValidCredentials, reuse_or_issue};
 use super::distributed::Distributed;
 use super::distribution::distribute;
 use super::exported_secrets::ExportMode;
@@ -34,9 +34,9 @@ pub(crate) fn credentials_for(
     context: &Context,
     existing: &ExistingSecrets,
     keys: &InstallationKeys,
-    subject: Subject<'_>,
+    profile: MeshProfile<'_>,
 ) -> Result<ValidCredentials, Problem> {
-    let credentials = reuse_or_issue(existing, keys, subject, SystemTime::now()).map_err(|error| match error {
+    let credentials = reuse_or_issue(existing, keys, profile, SystemTime::now()).map_err(|error| match error {
         TrustError::TokenTooLong { .. } => Problem::invalid_spec(&error),
         _ => Problem { reason: Reason::CaInvalid, message: format!("cannot issue certificate and tokens: {error}") },
     })?;
@@ -56,26 +56,28 @@ pub(crate) struct Renewed {
 
 /// Renews what is due in the Secrets of a mesh that was applied before, and the CA in its ConfigMap.
 /// Tokens get the permissions of the current spec. If the keys have changed, [`distribute`] also annotates the daemons'
-/// pods, or deletes those of a revoked CA.
+/// pods, or deletes those of a revoked CA. Returns None for a mesh that was never applied.
 ///
 /// # Errors
-/// The first Secret that cannot be renewed. All others were.
+/// The mesh or the keys cannot be read, signing fails, or a write fails. If a single Secret fails, the others are still
+/// renewed, and the first problem is returned.
 pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Option<Renewed>, Problem> {
     let existing = context.reader.existing(node).await?;
     let set = existing.stateful_set.as_deref();
     let secrets = &existing.secrets;
-    // Pods may outlive their StatefulSet.
-    let reported = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
-    let Some(source) = set.map(source_of_set).or(reported) else { return Ok(None) };
+
+    // Describe the daemons that run. Pods may outlive their StatefulSet, so the status is the fallback.
+    let source_in_status = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
+    let Some(source) = set.map(source_of_set).or(source_in_status) else { return Ok(None) };
     // The daemons may carry other tenants than those of the spec.
-    let of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
-    let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(of_spec);
+    let tenants_of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
+    let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(tenants_of_spec);
     let keys = context.installation.keys().await?;
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let uid = node.uid().unwrap_or_default();
     let mode = CertificateMode::new(source, set);
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
-    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
+    let profile = MeshProfile { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
 
     // Only clients that were applied before are renewed. A client whose token cannot be signed must not block the others.
     let mut problems = Vec::new();
@@ -84,24 +86,30 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     clients.retain(|client| secrets.clients.contains_key(&client.secret) || accepted.contains(&client.client.id));
     let mut renewable = Vec::new();
     for client in clients {
+        // This token is only a trial, and is discarded.
         match ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now()) {
             Ok(_) => renewable.push(client),
             Err(error) => problems.push(Problem::invalid_spec(&error)),
         }
     }
-    let valid = credentials_for(context, secrets, &keys, Subject { clients: &renewable, ..daemons })?;
+    let valid = credentials_for(context, secrets, &keys, MeshProfile { clients: &renewable, ..profile })?;
 
-    // Each Secret is written separately, for the same reason.
+    // Each Secret is written separately, so that a failed write does not block the others.
     for secret in build::secrets(node, &valid.credentials) {
         let desired = [DesiredObject::new(ObjectKind::Secret, &secret)?];
-        let pods = &mut PodCounts::default();
-        problems.extend(apply_changes(&context.reader, &context.writer, node, secrets, &desired, pods).await.err());
+        let unused_counts = &mut PodCounts::default();
+        let applied = apply_changes(&context.reader, &context.writer, node, secrets, &desired, unused_counts).await;
+        if let Err(problem) = applied {
+            problems.push(problem);
+        }
     }
     if let Some(config) = existing.config_map.as_deref().filter(|config| is_controlled_by(*config, node)) {
         let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
-        problems.extend(replaced.err().map(|error| Problem::request_failed("ConfigMap", &config.name_any(), &error)));
+        if let Err(error) = replaced {
+            problems.push(Problem::request_failed("ConfigMap", &config.name_any(), &error));
+        }
     }
-    let distributed = distribute(context, node, &keys, daemons, ExportMode::RenewOnly).await?;
+    let distributed = distribute(context, node, &keys, profile, ExportMode::RenewOnly).await?;
     match problems.into_iter().next() {
         Some(first) => Err(first),
         None => Ok(Some(Renewed { not_after: valid.not_after, distributed })),

@@ -70,11 +70,11 @@ pub(crate) fn source_of_set(set: &StatefulSet) -> TlsSource {
 /// How the pods of an OverlayNode get their certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CertificateMode {
-    /// All pods share one.
+    /// All pods share one certificate.
     Shared,
     /// Each pod requests its own.
     PerPod {
-        /// Whether all running pods have one: none uses a shared certificate any more.
+        /// Whether all running pods have their own: none uses a shared certificate any more.
         complete: bool,
     },
 }
@@ -104,6 +104,8 @@ pub(crate) fn uses_pod_identities(
     config: Option<&ConfigMap>,
 ) -> bool {
     let CertificateMode::PerPod { complete } = mode else { return false };
+    // A later rolling update makes `complete` false again. The stored peers files then show that the switch is over:
+    // only a pod's identity contains "/pod/".
     let files = config.iter().flat_map(|config| config.data.iter().flatten());
     let used_before = files.into_iter().any(|(file, text)| file.starts_with("peers-") && text.contains("/pod/"));
     existing.is_none() || used_before || complete

@@ -1,4 +1,7 @@
 //! Asks the daemons of each mesh about their values, and remembers the answers until the next poll is due.
+//!
+//! *Values* are the mesh's key-value store. They change without any event in Kubernetes, so the operator has to poll.
+//! Most reconciliations reuse the last answers, and send no request to the daemons.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,7 +35,7 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// Whether a daemon has said that it has values which no source brings back.
+    /// Whether a daemon has said that it has values which no program would write again after a loss.
     pub(crate) fn has_values_without_source(&self) -> bool {
         self.reports.iter().any(ValueReport::has_values_without_source)
     }
@@ -51,11 +54,12 @@ struct MeshState {
 
 struct LastPoll {
     mesh_state: MeshState,
+    /// When the next poll is due.
     due: Instant,
     answers: Answers,
 }
 
-/// The last poll of each OverlayNode. Those of deleted ones are removed when another is added.
+/// The last poll of each OverlayNode. Entries of deleted OverlayNodes are removed when a new entry is added.
 #[derive(Default)]
 pub(crate) struct ValuePolls(Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>);
 
@@ -95,11 +99,12 @@ impl ValuePolls {
         Ok(answers)
     }
 
+    /// The answers of the last poll, unless the mesh has changed or the next poll is due.
     fn recent(&self, key: &ObjectRef<OverlayNode>, mesh_state: &MeshState) -> Option<Answers> {
         let polls = self.lock();
         let last = polls.get(key).filter(|last| last.mesh_state == *mesh_state)?;
-        let left = last.due.checked_duration_since(Instant::now())?;
-        Some(Answers { next: last.answers.next.map(|_| left), ..last.answers.clone() })
+        let until_due = last.due.checked_duration_since(Instant::now())?;
+        Some(Answers { next: last.answers.next.map(|_| until_due), ..last.answers.clone() })
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, LastPoll>> {
@@ -115,8 +120,10 @@ async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
     let responses = daemons::reports(node, &asked).await;
     let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
-    let is_silent = |name: &Option<String>| name.as_ref().and_then(|name| responses.get(name)) == Some(&None);
-    let has_silent_daemon = asked.iter().any(|pod| !is_terminating(pod) && is_silent(&pod.metadata.name));
+    // A daemon without a usable response has an entry, which is None.
+    let is_silent = |pod_name: &String| responses.get(pod_name).is_some_and(Option::is_none);
+    let has_silent_daemon =
+        asked.iter().any(|pod| !is_terminating(pod) && pod.metadata.name.as_ref().is_some_and(is_silent));
     let next = (!asked.is_empty()).then_some(interval);
     Ok(Answers { reports, has_silent_daemon, next })
 }

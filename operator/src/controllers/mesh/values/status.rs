@@ -26,12 +26,13 @@ pub(crate) fn state(
     reports: &[ValueReport],
     now: Timestamp,
 ) -> Option<ValueState> {
-    let is_stopped = node.spec.replicas == 0 && reports.is_empty() && previous.is_some();
-    if !is_stopped && !reports.iter().any(ValueReport::has_loaded) {
+    // A daemon can tell only after it has loaded the values of its peers. A mesh that was scaled to 0 is empty.
+    let is_scaled_to_zero = node.spec.replicas == 0 && reports.is_empty() && previous.is_some();
+    if !is_scaled_to_zero && !reports.iter().any(ValueReport::has_loaded) {
         return None;
     }
     let mut status = next_status(previous.cloned().unwrap_or_default(), reports, now);
-    if is_stopped && status.has_keys_without_source {
+    if is_scaled_to_zero && status.has_keys_without_source {
         status.has_keys_without_source = false;
         status.lost_at = Some(whole_seconds(now));
     }
@@ -40,24 +41,29 @@ pub(crate) fn state(
 }
 
 fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) -> ValuesStatus {
-    let has_keys = reports.iter().any(ValueReport::has_values_without_source);
-    // Daemons that are cut off or have just started may disagree with the mesh for a while.
+    let has_keys_without_source = reports.iter().any(ValueReport::has_values_without_source);
+    // Daemons that are cut off or have just started may disagree with the mesh for a while. So only *complete*
+    // daemons count, which have all values as far as they can tell.
     let complete: Vec<_> = reports.iter().filter(|report| report.is_complete()).collect();
     if complete.is_empty() {
-        return ValuesStatus { has_keys_without_source: has_keys || previous.has_keys_without_source, ..previous };
+        let has_keys_without_source = has_keys_without_source || previous.has_keys_without_source;
+        return ValuesStatus { has_keys_without_source, ..previous };
     }
-    let remembers_since = complete.iter().filter_map(|report| time(report.remembers_since?)).min();
+
+    // `remembers_since` is the time since which the mesh has lost no write. It moves forward if the mesh starts empty.
+    let remembers_since = complete.iter().filter_map(|report| from_unix_time(report.remembers_since?)).min();
     let emptied_at = match (&previous.remembers_since, &remembers_since) {
         (Some(before), Some(since)) => (since > before).then(|| since.clone()),
-        // Version 0.3 doesn't say since when it remembers. A key that is deleted or expires leaves a tombstone.
+        // Version 0.3 doesn't say since when it remembers. A key that is deleted or expires leaves a tombstone, so a
+        // mesh with neither values nor tombstones has started empty.
         _ if reports.iter().all(|report| report.entries() == 0) => Some(whole_seconds(now)),
         _ => None,
     };
     let lost_at = if previous.has_keys_without_source { emptied_at.or(previous.lost_at) } else { previous.lost_at };
-    ValuesStatus { has_keys_without_source: has_keys, remembers_since, lost_at }
+    ValuesStatus { has_keys_without_source, remembers_since, lost_at }
 }
 
-fn time(seconds: u64) -> Option<Time> {
+fn from_unix_time(seconds: u64) -> Option<Time> {
     Timestamp::from_second(seconds.try_into().ok()?).ok().map(Time)
 }
 

@@ -9,6 +9,10 @@
 //! | Outdated pods are down | They are replaced together, since they have nothing to hand over |
 //! | The highest outdated pod has to wait | The partition protects it |
 //! | Otherwise | The highest outdated pod is replaced |
+//!
+//! Kubernetes updates no pod whose ordinal is below the StatefulSet's *partition*. A *foreign restart* is begun by
+//! somebody else, as with `kubectl rollout restart`. A *member* is one ordinal, with or without a pod. The *gate* checks
+//! that stopping a daemon neither loses data nor splits the mesh.
 
 use crate::controllers::mesh::rolling::gate::{Gate, Wait};
 use crate::controllers::mesh::rolling::loss;
@@ -31,7 +35,7 @@ pub(super) struct Restart<'a> {
     /// The pods have disks, on which objects survive while a daemon is down.
     pub has_storage: bool,
     pub fanout: u32,
-    /// The lowest ordinal of a newcomer, if the peers files name any.
+    /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
     pub first_newcomer: Option<u32>,
     pub value_settings: &'a ValueSettings,
     /// The value of `spec.stopRegardless`.

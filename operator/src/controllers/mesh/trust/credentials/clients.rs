@@ -1,4 +1,7 @@
 //! The certificates and tokens of a mesh's clients.
+//!
+//! A client is a program in another pod, such as a sidecar. Its Secret has a certificate that proves its identity, and
+//! a token that lists its permissions. Each of the two is reused until it is invalid or due for renewal.
 
 use std::borrow::Cow;
 use std::time::SystemTime;
@@ -6,7 +9,7 @@ use std::time::SystemTime;
 use k8s_openapi::api::core::v1::Secret;
 
 use super::stored::{Certificate, reusable_certificate, text};
-use super::subject::Subject;
+use super::subject::MeshProfile;
 use crate::build::{ClientCredentials, MeshClient, SOCKET_TOKEN};
 use crate::key_secrets::InstallationKeys;
 use crate::trust::{ClientToken, TrustError};
@@ -27,25 +30,34 @@ pub(crate) struct ValidClient {
 pub(crate) fn reuse_or_issue(
     existing: Option<&Secret>,
     keys: &InstallationKeys,
-    subject: Subject<'_>,
+    profile: MeshProfile<'_>,
     MeshClient { secret, client }: &MeshClient<'_>,
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
+    // Daemons of version 0.1 would reject the whole token for permissions that they don't know.
     let mut permissions = client.permissions.clone().into_owned();
-    if !subject.allows_objects_and_values() {
-        (permissions.objects, permissions.values) = Default::default();
+    if !profile.allows_objects_and_values() {
+        permissions.objects = Default::default();
+        permissions.values = Default::default();
     }
     let client = &crate::trust::Client { id: client.id.clone(), permissions: Cow::Owned(permissions) };
-    let certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
-    let token = existing.and_then(|secret| {
-        let token = ClientToken::parse(&keys.tokens, subject.id, subject.tenants, client, text(secret, SOCKET_TOKEN)?);
+
+    let reusable_certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
+    let reusable_token = existing.and_then(|secret| {
+        let token = ClientToken::parse(&keys.tokens, profile.id, profile.tenants, client, text(secret, SOCKET_TOKEN)?);
         token.filter(|token| now < token.renew_at)
     });
-    let issued_certificate = certificate.is_none();
-    let issued_token = token.is_none();
-    let certificate = certificate.map_or_else(|| Certificate::issue(&keys.ca, &client.id, now), Ok)?;
-    let mint = || ClientToken::mint(&keys.tokens, subject.id, subject.tenants, client, now);
-    let token = token.map_or_else(mint, Ok)?;
+
+    let issued_certificate = reusable_certificate.is_none();
+    let certificate = match reusable_certificate {
+        Some(certificate) => certificate,
+        None => Certificate::issue(&keys.ca, &client.id, now)?,
+    };
+    let issued_token = reusable_token.is_none();
+    let token = match reusable_token {
+        Some(token) => token,
+        None => ClientToken::mint(&keys.tokens, profile.id, profile.tenants, client, now)?,
+    };
     Ok(ValidClient {
         renew_at: certificate.renew_at.min(token.renew_at),
         issued_certificate,

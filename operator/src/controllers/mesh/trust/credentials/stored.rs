@@ -1,4 +1,4 @@
-//! What a Secret holds, and whether its certificate can be used again.
+//! Reads credentials from a Secret, and decides whether the stored certificate can be reused.
 
 use std::time::SystemTime;
 
@@ -9,7 +9,7 @@ use crate::build;
 use crate::key_secrets::InstallationKeys;
 use crate::trust::{Ca, LEAF_LIFETIME, LeafInfo, TrustError, Zeroizing, renew_at};
 
-/// A certificate with its key.
+/// A certificate with its private key, both as PEM.
 pub(super) struct Certificate {
     pub(super) certificate: String,
     pub(super) key: Zeroizing<String>,
@@ -29,7 +29,8 @@ impl Certificate {
     }
 }
 
-/// The certificate in `secret`, if the signing CA has issued it for `id`, and it is not due for renewal.
+/// The certificate in `secret`, if the signing CA has issued it for `id`, and it is not due for renewal. The
+/// Secret must also have the matching private key, and the current bundle of trusted CAs.
 pub(super) fn reusable_certificate(
     secret: &Secret,
     keys: &InstallationKeys,

@@ -7,24 +7,25 @@ use crate::controllers::mesh::trust::tls_source::CertificateMode;
 
 /// The properties of a mesh that go into its certificates and tokens.
 #[derive(Clone, Copy)]
-pub(crate) struct Subject<'a> {
+pub(crate) struct MeshProfile<'a> {
     /// The UID of the OverlayNode.
     pub uid: &'a str,
-    /// Its identity.
+    /// The mesh's identity.
     pub id: &'a SpiffeId,
-    /// The tenants whose messages it may carry.
+    /// The tenants whose messages the mesh may carry.
     pub tenants: &'a [TenantId],
-    /// How its pods get their certificates.
+    /// How the daemons' pods get their certificates.
     pub mode: CertificateMode,
-    /// Its clients in other pods.
+    /// The clients in other pods, which get credentials together with the daemons.
     pub clients: &'a [MeshClient<'a>],
     /// The only version of tokens that the oldest daemon reads. None if it reads all: the stored version then stays.
     pub token_version: Option<u16>,
 }
 
-impl Subject<'_> {
+impl MeshProfile<'_> {
     /// Whether tokens may allow objects and values. Daemons of version 0.1 reject a token that does.
     pub(super) fn allows_objects_and_values(self) -> bool {
+        // Only daemons of version 0.1 are limited to one version of tokens.
         self.token_version.is_none()
     }
 }

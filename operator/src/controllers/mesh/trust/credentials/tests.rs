@@ -31,8 +31,8 @@ impl Fixture {
         }
     }
 
-    fn subject(&self) -> Subject<'_> {
-        Subject {
+    fn profile(&self) -> MeshProfile<'_> {
+        MeshProfile {
             uid: "uid",
             id: &self.id,
             tenants: TENANTS,
@@ -44,7 +44,7 @@ impl Fixture {
 
     /// Secrets with credentials issued at `now`.
     fn secrets(&self) -> ExistingSecrets {
-        let c = reuse_or_issue(&ExistingSecrets::default(), &self.keys, self.subject(), self.now).unwrap().credentials;
+        let c = reuse_or_issue(&ExistingSecrets::default(), &self.keys, self.profile(), self.now).unwrap().credentials;
         let TlsSecret::Present { certificate, key } = c.tls_secret else { panic!("the pods share a certificate") };
         let secret = |data: Vec<(&str, Vec<u8>)>| Secret {
             data: Some(data.into_iter().map(|(k, b)| (k.to_owned(), ByteString(b))).collect::<BTreeMap<_, _>>()),
@@ -66,8 +66,8 @@ impl Fixture {
     }
 
     /// Whether the certificate and the tokens are reused.
-    fn reused(&self, secrets: &ExistingSecrets, subject: Subject<'_>, now: SystemTime) -> (bool, bool) {
-        let valid = reuse_or_issue(secrets, &self.keys, subject, now).unwrap();
+    fn reused(&self, secrets: &ExistingSecrets, profile: MeshProfile<'_>, now: SystemTime) -> (bool, bool) {
+        let valid = reuse_or_issue(secrets, &self.keys, profile, now).unwrap();
         (valid.issued_certificates == 0, valid.issued_tokens == 0)
     }
 }
@@ -89,7 +89,7 @@ fn valid_credentials_are_reused_byte_for_byte() {
     let fixture = Fixture::new();
     let secrets = fixture.secrets();
     let later = fixture.now + Duration::from_secs(60);
-    let valid = reuse_or_issue(&secrets, &fixture.keys, fixture.subject(), later).unwrap();
+    let valid = reuse_or_issue(&secrets, &fixture.keys, fixture.profile(), later).unwrap();
     let reused = valid.credentials;
     let TlsSecret::Present { certificate, key } = reused.tls_secret else { panic!("the pods share a certificate") };
     assert!(certificate == data(&secrets.tls, "tls.crt") && key == data(&secrets.tls, "tls.key"));
@@ -104,7 +104,7 @@ fn renewal_is_due_after_a_third_of_the_lifetime() {
     let secrets = fixture.secrets();
     for (lifetime, is_certificate) in [(LEAF_LIFETIME, true), (TOKEN_LIFETIME, false)] {
         let reused_at = |now| {
-            let (certificate, tokens) = fixture.reused(&secrets, fixture.subject(), now);
+            let (certificate, tokens) = fixture.reused(&secrets, fixture.profile(), now);
             if is_certificate { certificate } else { tokens }
         };
         // A certificate is backdated by a minute, which moves its renewal by less than that.
@@ -132,7 +132,7 @@ fn tokens_are_renewed_in_the_version_that_running_pods_read() {
             overwrite(&mut secrets.token, key, None);
         }
         for now in [fixture.now, fixture.now + TOKEN_LIFETIME / 3] {
-            let valid = reuse_or_issue(&secrets, &fixture.keys, fixture.subject(), now).unwrap();
+            let valid = reuse_or_issue(&secrets, &fixture.keys, fixture.profile(), now).unwrap();
             let c = valid.credentials;
             assert_eq!((valid.issued_tokens, version(&c.peer_token), version(&c.local_token)), (1, before, before));
             assert_eq!(c.peer_token_versions.each_ref().map(|token| version(token)), [1, 2]);
@@ -173,13 +173,13 @@ fn invalid_credentials_are_issued_again() {
     for (case, change, want) in table {
         let mut secrets = fixture.secrets();
         change(&mut secrets);
-        assert_eq!(fixture.reused(&secrets, fixture.subject(), fixture.now), want, "{case}");
+        assert_eq!(fixture.reused(&secrets, fixture.profile(), fixture.now), want, "{case}");
     }
     let secrets = fixture.secrets();
     let elsewhere: SpiffeId = "spiffe://example.org/ns/a/overlaynode/other".parse().unwrap();
-    let renamed = Subject { id: &elsewhere, ..fixture.subject() };
+    let renamed = MeshProfile { id: &elsewhere, ..fixture.profile() };
     assert_eq!(fixture.reused(&secrets, renamed, fixture.now), (false, false), "another identity");
-    let narrowed = Subject { tenants: &TENANTS[..1], ..fixture.subject() };
+    let narrowed = MeshProfile { tenants: &TENANTS[..1], ..fixture.profile() };
     assert_eq!(fixture.reused(&secrets, narrowed, fixture.now), (true, false), "other tenants");
 }
 
@@ -189,8 +189,8 @@ fn an_unused_shared_key_is_removed() {
     let fixture = Fixture::new();
     let mut secrets = fixture.secrets();
     let leaf = |secrets: &ExistingSecrets, uid, complete| {
-        let subject = Subject { uid, mode: CertificateMode::PerPod { complete }, ..fixture.subject() };
-        let credentials = reuse_or_issue(secrets, &fixture.keys, subject, fixture.now).unwrap().credentials;
+        let profile = MeshProfile { uid, mode: CertificateMode::PerPod { complete }, ..fixture.profile() };
+        let credentials = reuse_or_issue(secrets, &fixture.keys, profile, fixture.now).unwrap().credentials;
         assert!(credentials.ca == fixture.keys.ca.cert_pem().as_bytes());
         credentials.tls_secret
     };
@@ -219,8 +219,8 @@ fn credentials_of_clients_are_renewed_in_time() {
             secret: "mesh-sidecar".into(),
             client: Client { id, permissions: Cow::Borrowed(permissions) },
         }];
-        let subject = Subject { clients: &clients, ..fixture.subject() };
-        let valid = reuse_or_issue(existing, &fixture.keys, subject, now).unwrap();
+        let profile = MeshProfile { clients: &clients, ..fixture.profile() };
+        let valid = reuse_or_issue(existing, &fixture.keys, profile, now).unwrap();
         let client = valid.credentials.clients[0].clone();
         (valid.renew_at, client)
     };
@@ -251,8 +251,8 @@ fn a_client_with_too_many_topics_is_named() {
     let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
     let client = Client { id, permissions: Cow::Owned(Permissions { publish: topics, ..Permissions::default() }) };
     let clients = [MeshClient { secret: "mesh-sidecar".into(), client }];
-    let subject = Subject { clients: &clients, ..fixture.subject() };
-    let error = reuse_or_issue(&ExistingSecrets::default(), &fixture.keys, subject, fixture.now).err().unwrap();
+    let profile = MeshProfile { clients: &clients, ..fixture.profile() };
+    let error = reuse_or_issue(&ExistingSecrets::default(), &fixture.keys, profile, fixture.now).err().unwrap();
     assert!(error.to_string().contains("client/mesh.sidecar would have"), "{error}");
 }
 
@@ -267,8 +267,8 @@ fn tokens_allow_objects_and_values_only_once_all_daemons_know_them() {
         client: Client { id: fixture.id.clone(), permissions: Cow::Borrowed(permissions) },
     }];
     for token_version in [Some(1), Some(2), None] {
-        let subject = Subject { clients: &clients, token_version, ..fixture.subject() };
-        let issued = reuse_or_issue(&fixture.secrets(), &fixture.keys, subject, fixture.now).unwrap().credentials;
+        let profile = MeshProfile { clients: &clients, token_version, ..fixture.profile() };
+        let issued = reuse_or_issue(&fixture.secrets(), &fixture.keys, profile, fixture.now).unwrap().credentials;
         for token in [&issued.local_token, &issued.clients[0].token] {
             let claims = fixture.keys.tokens.verify(str::from_utf8(token).unwrap()).unwrap();
             assert_eq!([claims.objects.get, !claims.values.read.is_empty()], [token_version.is_none(); 2]);

@@ -8,8 +8,8 @@
 //! on a daemon's Unix socket.
 
 pub(crate) mod clients;
+mod profile;
 mod stored;
-mod subject;
 
 use std::time::SystemTime;
 
@@ -17,8 +17,8 @@ use k8s_openapi::api::core::v1::Secret;
 use overlay_core::grant::TOKEN_VERSION;
 use serde_json::Value;
 
+pub(crate) use self::profile::MeshProfile;
 use self::stored::{Certificate, bytes, reusable_certificate, text};
-pub(crate) use self::subject::MeshProfile;
 use super::tls_source::CertificateMode;
 use crate::build::{self, Credentials, TlsSecret};
 use crate::controllers::dereference::ExistingSecrets;

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
 
+use super::profile::MeshProfile;
 use super::stored::{Certificate, reusable_certificate, text};
-use super::subject::MeshProfile;
 use crate::build::{ClientCredentials, MeshClient, SOCKET_TOKEN};
 use crate::key_secrets::InstallationKeys;
 use crate::trust::{ClientToken, TrustError};

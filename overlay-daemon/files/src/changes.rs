@@ -80,13 +80,13 @@ impl Changes {
                     matches!(&event, Event::Change(Change::State(state)) if state.remembers_since().is_some());
                 Ok(event)
             }
-            Err(error) if !self.was_accepted && is_mistake(&error) => Err(error),
+            Err(error) if !self.was_accepted && is_permanent_rejection(&error) => Err(error),
             Err(error) => Ok(Event::Interrupted(error)),
         }
     }
 }
 
 /// Whether the request or its token is wrong, so that a retry won't help.
-pub(crate) fn is_mistake(error: &ValueError) -> bool {
+pub(crate) fn is_permanent_rejection(error: &ValueError) -> bool {
     matches!(error, ValueError::Rejected(rejection) if matches!(rejection.code, 400 | 401 | 403))
 }

@@ -91,18 +91,18 @@ pub fn folder_files(content: &[u8]) -> io::Result<BTreeMap<String, Bytes>> {
     Ok(files)
 }
 
-/// One write of a key. Setting the same content again gives another version.
+/// One write of a key. Setting the same files again changes `key_version`, but not their hash, `content`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Revision {
-    pub(crate) version: Version,
+    pub(crate) key_version: Version,
     pub(crate) content: ObjectName,
     /// Whether this is the new version of a rollout, which may be harmful even if the program accepts it.
     pub(crate) is_on_trial: bool,
 }
 
 impl Revision {
-    pub(crate) fn new(version: Version, content: ObjectName) -> Self {
-        Self { version, content, is_on_trial: false }
+    pub(crate) fn new(key_version: Version, content: ObjectName) -> Self {
+        Self { key_version, content, is_on_trial: false }
     }
 
     pub(crate) fn on_trial(self) -> Self {

@@ -22,8 +22,8 @@ pub(crate) const FORMAT: u32 = 1;
 const DEFAULT_APPLICATION: &str = "default";
 /// The longest follower name in a report's key. A host name always fits.
 const MAX_NAME_BYTES: usize = 63;
-/// The limit for a reason. It keeps a report within the daemon's 2 KiB, even with the longest key and every
-/// character escaped.
+/// The limit for a reason. It keeps a report within the daemon's 2 KiB, even with the longest key and every character
+/// escaped.
 const MAX_REASON_BYTES: usize = 400;
 /// The bytes kept from the start of a long reason. The remaining bytes come from the end, where programs sum up.
 const REASON_HEAD_BYTES: usize = 150;
@@ -37,19 +37,19 @@ pub(crate) struct Report {
     #[serde(flatten)]
     pub(crate) outcome: ApplyOutcome,
     #[serde(flatten)]
-    pub(crate) guidance: Guidance,
+    pub(crate) selection: SelectionReport,
     /// How strongly the program confirms an applied version. Followers of release 0.4 omit this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) answer: Option<Answer>,
+    #[serde(rename = "answer", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) confirmation: Option<ConfirmationKind>,
     /// When the follower first reported since the mesh last lost data, by the mesh's clock. None in that first report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since_ms: Option<u64>,
 }
 
-/// The part of a report that is meant for the operator: the follower's knowledge of targets and of the
-/// kubelet's volume.
+/// The part of a report that is meant for the operator: the follower's knowledge of targets and of the kubelet's
+/// volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Guidance {
+pub struct SelectionReport {
     /// None if the follower's token grants no targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub targets: Option<Targets>,
@@ -84,7 +84,7 @@ pub enum Targets {
 /// How the program has confirmed an applied version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answer {
+pub enum ConfirmationKind {
     /// The program has answered a POST with 2xx.
     Accepted,
     /// The signal was sent, or the reload command has succeeded. A program can't refuse a signal.
@@ -111,8 +111,8 @@ pub(crate) struct ApplyOutcome {
 /// Why a follower has not applied a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Problem {
-    /// The [`Version`] of the write. Files that are set again get another attempt, so an old refusal must
-    /// not count for them.
+    /// The [`Version`] of the write. Files that are set again get another attempt, so an old refusal must not count for
+    /// them.
     pub(crate) version: String,
     pub(crate) kind: ProblemKind,
     pub(crate) reason: String,
@@ -186,8 +186,8 @@ pub fn narrow_report_right(application: &str) -> String {
     format!("{REPORT_PREFIX}{application}//*")
 }
 
-/// Whether a report's author has moved on to a [`narrow_report_right`]. The report is then left over from
-/// its previous token.
+/// Whether a report's author has moved on to a [`narrow_report_right`]. The report is then left over from its previous
+/// token.
 pub(crate) fn is_superseded<T>(report_key: &str, reports: &BTreeMap<String, T>) -> bool {
     let Some(Author { application, name }) = Author::of_report_key(report_key) else { return false };
     let narrow_prefix = format!("{REPORT_PREFIX}{application}//{name}/");
@@ -261,7 +261,7 @@ mod tests {
             format: FORMAT,
             key: "\"".repeat(255),
             outcome,
-            guidance: Guidance {
+            selection: SelectionReport {
                 targets: Some(Targets::Awaited),
                 initial: name,
                 first: name,
@@ -269,7 +269,7 @@ mod tests {
                 stable: name,
                 failed: name,
             },
-            answer: Some(Answer::Accepted),
+            confirmation: Some(ConfirmationKind::Accepted),
             since_ms: Some(u64::MAX),
         };
         let encoded = serde_json::to_vec(&report).unwrap();

@@ -46,7 +46,7 @@ pub(crate) const SPREADING_TIME: Duration = Duration::from_secs(1);
 /// The limit of the backoff between downloads.
 pub(crate) const LONGEST_FETCH_PAUSE: Duration = Duration::from_secs(15);
 /// The limit of the backoff between notifications of the program.
-pub(crate) const LONGEST_TELL_PAUSE: Duration = Duration::from_secs(5);
+pub(crate) const LONGEST_NOTIFY_PAUSE: Duration = Duration::from_secs(5);
 /// A program may start with its follower, or only once it has files. For this long after either event, a failed
 /// notification is not a refusal.
 pub(crate) const STARTUP_GRACE: Duration = Duration::from_secs(10);

@@ -3,6 +3,9 @@
 //! The applier performs no I/O, so that a simulator can run it. It returns an [`Action`], such as "install version B".
 //! The store then describes the disk as [`Stored`]: "B is in place, the program has not accepted B yet, and there is a
 //! fallback". The *fallback* is the saved version that a rollback restores.
+//!
+//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
+//! [`Revision`] has both.
 
 use overlay_client::{ObjectName, Version};
 use serde::{Deserialize, Serialize};
@@ -15,7 +18,7 @@ pub(crate) enum Action {
     /// Download the version into the staging folder, and run the user's check.
     Fetch(Revision),
     /// Notify the program of the version that is in place.
-    Tell(ObjectName),
+    Notify(ObjectName),
     Disk(DiskAction),
 }
 
@@ -35,10 +38,10 @@ pub(crate) enum DiskAction {
 }
 
 impl Action {
-    /// Whether this action changes the program's files or notifies the program. Followers of one program
-    /// take turns for these actions.
+    /// Whether this action changes the program's files or notifies the program. Followers of one program take turns for
+    /// these actions.
     pub(super) fn needs_turn(self) -> bool {
-        matches!(self, Self::Tell(_) | Self::Disk(DiskAction::Install(_) | DiskAction::RollBack))
+        matches!(self, Self::Notify(_) | Self::Disk(DiskAction::Install(_) | DiskAction::RollBack))
     }
 }
 
@@ -63,20 +66,26 @@ pub(crate) struct Stored {
     pub(crate) in_place: Option<InPlace>,
     /// Whether the path is a single file that somebody else has changed. Only `--once` makes do with such a file.
     pub(crate) has_edited_file: bool,
-    /// The key version of the last write that a follower of this path has believed.
+    /// The key version of the last write that a follower of this path has set out to apply.
     pub(crate) newest: Option<Version>,
     pub(crate) selector_state: SelectorState,
 }
 
-/// The part of the `VersionSelector` that survives a restart. The five versions are reported to the operator, and
-/// [`crate::report::Guidance`] describes them.
+/// The part of the `VersionSelector` that survives a restart. The five hashes are reported to the operator.
+///
+/// A *target* is the operator's statement of which version a pod should have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SelectorState {
+    /// The version in the kubelet's volume at the pod's start.
     pub(crate) initial: Option<ObjectName>,
+    /// The pod's first version. None if that is `initial`.
     pub(crate) first: Option<ObjectName>,
+    /// The version that this pod keeps instead of the stable version.
     pub(crate) pinned: Option<ObjectName>,
+    /// The stable version, according to the last target.
     pub(crate) stable: Option<ObjectName>,
+    /// The version that was rolled back, according to the last target.
     pub(crate) failed: Option<ObjectName>,
     /// Whether the last target has named a different ConfigMap from the one that the kubelet mounts.
     pub(crate) is_superseded: bool,

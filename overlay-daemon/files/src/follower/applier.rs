@@ -4,13 +4,17 @@
 //! version. So actions come in *rounds*, and a round runs to its end before the next download begins:
 //!
 //! ```text
-//! Fetch ──▶ Install ──▶ Tell ──▶ Confirm ──▶ Tidy
+//! Fetch ──▶ Install ──▶ Notify ──▶ Confirm ──▶ Tidy
 //!           Inspect ──▶ │  ▲
 //!               refused ▼  │
 //!                     RollBack
 //! ```
 //!
 //! This file decides when a round begins. `round` has the steps within a round.
+//!
+//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
+//! [`Revision`] has both. The watch's value is *believed* once it can't be a stale value from a lagging daemon: see
+//! `freshness`. The believed revision is the *wanted* one.
 
 mod attempts;
 mod path_state;
@@ -22,7 +26,7 @@ use std::time::Duration;
 use overlay_client::{ObjectName, Version};
 
 use super::action::{Action, DiskAction, Stored};
-use super::freshness::{Currency, Known, Watched};
+use super::freshness::{FilesAge, WatchHealth, Watched};
 use crate::content::Revision;
 use crate::report::ApplyOutcome;
 use attempts::Attempts;
@@ -34,11 +38,13 @@ pub(crate) use reporting::Setback;
 /// Whether a run with `--once` can end, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Completion {
+    /// The run must continue.
     Working,
     /// The path has the key's version. Or the mesh has no usable value, and the path has the files of an earlier run.
     HasFiles,
     /// There are no files, and a current daemon has no value.
     NoValue,
+    /// The version with this hash was refused.
     Refused(ObjectName),
 }
 
@@ -48,9 +54,10 @@ pub(crate) enum Completion {
 /// is no action, wait for the watch or until [`Self::poll_timeout`].
 #[derive(Debug)]
 pub(crate) struct Applier {
+    /// The watch's latest value, which may not be believed yet.
     watched: Watched,
     /// The key version of the last write that was believed, perhaps by an earlier run. See `freshness`.
-    newest: Option<Version>,
+    newest_believed: Option<Version>,
     /// The revision that should be in place. None while the watch has no value that is believed.
     wanted: Option<Attempts>,
     files: PathState,
@@ -70,7 +77,7 @@ impl Applier {
         reporting.update(&files, stored.newest);
         Self {
             watched: Watched::default(),
-            newest: stored.newest,
+            newest_believed: stored.newest,
             wanted: None,
             files,
             next: None,
@@ -91,7 +98,7 @@ impl Applier {
         self.wanted = None;
         let Some(revision) = believed else { return };
         self.wanted = Some(Attempts::new(revision, now, self.seed));
-        self.newest = Some(revision.version);
+        self.newest_believed = Some(revision.key_version);
         // The path may already have these files. An inspection then records the new write without a download.
         self.files.inspect_at = now;
 
@@ -108,9 +115,9 @@ impl Applier {
             self.next
         } else if is_due(self.fetch_at()) {
             self.wanted_revision().map(Action::Fetch)
-        } else if is_due(self.tell_at()) || self.files.inspect_at <= now {
-            // A repeated notification begins with an inspection, so that the program is not asked to load
-            // damaged files.
+        } else if is_due(self.notify_at()) || self.files.inspect_at <= now {
+            // A repeated notification begins with an inspection, so that the program is not asked to load damaged
+            // files.
             Some(Action::Disk(DiskAction::Inspect(self.wanted_revision())))
         } else {
             None
@@ -120,13 +127,14 @@ impl Applier {
     /// When the next action is due, if the watch stays as it is.
     pub(crate) fn poll_timeout(&self) -> Duration {
         let believed_from = if self.wanted.is_none() { self.believed_from() } else { None };
-        [self.fetch_at(), self.tell_at(), believed_from].into_iter().flatten().fold(self.files.inspect_at, Ord::min)
+        let timers = [self.fetch_at(), self.notify_at(), believed_from];
+        timers.into_iter().flatten().fold(self.files.inspect_at, Ord::min)
     }
 
-    /// Reports that the program is slow to answer [`Action::Tell`]. Nothing is logged.
+    /// Reports that the program is slow to answer [`Action::Notify`]. Nothing is logged.
     pub(crate) fn handle_slow_answer(&mut self) {
-        if let Some(version) = self.files.version {
-            self.reporting.handle_slow_answer(version);
+        if let Some(key_version) = self.files.key_version {
+            self.reporting.handle_slow_answer(key_version);
         }
     }
 
@@ -153,26 +161,27 @@ impl Applier {
         self.reporting.outcome()
     }
 
-    /// Takes the latest setback that has not been logged yet.
+    /// Takes the latest failure that has not been logged yet.
     pub(crate) fn take_warning(&mut self) -> Option<Setback> {
         self.reporting.take_warning()
     }
 
     /// Whether the watch shows an older write than this path has already seen.
     pub(crate) fn is_ahead_of_watch(&self) -> bool {
-        self.watched.value.is_some_and(|value| Some(value.version) < self.newest)
+        self.watched.value.is_some_and(|value| Some(value.key_version) < self.newest_believed)
     }
 
+    /// Whether a run with `--once` can end now.
     pub(crate) fn completion(&self) -> Completion {
         if self.next.is_some() {
             return Completion::Working;
         }
-        let Some(Revision { version, content, .. }) = self.wanted_revision() else {
+        let Some(Revision { key_version, content, .. }) = self.wanted_revision() else {
             return self.completion_without_value();
         };
         match &self.outcome().problem {
-            Some(problem) if problem.refuses(version) => Completion::Refused(content),
-            _ if self.files.applied_version() == Some(version) => Completion::HasFiles,
+            Some(problem) if problem.refuses(key_version) => Completion::Refused(content),
+            _ if self.files.applied_key_version() == Some(key_version) => Completion::HasFiles,
             _ => Completion::Working,
         }
     }
@@ -180,13 +189,13 @@ impl Applier {
     fn completion_without_value(&self) -> Completion {
         let will_believe_value = self.believed_from().is_some();
         // Only the first attempt is due at time zero.
-        let awaits_first_notification = self.tell_at() == Some(Duration::ZERO);
-        match self.watched.currency {
-            Currency::Awaited => Completion::Working,
+        let awaits_first_notification = self.notify_at() == Some(Duration::ZERO);
+        match self.watched.health {
+            WatchHealth::Awaited => Completion::Working,
             _ if will_believe_value || awaits_first_notification => Completion::Working,
             _ if self.has_files() || self.files.has_edited_file => Completion::HasFiles,
-            Currency::CurrentSince(_) => Completion::NoValue,
-            Currency::Doubtful => Completion::Working,
+            WatchHealth::CurrentSince(_) => Completion::NoValue,
+            WatchHealth::Doubtful => Completion::Working,
         }
     }
 
@@ -197,19 +206,19 @@ impl Applier {
     /// The time from which the watch's value is believed. None if there is no value, or it may be stale.
     fn believed_from(&self) -> Option<Duration> {
         let value = self.watched.value?;
-        let known = match self.newest {
-            Some(version) => Known::Version(version),
-            None if !self.has_files() || self.files.has(value.content) => Known::Nothing,
-            None => Known::UndatedFiles,
+        let files_age = match self.newest_believed {
+            Some(key_version) => FilesAge::Version(key_version),
+            None if !self.has_files() || self.files.has(value.content) => FilesAge::Irrelevant,
+            None => FilesAge::UndatedFiles,
         };
-        self.watched.believed_from(known)
+        self.watched.believed_from(files_age)
     }
 
     /// When the next download is due.
     fn fetch_at(&self) -> Option<Duration> {
         let wanted = self.wanted.as_ref().filter(|wanted| !self.files.has(wanted.revision.content))?;
         let due = wanted.fetch.due()?;
-        if wanted.refusals == 0 || !self.files.awaits_answer() {
+        if wanted.refusals == 0 || !self.files.awaits_acceptance() {
             return Some(due);
         }
         // After a rollback, a retry waits until the program accepts the restored files. If the program has never run
@@ -219,10 +228,10 @@ impl Applier {
     }
 
     /// When the next notification is due.
-    fn tell_at(&self) -> Option<Duration> {
+    fn notify_at(&self) -> Option<Duration> {
         // The files of an earlier run may have ended that run. So the watch first gets a chance to replace them.
-        let has_heard_watch = self.watched.currency != Currency::Awaited;
-        if self.files.awaits_answer() && has_heard_watch { self.files.tell.due() } else { None }
+        let has_heard_watch = self.watched.health != WatchHealth::Awaited;
+        if self.files.awaits_acceptance() && has_heard_watch { self.files.notification.due() } else { None }
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) struct ShellCommand<'a> {
     pub(super) label: &'static str,
     pub(super) script: &'a str,
     pub(super) environment: Vec<(&'static str, OsString)>,
-    pub(super) limit: Duration,
+    pub(super) time_limit: Duration,
 }
 
 /// A shell that is killed with all its children if it is dropped before it has ended.
@@ -48,18 +48,18 @@ impl ShellCommand<'_> {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let label = self.label;
         let mut output = Vec::new();
-        let status = match timeout(self.limit, self.run_to_end(&mut output)).await {
+        let status = match timeout(self.time_limit, self.run_to_end(&mut output)).await {
             Ok(Ok(status)) if status.success() => return Ok(()),
             Ok(Ok(status)) => status,
             Ok(Err(error)) => return Err(Failure::Refused(format!("{label} cannot be run by /bin/sh: {error}"))),
-            Err(_) => return Err(Failure::Refused(format!("{label} did not end within {:?}", self.limit))),
+            Err(_) => return Err(Failure::Refused(format!("{label} did not end within {:?}", self.time_limit))),
         };
         let output = String::from_utf8_lossy(&output);
         let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-        let words = if lines.is_empty() { status.to_string() } else { lines.join("; ") };
+        let detail = if lines.is_empty() { status.to_string() } else { lines.join("; ") };
         Err(match status.code() {
-            Some(TRY_AGAIN) => Failure::NotReady(format!("{label} asks for another attempt: {words}")),
-            _ => Failure::Refused(format!("{label} failed: {words}")),
+            Some(TRY_AGAIN) => Failure::NotReady(format!("{label} asks for another attempt: {detail}")),
+            _ => Failure::Refused(format!("{label} failed: {detail}")),
         })
     }
 
@@ -100,9 +100,9 @@ fn keep_end(output: &mut Vec<u8>, more: &[u8]) {
 mod tests {
     use super::*;
 
-    async fn run(script: &str, limit: Duration) -> Result<(), Failure> {
+    async fn run(script: &str, time_limit: Duration) -> Result<(), Failure> {
         let environment = vec![("OVERLAY_KEY", "$(exit 9)".into())];
-        ShellCommand { label: "the check", script, environment, limit }.run().await
+        ShellCommand { label: "the check", script, environment, time_limit }.run().await
     }
 
     #[tokio::test]

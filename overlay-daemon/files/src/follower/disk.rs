@@ -1,7 +1,7 @@
 //! The file operations of a follower. They set modes explicitly, so the umask has no effect.
 //!
 //! A follower must survive a crash or a full volume between any two operations. To test that, each change of the disk
-//! first calls [`step`], where the simulator injects these faults. Outside tests, `step` does nothing.
+//! first calls [`fault_point`], where the simulator injects these faults. Outside tests, `fault_point` does nothing.
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
@@ -17,7 +17,7 @@ use crate::content::Mode;
 #[cfg(test)]
 pub(crate) mod faults;
 #[cfg(test)]
-use faults::step;
+use faults::fault_point;
 
 /// The setgid bit. New files in a folder with this bit get the folder's group.
 pub(super) const SET_GROUP_ID: u32 = 0o2000;
@@ -30,13 +30,13 @@ enum Space {
 }
 
 #[cfg(not(test))]
-fn step(_: Space) -> io::Result<()> {
+fn fault_point(_: Space) -> io::Result<()> {
     Ok(())
 }
 
 /// Creates a file that does not exist yet, for this user alone. It never follows a link.
 pub(super) fn create_private_file(path: &Path) -> io::Result<File> {
-    step(Space::Needed)?;
+    fault_point(Space::Needed)?;
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
@@ -49,28 +49,28 @@ pub(crate) fn create_file(path: &Path, mode: Mode) -> io::Result<File> {
 
 /// Overwrites the start of a file in place.
 pub(super) fn overwrite(file: &File, bytes: &[u8]) -> io::Result<()> {
-    step(Space::NotNeeded)?;
+    fault_point(Space::NotNeeded)?;
     file.write_all_at(bytes, 0)
 }
 
 pub(super) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
-    step(Space::NotNeeded)?;
+    fault_point(Space::NotNeeded)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 pub(super) fn symlink(target: &Path, link: &Path) -> io::Result<()> {
-    step(Space::Needed)?;
+    fault_point(Space::Needed)?;
     std::os::unix::fs::symlink(target, link)
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    step(Space::NotNeeded)?;
+    fault_point(Space::NotNeeded)?;
     fs::rename(from, to)
 }
 
 /// Creates a folder, and keeps the setgid bit that the folder inherits from its parent.
 fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
-    step(Space::Needed)?;
+    fault_point(Space::Needed)?;
     DirBuilder::new().mode(mode).create(path)?;
     set_mode(path, mode | fs::metadata(path)?.mode() & SET_GROUP_ID)
 }
@@ -148,14 +148,14 @@ pub(super) fn move_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file, a link or a folder, if it exists. If permissions protect part of a folder, the rest is
-/// still removed.
+/// Removes a file, a link or a folder, if it exists. If permissions protect part of a folder, the rest is still
+/// removed.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
     };
-    step(Space::NotNeeded)?;
+    fault_point(Space::NotNeeded)?;
     if !metadata.is_dir() {
         return fs::remove_file(path);
     }
@@ -220,6 +220,7 @@ impl Drop for Lock {
     }
 }
 
+/// Locks `file` without waiting. Fails only if another follower has the lock.
 pub(super) fn lock(file: File) -> io::Result<Lock> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => {

@@ -22,14 +22,14 @@ pub(super) struct Content {
     /// The unread rest of the last piece.
     piece: Bytes,
     /// The number of bytes that have yet to come through the channel.
-    missing: u64,
+    remaining_bytes: u64,
 }
 
 impl Read for Content {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() && self.missing > 0 {
+        while self.piece.is_empty() && self.remaining_bytes > 0 {
             self.piece = self.pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?;
-            self.missing = self.missing.saturating_sub(self.piece.len() as u64);
+            self.remaining_bytes = self.remaining_bytes.saturating_sub(self.piece.len() as u64);
         }
         let count = buffer.len().min(self.piece.len());
         self.piece.copy_to_slice(&mut buffer[..count]);
@@ -44,14 +44,14 @@ pub(super) async fn download(
     write: impl FnOnce(Content) -> Result<u64, Failure> + Send + 'static,
 ) -> Result<u64, Failure> {
     let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
-    let content = Content { pieces, piece: Bytes::new(), missing: value.size() };
+    let content = Content { pieces, piece: Bytes::new(), remaining_bytes: value.size() };
     let (received, written) = tokio::join!(receive(values, value, sender), blocking(move || write(content)));
     // A failed download also fails the writer, so the download's error is the cause.
-    received.map_err(explain)?;
+    received.map_err(download_failure)?;
     written
 }
 
-fn explain(error: ValueError) -> Failure {
+fn download_failure(error: ValueError) -> Failure {
     let cause = match error {
         // Permission to read a key covers only the object that the key has at the daemon which serves the download.
         ValueError::Rejected(rejection) if rejection.code == 403 => {

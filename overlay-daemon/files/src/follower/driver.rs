@@ -1,8 +1,17 @@
-//! The main loop of a [`Group`] of followers, which connects the decisions to I/O and the real clock.
+//! The *driver* is the main loop of a [`Group`]: followers that switch their files together, usually just one.
 //!
-//! Each pass gives the trackers' latest values to the group, asks the group for a task, runs that task through a
-//! member's [`Executor`], and hands the result back. Only one task runs at a time. Without a task, the loop sleeps
-//! until a tracker has news or a timer expires.
+//! The group only decides, and the driver adds I/O and the real clock. Each follower, or *member*, has these parts:
+//!
+//! | Part | Does |
+//! | --- | --- |
+//! | tracker | watches the mesh and the kubelet beside this loop, and publishes [`Tracked`] |
+//! | [`VersionSelector`] | chooses the version that the member should have |
+//! | [`Applier`] | proposes the next action towards that version |
+//! | [`Executor`] | performs the action |
+//! | [`Journal`] | passes the outcome to the log and to the reporter |
+//!
+//! Each pass gives the chosen versions to the group, runs one task of the group, and hands the result back. Without a
+//! task, the loop sleeps until a tracker has news or a timer expires.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -53,13 +62,14 @@ struct Member<'a> {
     executor: Executor<'a>,
     journal: Journal<'a>,
     tracked: watch::Receiver<Tracked>,
-    /// The copy of `tracked` from which the applier has decided. An action uses this copy, even if the key
-    /// has changed since.
-    shown: Tracked,
+    /// The copy of `tracked` from which the applier has decided. An action uses this copy, even if the key has changed
+    /// since.
+    snapshot: Tracked,
 }
 
 /// Runs one group. Call [`Self::add`] at least once, and then [`Self::run`].
 pub(super) struct Driver<'a> {
+    /// A lock that the groups of one program share. Its holder has the *turn* to change files and to notify.
     turns: &'a Turns,
     until: Until,
     began: Instant,
@@ -68,21 +78,21 @@ pub(super) struct Driver<'a> {
     members: Vec<Member<'a>>,
     /// The drivers of a process notify each other here when a program has accepted a version. A refused version may
     /// have needed those files, and is retried.
-    changes: watch::Sender<()>,
-    changes_of_others: watch::Receiver<()>,
+    acceptances: watch::Sender<()>,
+    acceptances_of_others: watch::Receiver<()>,
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn new(turns: &'a Turns, changes: watch::Sender<()>, until: Until) -> Self {
-        let changes_of_others = changes.subscribe();
+    pub(super) fn new(turns: &'a Turns, acceptances: watch::Sender<()>, until: Until) -> Self {
+        let acceptances_of_others = acceptances.subscribe();
         Self {
             turns,
             until,
             began: Instant::now(),
             group: Group::default(),
             members: Vec::new(),
-            changes,
-            changes_of_others,
+            acceptances,
+            acceptances_of_others,
         }
     }
 
@@ -109,13 +119,13 @@ impl<'a> Driver<'a> {
 
         let config_map = options.own_volume.as_ref().map(|own| own.config_map.clone());
         let template = options.latest_volumes().and_then(|latest| latest.template);
-        let shown = Tracked::new(VersionSelector::new(config_map, template, executor.stored()));
-        let channels = Channels { tracked: watch::Sender::new(shown.clone()), outcomes: journal.subscribe() };
-        self.members.push(Member { options, executor, journal, tracked: channels.tracked.subscribe(), shown });
+        let snapshot = Tracked::new(VersionSelector::new(config_map, template, executor.stored()));
+        let channels = Channels { tracked: watch::Sender::new(snapshot.clone()), outcomes: journal.subscribe() };
+        self.members.push(Member { options, executor, journal, tracked: channels.tracked.subscribe(), snapshot });
         Ok(channels)
     }
 
-    /// The zero of the appliers' and the selectors' clock.
+    /// When the follower started. Appliers and selectors take times as durations since then.
     pub(super) fn began(&self) -> Instant {
         self.began
     }
@@ -123,10 +133,12 @@ impl<'a> Driver<'a> {
     pub(super) async fn run(&mut self) -> Result<(), FollowError> {
         let mut turn = None;
         loop {
-            let now = self.show_watches().await;
+            self.take_snapshots().await;
+            let now = self.began.elapsed();
+            self.offer_versions(now);
 
-            // Hold the turn from an installation until the program has answered, so that the answer is
-            // about this group's files.
+            // Hold the turn from an installation until the program has answered, so that the answer is about this
+            // group's files.
             if !self.group.needs_turn(now) {
                 turn = None;
             } else if turn.is_none() {
@@ -138,21 +150,21 @@ impl<'a> Driver<'a> {
             // Don't report in the middle of a reload, so that a quick change causes only one report.
             let is_reloading = matches!(
                 task,
-                Some(Task::Tell(_) | Task::Act(_, Action::Disk(DiskAction::Confirm | DiskAction::RollBack)))
+                Some(Task::Notify(_) | Task::Act(_, Action::Disk(DiskAction::Confirm | DiskAction::RollBack)))
             );
             if !is_reloading {
-                self.publish();
+                self.publish_outcomes();
             }
 
             match &task {
                 Some(Task::Act(index, action)) => self.act(*index, *action).await?,
-                Some(Task::Tell(waiting)) => self.tell(waiting).await,
+                Some(Task::Notify(waiting)) => self.notify(waiting).await,
                 // No member waits for the answer. A program that is down reads all its files when it starts.
-                Some(Task::RepeatSignal) => self.tell(&[]).await,
+                Some(Task::RepeatSignal) => self.notify(&[]).await,
                 None => {}
             }
             if let Some(ended) = self.final_result() {
-                self.publish();
+                self.publish_outcomes();
                 return ended;
             }
             if task.is_none() {
@@ -161,35 +173,38 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Shows each applier the version that its selector wants, and returns the time.
-    async fn show_watches(&mut self) -> Duration {
+    /// Copies each tracker's latest state, and saves the part that must survive a restart.
+    async fn take_snapshots(&mut self) {
         for member in &mut self.members {
-            member.shown = member.tracked.borrow_and_update().clone();
-            member.executor.remember(member.shown.selector.state()).await;
+            member.snapshot = member.tracked.borrow_and_update().clone();
+            member.executor.save_selector_state(member.snapshot.selector.state()).await;
         }
-        let now = self.began.elapsed();
-        let group_time = VersionSelector::time_of_group(self.members.iter().map(|member| &member.shown.selector), now);
+    }
+
+    /// Gives each applier the version that its selector chooses, and logs the applier's warnings.
+    fn offer_versions(&mut self, now: Duration) {
+        let group_time =
+            VersionSelector::time_of_group(self.members.iter().map(|member| &member.snapshot.selector), now);
         for (index, member) in self.members.iter_mut().enumerate() {
-            self.group.handle_watch(index, member.shown.selector.choose(group_time), now);
-            member.journal.warn(self.group.applier(index));
+            self.group.handle_watch(index, member.snapshot.selector.choose(group_time), now);
+            member.journal.log_warnings(self.group.applier(index));
         }
-        now
     }
 
     /// Sleeps until a tracker has news, another driver has applied a version, or a timer expires.
     async fn await_event(&mut self, now: Duration) {
-        let lapses = self.members.iter().filter_map(|member| member.shown.selector.poll_timeout(now));
-        let wakes_at = lapses.chain(self.group.poll_timeout()).min();
+        let selector_timeouts = self.members.iter().filter_map(|member| member.snapshot.selector.poll_timeout(now));
+        let wakes_at = selector_timeouts.chain(self.group.poll_timeout()).min();
         let watches = self.members.iter_mut().map(|member| Box::pin(member.tracked.changed()));
         let any_watch = select_all(watches);
         tokio::select! {
             (Ok(()), ..) = any_watch => {}
-            Ok(()) = self.changes_of_others.changed() => self.group.retry_refused(),
+            Ok(()) = self.acceptances_of_others.changed() => self.group.retry_refused(),
             () = wait_until(wakes_at.map(|time| self.began + time)) => {}
         }
     }
 
-    fn publish(&mut self) {
+    fn publish_outcomes(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
             member.journal.publish(&self.group.outcome(index));
         }
@@ -209,21 +224,21 @@ impl<'a> Driver<'a> {
 
     /// Carries out one member's action, and gives the result to the group.
     async fn act(&mut self, index: usize, action: Action) -> Result<(), FollowError> {
-        let Member { executor, shown, .. } = &mut self.members[index];
+        let Member { executor, snapshot, .. } = &mut self.members[index];
         let value = match action {
-            Action::Fetch(revision) | Action::Disk(DiskAction::Inspect(Some(revision))) => shown.value(revision),
+            Action::Fetch(revision) | Action::Disk(DiskAction::Inspect(Some(revision))) => snapshot.value(revision),
             _ => None,
         };
         let result = match (action, value) {
-            (Action::Fetch(revision), _) if shown.selector.is_mounted(revision.content) => {
+            (Action::Fetch(revision), _) if snapshot.selector.is_mounted(revision.content) => {
                 executor.copy_from_kubelet(revision.content).await
             }
             (Action::Fetch(_), Some(value)) => {
-                executor.choose_kind(value).await?;
+                executor.open_for_first_value(value).await?;
                 executor.fetch(value).await
             }
             (Action::Fetch(_), None) => Err(Failure::NotReady("the key has no value".to_owned())),
-            (Action::Tell(content), _) => executor.tell(content).await,
+            (Action::Notify(content), _) => executor.notify(content).await,
             (Action::Disk(action), _) => executor.carry_out(action, value).await,
         };
         self.handle_done(index, action, result);
@@ -232,22 +247,22 @@ impl<'a> Driver<'a> {
 
     /// Notifies the program once, and gives its answer to all `waiting` members. The members have the same [`Reload`],
     /// so the first member's executor acts for all.
-    async fn tell(&mut self, waiting: &[(usize, Action)]) {
+    async fn notify(&mut self, waiting: &[(usize, Action)]) {
         let content = self.content_in_place();
         // Split the borrow: the journals are needed while the executor waits for the answer.
         let (executors, mut journals): (Vec<_>, Vec<_>) =
             self.members.iter_mut().map(|member| (&mut member.executor, &mut member.journal)).unzip();
         let Some(executor) = executors.into_iter().next() else { return };
         let answer = {
-            let mut telling = pin!(executor.tell(content));
-            if let Ok(answer) = timeout(SLOW_ANSWER, &mut telling).await {
+            let mut notification = pin!(executor.notify(content));
+            if let Ok(answer) = timeout(SLOW_ANSWER, &mut notification).await {
                 answer
             } else {
                 for &(index, _) in waiting {
                     self.group.applier(index).handle_slow_answer();
                     journals[index].publish(&self.group.outcome(index));
                 }
-                telling.await
+                notification.await
             }
         };
         for &(index, action) in waiting {
@@ -270,8 +285,8 @@ impl<'a> Driver<'a> {
         let newly_accepted = self.group.handle_done(index, action, result, in_place, self.began.elapsed());
         if newly_accepted.is_some() {
             // Wake the other drivers, but not this one.
-            self.changes.send_replace(());
-            self.changes_of_others.mark_unchanged();
+            self.acceptances.send_replace(());
+            self.acceptances_of_others.mark_unchanged();
         }
     }
 }

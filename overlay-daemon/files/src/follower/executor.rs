@@ -4,7 +4,10 @@
 //! | --- | --- | --- |
 //! | `Fetch` | `fetch`, `copy_from_kubelet` | fills the staging folder, and runs the user's check |
 //! | `Disk` | `carry_out` | calls the [`Store`] on a blocking thread |
-//! | `Tell` | `tell` | notifies the program by a POST, a signal or a command |
+//! | `Notify` | `notify` | notifies the program by a POST, a signal or a command |
+//!
+//! The *store* owns the files of the followed path. The *staging folder* holds the next version where the program does
+//! not read it. `content` is the hash of a version.
 
 use std::ffi::OsString;
 use std::io;
@@ -27,13 +30,17 @@ use crate::log::Log;
 
 /// The most that an archive adds to each file: its header, its long name, and padding.
 const ARCHIVE_BYTES_PER_FILE: u64 = 4_096;
+/// An allowance, counted in files, for the parts of an archive that belong to no file, such as its end.
+const SPARE_ARCHIVE_ENTRIES: u64 = 4;
 
 /// Owns the store of one path, and the means to notify its program.
 pub(super) struct Executor<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
+    /// How the follower learns whether the program accepts a version.
     listener: Listener,
     log: &'a Log,
+    /// Shared by the followers of one program. It records when their `--exec` last ran.
     turns: &'a Turns,
     /// None until it is known whether the path is a file or a folder.
     kind: Option<PathKind>,
@@ -58,8 +65,8 @@ impl<'a> Executor<'a> {
         Ok(executor)
     }
 
-    /// If the path does not exist yet, the first value decides whether it becomes a file or a folder.
-    pub(super) async fn choose_kind(&mut self, value: &Value) -> Result<(), FollowError> {
+    /// Opens the store of a path that did not exist. The first value decides whether the path is a file or a folder.
+    pub(super) async fn open_for_first_value(&mut self, value: &Value) -> Result<(), FollowError> {
         if self.kind.is_some() {
             return Ok(());
         }
@@ -70,11 +77,11 @@ impl<'a> Executor<'a> {
     /// Opens the store. An open store is reopened if somebody has removed its folders.
     async fn open_store(&mut self) -> io::Result<()> {
         let Some(kind) = self.kind else { return Ok(()) };
-        let present = self.store.take();
+        let open_store = self.store.take();
         let options = self.options.clone();
         let listener = self.listener;
         let log = self.log.clone();
-        let open = move || match present.filter(Store::is_attached) {
+        let open = move || match open_store.filter(Store::is_attached) {
             Some(store) => Ok(store),
             None => Store::open(options, kind, listener, log),
         };
@@ -82,14 +89,15 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// The state of the path. Empty while there is no store.
     pub(super) fn stored(&self) -> Stored {
         self.store.as_ref().map(Store::stored).unwrap_or_default()
     }
 
     /// Saves the selector's state if it has changed. After a failure, the next call tries again.
-    pub(super) async fn remember(&mut self, selector_state: SelectorState) {
+    pub(super) async fn save_selector_state(&mut self, selector_state: SelectorState) {
         if self.stored().selector_state != selector_state {
-            let _ = self.lend_store(move |store| store.remember(selector_state)).await;
+            let _ = self.lend_store(move |store| store.save_selector_state(selector_state)).await;
         }
     }
 
@@ -107,7 +115,7 @@ impl<'a> Executor<'a> {
     /// Runs an action on the store. For an inspection, `value` is the mesh's value of the wanted revision.
     pub(super) async fn carry_out(&mut self, action: DiskAction, value: Option<&Value>) -> Result<(), Failure> {
         let is_new_write = match action {
-            DiskAction::Inspect(Some(wanted)) => self.stored().newest != Some(wanted.version),
+            DiskAction::Inspect(Some(wanted)) => self.stored().newest != Some(wanted.key_version),
             _ => false,
         };
         // Another follower's `--exec` may have edited our files. Adopt those edits before they count as damage.
@@ -129,7 +137,7 @@ impl<'a> Executor<'a> {
     /// Downloads a value into the staging folder, and runs the user's check.
     pub(super) async fn fetch(&mut self, value: &Value) -> Result<(), Failure> {
         let form = Form::of(value).map_err(Failure::Refused)?;
-        self.admit(value, form)?;
+        self.require_fit(value, form)?;
         self.open_store().await?;
         let staging = match self.stage(value, form).await {
             // The new version matters more than the previous one, which is only kept for slow readers.
@@ -160,7 +168,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Refuses a value before its download if it is too large, or if it is a folder and the path is a file.
-    fn admit(&self, value: &Value, form: Form) -> Result<(), Failure> {
+    fn require_fit(&self, value: &Value, form: Form) -> Result<(), Failure> {
         let limits = self.options.limits;
         let overhead = match form {
             Form::File(_) => 0,
@@ -168,7 +176,7 @@ impl<'a> Executor<'a> {
                 let path = self.options.path.display();
                 return Err(Failure::Refused(format!("it is a folder, and {path} is a file: follow into a folder")));
             }
-            Form::Folder => limits.files.saturating_add(4).saturating_mul(ARCHIVE_BYTES_PER_FILE),
+            Form::Folder => limits.files.saturating_add(SPARE_ARCHIVE_ENTRIES).saturating_mul(ARCHIVE_BYTES_PER_FILE),
         };
         if value.size() > limits.bytes.saturating_add(overhead) { Err(too_large(limits)) } else { Ok(()) }
     }
@@ -215,9 +223,10 @@ impl<'a> Executor<'a> {
             ("OVERLAY_PATH", self.options.path.clone().into()),
             ("OVERLAY_CONTENT", content.to_string().into()),
         ];
-        ShellCommand { label, script, environment, limit: self.options.reload_timeout }
+        ShellCommand { label, script, environment, time_limit: self.options.reload_timeout }
     }
 
+    /// Runs the user's `--check` on the staged version.
     async fn check(&self, staging: &Path, content: ObjectName) -> Result<(), Failure> {
         let Some(script) = &self.options.check else { return Ok(()) };
         let checked = if self.is_file() { self.file_path(staging)? } else { staging.to_owned() };
@@ -235,11 +244,11 @@ impl<'a> Executor<'a> {
     }
 
     /// Notifies the program of the version that is in place.
-    pub(super) async fn tell(&mut self, content: ObjectName) -> Result<(), Failure> {
+    pub(super) async fn notify(&mut self, content: ObjectName) -> Result<(), Failure> {
         match &self.options.reload {
             None => Ok(()),
             Some(Reload::Notify(url)) => url.post(self.options.reload_timeout).await,
-            Some(Reload::Signal(signal)) => self.signaller.tell(signal, content).await,
+            Some(Reload::Signal(signal)) => self.signaller.notify(signal, content).await,
             Some(Reload::Exec(script)) => {
                 let answer = self.turns.run(self.command("the command", script, content).run()).await;
                 // The command may edit the files. Undoing its edits would only cause another reload.

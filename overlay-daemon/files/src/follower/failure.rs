@@ -24,13 +24,13 @@ pub enum FollowError {
 /// Why a version was not applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The version is bad. The applier normally makes no further attempt until the key is set again.
+    /// The version is bad. The follower normally makes no further attempt until the key is set again.
     #[error("{0}")]
     Refused(String),
-    /// The mesh or the program is not ready. The applier retries.
+    /// The mesh or the program is not ready. The follower retries.
     #[error("{0}")]
     NotReady(String),
-    /// Writing to the volume has failed. The applier retries, but the user probably has to help.
+    /// Writing to the volume has failed. The follower retries, but the user probably has to help.
     #[error("cannot write the files: {0}{advice}", advice = if is_lack_of_space(.0) { MAKE_ROOM } else { "" })]
     Volume(#[from] io::Error),
 }

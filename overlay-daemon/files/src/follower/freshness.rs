@@ -5,6 +5,9 @@
 //!
 //! So the follower saves the newest key version that it has believed. It believes an older write only after the watch
 //! has been current for [`LOST_AFTER`], which means that the mesh has lost the newer write.
+//!
+//! A *key version* ([`Version`]) identifies and orders the writes of a key. Points in time are durations since the
+//! follower started.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use crate::timing::LOST_AFTER;
 
 /// Whether a watch is *current*: its daemon has no reason to think that it misses a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Currency {
+pub(crate) enum WatchHealth {
     /// The watch has not sent its first state yet.
     #[default]
     Awaited,
@@ -30,34 +33,34 @@ pub(crate) enum Currency {
 pub(crate) struct Watched {
     /// None while the key is absent or unknown.
     pub(crate) value: Option<Revision>,
-    pub(crate) currency: Currency,
-    /// Whether a target or the kubelet's volume calls for these files. The age of the write then does not matter.
+    pub(crate) health: WatchHealth,
+    /// Whether the operator or the kubelet's volume calls for these files. The age of the write then does not matter.
     pub(crate) is_vouched: bool,
 }
 
 /// The follower's knowledge of its files' age, against which a value is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Known {
-    /// There is no record, and nothing to lose: the path has no files, or has the value's files.
-    Nothing,
-    /// The path has different files, and no record of their key version.
+pub(super) enum FilesAge {
+    /// No key version is saved, and there is nothing to lose: the path has no files, or has the value's files.
+    Irrelevant,
+    /// The path has different files, and their key version was not saved.
     UndatedFiles,
     /// The newest key version that the follower has believed.
     Version(Version),
 }
 
 impl Watched {
-    /// The time from which the value is believed, if the watch stays as it is. Zero means at once, and None
-    /// means never.
-    pub(super) fn believed_from(self, known: Known) -> Option<Duration> {
+    /// The time from which the value is believed, if the watch stays as it is. Zero means at once, and None means
+    /// never.
+    pub(super) fn believed_from(self, files_age: FilesAge) -> Option<Duration> {
         let value = self.value?;
-        match (known, self.currency) {
+        match (files_age, self.health) {
             _ if self.is_vouched => Some(Duration::ZERO),
-            (Known::Nothing, _) => Some(Duration::ZERO),
-            (Known::Version(newest), _) if value.version >= newest => Some(Duration::ZERO),
-            (Known::Version(_), Currency::CurrentSince(since)) => Some(since + LOST_AFTER),
-            (Known::UndatedFiles, Currency::CurrentSince(since)) => Some(since),
-            (_, Currency::Awaited | Currency::Doubtful) => None,
+            (FilesAge::Irrelevant, _) => Some(Duration::ZERO),
+            (FilesAge::Version(newest), _) if value.key_version >= newest => Some(Duration::ZERO),
+            (FilesAge::Version(_), WatchHealth::CurrentSince(since)) => Some(since + LOST_AFTER),
+            (FilesAge::UndatedFiles, WatchHealth::CurrentSince(since)) => Some(since),
+            (_, WatchHealth::Awaited | WatchHealth::Doubtful) => None,
         }
     }
 }

@@ -6,6 +6,8 @@
 //!
 //! Most groups have a single member, and never wait. Each member has an [`Applier`], which proposes its next action,
 //! and [`LateInputs`], which schedules the retries of a refused version.
+//!
+//! Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -22,10 +24,10 @@ use crate::timing::GATHERING_TIME;
 /// What a group does next. Members are named by their index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
-    /// Carry out an action of one member. It is never [`Action::Tell`].
+    /// Carry out an action of one member. It is never [`Action::Notify`].
     Act(usize, Action),
     /// Notify the program once. The answer is the result of each listed member's action.
-    Tell(Vec<(usize, Action)>),
+    Notify(Vec<(usize, Action)>),
     /// Notify the program again of files that it already has.
     RepeatSignal,
 }
@@ -42,7 +44,8 @@ impl Member {
     }
 }
 
-/// Use it like an [`Applier`]: show each member its watch, carry out [`Group::poll_task`], and report the result.
+/// Use it like an [`Applier`]: give each member its selected value, carry out [`Group::poll_task`], and report the
+/// result.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     members: Vec<Member>,
@@ -71,8 +74,8 @@ impl Group {
         }
     }
 
-    /// Retries the refused versions. Call it when other files of the pod change, since a version may have
-    /// needed those files.
+    /// Retries the refused versions. Call it when other files of the pod change, since a version may have needed those
+    /// files.
     pub(crate) fn retry_refused(&mut self) {
         for member in self.members.iter_mut().filter(|member| member.late_inputs.policy != RetryPolicy::Never) {
             member.applier.retry_refused();
@@ -92,20 +95,20 @@ impl Group {
         // Sort the members' actions by phase. Any other action needs no coordination, and runs at once.
         let mut fetch = None;
         let mut installs = Vec::new();
-        let mut tells = Vec::new();
+        let mut notifications = Vec::new();
         for (index, member) in self.members.iter().enumerate() {
             match member.applier.poll_action(now) {
                 None => {}
                 Some(action @ Action::Fetch(_)) => fetch = Some(Task::Act(index, action)),
                 Some(action @ Action::Disk(DiskAction::Install(_))) => installs.push((index, action)),
-                Some(action @ Action::Tell(_)) => tells.push((index, action)),
+                Some(action @ Action::Notify(_)) => notifications.push((index, action)),
                 Some(action) => return Some(Task::Act(index, action)),
             }
         }
 
-        // A pending notification goes before the next download, so that a new version finds out which
-        // versions were refused.
-        if fetch.is_some() && tells.is_empty() {
+        // A pending notification goes before the next download. A successful download retries the refused versions (see
+        // `handle_done`), so the refusals must be known by then.
+        if fetch.is_some() && notifications.is_empty() {
             return fetch;
         }
 
@@ -120,14 +123,15 @@ impl Group {
             return (installs_at <= now).then_some(Task::Act(index, install));
         }
         self.installs_at = None;
-        if tells.is_empty() { self.take_repeated_signal(now) } else { Some(Task::Tell(tells)) }
+        if notifications.is_empty() { self.take_repeated_signal(now) } else { Some(Task::Notify(notifications)) }
     }
 
     /// Clears the signal timers that have expired. One signal serves all members.
     fn take_repeated_signal(&mut self, now: Duration) -> Option<Task> {
         let mut task = None;
         for member in &mut self.members {
-            if member.late_inputs.signal_at.take_if(|time| *time <= now).is_some() {
+            if member.late_inputs.signal_at.is_some_and(|time| time <= now) {
+                member.late_inputs.signal_at = None;
                 task = Some(Task::RepeatSignal);
             }
         }
@@ -157,12 +161,12 @@ impl Group {
         }
         let Member { applier, late_inputs } = &mut self.members[index];
 
-        // Record a refusal for the retry timer. A retry that fails its check counts too, or it would repeat
-        // without a pause.
+        // Record a refusal for the retry timer. A retry that fails its check counts too, or it would repeat without a
+        // pause.
         let is_retry = matches!(action, Action::Fetch(_)) && !late_inputs.is_first_attempt();
         if let Some(wanted) = applier.wanted_revision()
             && matches!(result, Err(Failure::Refused(_) | Failure::Volume(_)))
-            && (action == Action::Tell(wanted.content) || is_retry)
+            && (action == Action::Notify(wanted.content) || is_retry)
         {
             late_inputs.handle_refusal(wanted.content, now);
         }
@@ -182,7 +186,7 @@ impl Group {
         let mut outcome = member.applier.outcome().clone();
         if let Some(problem) = &mut outcome.problem
             && problem.kind == ProblemKind::Refused
-            && member.late_inputs.excuses_refusal()
+            && member.late_inputs.reports_refusal_as_pending()
         {
             problem.kind = ProblemKind::Pending;
             let preface = "retrying for two minutes, in case the kubelet is late with another volume";

@@ -1,4 +1,4 @@
-//! Forwards the applier's results to the log and to the reporter, without repeats.
+//! Forwards the results of applying versions to the log and to the *reporter*, which writes them to the mesh.
 //!
 //! A follower may retry a failed download every few seconds for hours. The journal logs the failure once, and wakes the
 //! reporter only when the outcome changes.
@@ -14,15 +14,21 @@ use crate::report::{ApplyOutcome, ProblemKind};
 pub(super) struct Journal<'a> {
     options: &'a FollowOptions,
     log: &'a Log,
-    setback: LastWarning,
-    old_value: LastWarning,
+    failure_warning: LastWarning,
+    stale_daemon_warning: LastWarning,
     outcome: watch::Sender<ApplyOutcome>,
 }
 
 impl<'a> Journal<'a> {
     pub(super) fn new(options: &'a FollowOptions, log: &'a Log) -> Self {
         let outcome = watch::Sender::default();
-        Self { options, log, setback: LastWarning::default(), old_value: LastWarning::default(), outcome }
+        Self {
+            options,
+            log,
+            failure_warning: LastWarning::default(),
+            stale_daemon_warning: LastWarning::default(),
+            outcome,
+        }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<ApplyOutcome> {
@@ -30,17 +36,17 @@ impl<'a> Journal<'a> {
     }
 
     /// Logs the applier's new failure, and whether the daemon is behind the files.
-    pub(super) fn warn(&mut self, applier: &mut Applier) {
+    pub(super) fn log_warnings(&mut self, applier: &mut Applier) {
         let FollowOptions { key, path, .. } = self.options;
         if let Some(Setback { content, kind, reason }) = applier.take_warning() {
             let verdict = if kind == ProblemKind::Refused { "is refused" } else { "is not applied yet" };
-            self.setback.raise(self.log, format!("{} of {key} {verdict}: {reason}", short_name(content)));
+            self.failure_warning.raise(self.log, format!("{} of {key} {verdict}: {reason}", short_name(content)));
         }
         if applier.is_ahead_of_watch() {
             let text = format!("{} is left as it is: the daemon has an older version of {key}", path.display());
-            self.old_value.raise(self.log, text);
+            self.stale_daemon_warning.raise(self.log, text);
         } else {
-            self.old_value.clear();
+            self.stale_daemon_warning.clear();
         }
     }
 
@@ -51,7 +57,7 @@ impl<'a> Journal<'a> {
         }
         let before = self.outcome.send_replace(outcome.clone());
         if outcome.problem.is_none() {
-            self.setback.clear();
+            self.failure_warning.clear();
         }
         if let Some(content) = outcome.applied.filter(|content| before.applied != Some(*content)) {
             let FollowOptions { key, path, .. } = self.options;

@@ -5,6 +5,9 @@
 //!
 //! These three volumes are optional, and the kubelet updates each separately. For example, just after a rollout, the
 //! list may call version B stable while the copy still has A. The list decides, provided that a volume has its version.
+//!
+//! The list has the hash of the stable version, and the pod templates that start with that version. A pod of any other
+//! template starts with the latest version, and is *pinned* to it.
 
 use overlay_client::ObjectName;
 
@@ -19,6 +22,7 @@ pub(crate) struct Mounted {
 }
 
 impl Mounted {
+    /// The volume's hash, unless its ConfigMap may not exist.
     fn existing(self) -> Option<ObjectName> {
         (!self.may_be_missing).then_some(self.content)
     }

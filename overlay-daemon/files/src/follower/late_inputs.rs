@@ -3,6 +3,8 @@
 //! For example, one commit adds a certificate to a Secret, and names the certificate in the configuration. The mesh
 //! delivers the configuration at once, and the kubelet delivers the certificate up to 90 s later. The program's first
 //! refusal then says nothing about the commit. So the last attempt comes [`KUBELET_DELAY`] after that refusal.
+//!
+//! Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -55,7 +57,7 @@ impl LateInputs {
         self.refusals = Some(Refusals { content, first, last: now });
     }
 
-    /// The applied version has changed. The first version of a path is no change.
+    /// Schedules the repeated signal after the applied version has changed. Don't call it for a path's first version.
     pub(super) fn handle_change(&mut self, now: Duration) {
         if self.policy == RetryPolicy::RepeatSignal {
             self.signal_at = Some(now + KUBELET_DELAY);
@@ -79,7 +81,7 @@ impl LateInputs {
     }
 
     /// Whether the program's refusal is still reported as pending.
-    pub(super) fn excuses_refusal(&self) -> bool {
+    pub(super) fn reports_refusal_as_pending(&self) -> bool {
         self.policy == RetryPolicy::Patient && self.retry_at().is_some()
     }
 }
@@ -101,7 +103,7 @@ mod tests {
             while let Some(now) = next {
                 attempts.push(now.as_secs());
                 inputs.handle_refusal(ObjectName::of(b""), now);
-                assert_eq!(inputs.excuses_refusal(), policy == RetryPolicy::Patient && now < KUBELET_DELAY);
+                assert_eq!(inputs.reports_refusal_as_pending(), policy == RetryPolicy::Patient && now < KUBELET_DELAY);
                 next = inputs.retry_at();
             }
             assert_eq!(attempts, expected);

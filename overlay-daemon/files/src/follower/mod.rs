@@ -148,13 +148,14 @@ impl Follower {
         let stopping = &CancellationToken::new();
         let groups = Self::groups(followers);
         let all_turns: Vec<Turns> = groups.iter().map(|_| Turns::new()).collect();
-        let changes = watch::Sender::new(());
+        // Wakes the other groups when a program accepts a version, so that they retry their refused versions.
+        let acceptances = watch::Sender::new(());
         let mut runs = Vec::new();
         for (index, group) in groups.iter().enumerate() {
-            // Groups that notify the same program share the `Turns` of the first such group.
-            let first_of_program = groups.iter().position(|other| other[0].tells_same_program(group[0]));
+            // Groups that notify the same program share one lock: the `Turns` of the first such group.
+            let first_of_program = groups.iter().position(|other| other[0].notifies_same_program(group[0]));
             let turns = &all_turns[first_of_program.unwrap_or(index)];
-            let driver = Driver::new(turns, changes.clone(), Until::Stopped);
+            let driver = Driver::new(turns, acceptances.clone(), Until::Stopped);
             runs.push(async move {
                 let ended = Self::run_group(group, driver, report, stopping).await;
                 stopping.cancel();
@@ -181,7 +182,7 @@ impl Follower {
         groups
     }
 
-    fn tells_same_program(&self, other: &Self) -> bool {
+    fn notifies_same_program(&self, other: &Self) -> bool {
         self.options.reload.is_some() && self.options.reload == other.options.reload
     }
 

@@ -61,15 +61,15 @@ impl FromStr for NotifyUrl {
 
 impl NotifyUrl {
     /// Sends the request. Messages name only the path, since the query may have a secret.
-    pub(super) async fn post(&self, limit: Duration) -> Result<(), Failure> {
+    pub(super) async fn post(&self, time_limit: Duration) -> Result<(), Failure> {
         let path = self.uri.path();
-        let Ok(Ok(stream)) = timeout(limit, TcpStream::connect(&self.addresses[..])).await else {
+        let Ok(Ok(stream)) = timeout(time_limit, TcpStream::connect(&self.addresses[..])).await else {
             return Err(Failure::NotReady(format!("nothing listens on {} yet", self.authority())));
         };
-        let (status, body) = match timeout(limit, self.exchange(stream)).await {
+        let (status, body) = match timeout(time_limit, self.exchange(stream)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(Failure::Refused(format!("{path} gave no answer: {error}"))),
-            Err(_) => return Err(Failure::Refused(format!("{path} gave no answer within {limit:?}"))),
+            Err(_) => return Err(Failure::Refused(format!("{path} gave no answer within {time_limit:?}"))),
         };
         if status.is_success() {
             return Ok(());
@@ -94,11 +94,11 @@ impl NotifyUrl {
         &self,
         stream: TcpStream,
     ) -> Result<(StatusCode, Vec<u8>), Box<dyn std::error::Error + Send + Sync>> {
-        let target = match self.uri.query() {
+        let path_and_query = match self.uri.query() {
             Some(query) => format!("{}?{query}", self.uri.path()),
             None => self.uri.path().to_owned(),
         };
-        let request = Request::post(target).header(HOST, self.authority()).header(CONNECTION, "close");
+        let request = Request::post(path_and_query).header(HOST, self.authority()).header(CONNECTION, "close");
         let request = request.header(CONTENT_LENGTH, 0).body(Empty::<Bytes>::new())?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let answer = async {

@@ -60,7 +60,8 @@ impl FollowOptions {
         }
     }
 
-    /// None unless the ConfigMap's rollout has `newTemplates: Latest`.
+    /// The extra volumes from which a pod may start with a version that is not stable yet. None unless the ConfigMap's
+    /// rollout has `newTemplates: Latest`.
     pub(super) fn latest_volumes(&self) -> Option<&LatestVolumes> {
         self.own_volume.as_ref()?.latest.as_ref()
     }

@@ -30,7 +30,7 @@ const ENTRIES: &str = "..entries";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnVolume {
-    /// The kubelet's volume, with all keys. With a rollout, it has the stable copy.
+    /// The kubelet's volume, with all keys. With a rollout, it mounts the operator's copy of the stable version.
     path: PathBuf,
     pub(super) config_map: String,
     /// Whether an item may be missing.
@@ -45,7 +45,8 @@ pub struct OwnVolume {
     pub(super) latest: Option<LatestVolumes>,
 }
 
-/// The further volumes of a pod that may start with the latest version.
+/// The further volumes of a pod that may start with the *latest* version, which is the user's ConfigMap, instead of the
+/// rollout's stable version.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LatestVolumes {
@@ -78,9 +79,9 @@ impl OwnVolume {
     }
 
     /// The folder to which each volume's `..data` points. It changes with each update, so it is cheap to poll. Blocks.
-    pub(super) fn versions(&self) -> Result<Vec<PathBuf>, SyncError> {
+    pub(super) fn data_folders(&self) -> Result<Vec<PathBuf>, SyncError> {
         let further = self.latest.iter().flat_map(|latest| [&latest.path, &latest.template_list]);
-        further.chain([&self.path]).map(|volume| version_folder(volume)).collect()
+        further.chain([&self.path]).map(|volume| data_folder(volume)).collect()
     }
 
     /// Hashes the volumes to find out which versions they have. Blocks.
@@ -98,7 +99,8 @@ impl OwnVolume {
         })
     }
 
-    /// Copies a version into an empty folder, if a volume still has that version. It blocks.
+    /// Copies the version with the hash `content` into an empty folder, if a volume still has it. Returns the size of
+    /// the files. Blocks.
     pub(super) fn copy(&self, content: ObjectName, folder: &Path, limits: Limits) -> Result<u64, Failure> {
         let latest = self.latest.as_ref().map(|latest| &latest.path);
         for volume in [&self.path].into_iter().chain(latest) {
@@ -163,17 +165,17 @@ impl OwnVolume {
     }
 }
 
-fn version_folder(volume: &Path) -> Result<PathBuf, SyncError> {
+fn data_folder(volume: &Path) -> Result<PathBuf, SyncError> {
     let name = fs::read_link(volume.join(DATA)).map_err(SyncError::reading(volume))?;
     Ok(volume.join(name))
 }
 
 /// Packs a volume into the same archive that the key has for these files. A ConfigMap's 1 MiB fits in memory.
 fn read_archive(volume: &Path) -> Result<Vec<u8>, SyncError> {
-    let version = version_folder(volume)?;
+    let version = data_folder(volume)?;
     let archive = Snapshot::scan(&version)?.content()?;
     // The kubelet deletes a version after it has switched the link. If the link has moved, the archive may lack files.
-    if version_folder(volume).ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(volume.to_owned())) }
+    if data_folder(volume).ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(volume.to_owned())) }
 }
 
 /// Removes `.` segments. None if the path is empty, may lead out of its folder, or begins with the reserved `..`.

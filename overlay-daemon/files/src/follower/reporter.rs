@@ -2,9 +2,12 @@
 //!
 //! A report has a lifetime, so that a killed follower drops out of the status. The reporter therefore writes when the
 //! report changes, before it expires, and after the mesh has lost its data. A failed write never stops the follower.
+//!
+//! A report has two sources. [`ApplyOutcome`] says which version the follower has applied or refused.
+//! [`SelectionReport`] tells the operator which versions the pod started with, and which it knows as stable or failed.
 
 use std::convert::Infallible;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use overlay_client::{SetOptions, Topic, ValueError, Values};
 use tokio::sync::watch;
@@ -12,9 +15,11 @@ use tokio::time::{sleep, timeout};
 
 use super::options::{FollowOptions, Reload, ReportOptions};
 use super::tracker::Tracked;
-use crate::changes::is_mistake;
+use crate::changes::is_permanent_rejection;
 use crate::log::Log;
-use crate::report::{Answer, ApplyOutcome, Author, FORMAT, Guidance, Report, application_of, report_right};
+use crate::report::{
+    ApplyOutcome, Author, ConfirmationKind, FORMAT, Report, SelectionReport, application_of, report_right,
+};
 use crate::retry::Backoff;
 use crate::timing::LONGEST_REPORT_PAUSE;
 
@@ -23,12 +28,12 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Reporter<'a> {
     values: &'a Values,
-    following: &'a FollowOptions,
+    follow_options: &'a FollowOptions,
     options: &'a ReportOptions,
     log: &'a Log,
     /// The key of the report that the mesh may have.
-    written: Option<Topic>,
-    /// When this follower first reported since the mesh last lost data: see [`Report::since_ms`].
+    key_to_withdraw: Option<Topic>,
+    /// When this follower first reported since the mesh last lost data, in Unix milliseconds by the mesh's clock.
     since_ms: Option<u64>,
     has_warned: bool,
 }
@@ -36,26 +41,27 @@ pub(super) struct Reporter<'a> {
 impl<'a> Reporter<'a> {
     pub(super) fn new(
         values: &'a Values,
-        following: &'a FollowOptions,
+        follow_options: &'a FollowOptions,
         options: &'a ReportOptions,
         log: &'a Log,
     ) -> Self {
-        Self { values, following, options, log, written: None, since_ms: None, has_warned: false }
+        Self { values, follow_options, options, log, key_to_withdraw: None, since_ms: None, has_warned: false }
     }
 
-    /// Keeps the report current until the future is dropped.
+    /// Keeps the report current until the future is dropped. `tracked` comes from the *tracker*, which reads the
+    /// follower's watch on the mesh.
     pub(super) async fn run(
         &mut self,
         mut outcomes: watch::Receiver<ApplyOutcome>,
         mut tracked: watch::Receiver<Tracked>,
     ) -> Infallible {
         // A write can't succeed before a daemon has answered the watch.
-        let mut remembers_since = wait_for(&mut tracked, |tracked| tracked.remembers_since.is_some()).await;
+        let mut remembers_since = wait_for_state(&mut tracked, Tracked::has_daemon_answered).await.remembers_since;
         let mut backoff = Backoff::up_to(LONGEST_REPORT_PAUSE);
         loop {
             let outcome = outcomes.borrow_and_update().clone();
-            let guidance = tracked.borrow().selector.guidance();
-            let pause = match self.write(outcome, guidance).await {
+            let selection = tracked.borrow().selector.report();
+            let pause = match self.write(outcome, selection).await {
                 Ok(()) => {
                     backoff.reset();
                     self.renewal_interval()
@@ -63,21 +69,25 @@ impl<'a> Reporter<'a> {
                 // The tracker already warns about an unreachable mesh.
                 Err(ValueError::Unavailable(_) | ValueError::Unconfirmed(_)) => backoff.next_pause(),
                 Err(error) => {
+                    // If the mesh rejects the request or the token, it would reject the deletion too.
+                    if is_permanent_rejection(&error) {
+                        self.key_to_withdraw = None;
+                    }
                     self.warn_once(&error);
                     self.renewal_interval()
                 }
             };
             // Write again when the report changes, the mesh loses data (`remembers_since` advances), or the pause ends.
             let has_news =
-                move |now: &Tracked| now.remembers_since != remembers_since || now.selector.guidance() != guidance;
+                move |state: &Tracked| state.remembers_since != remembers_since || state.selector.report() != selection;
             tokio::select! {
                 Ok(()) = outcomes.changed() => {}
-                next = wait_for(&mut tracked, has_news) => {
-                    let has_lost_data = next != remembers_since;
+                latest = wait_for_state(&mut tracked, has_news) => {
+                    let has_lost_data = latest.remembers_since != remembers_since;
                     if has_lost_data {
                         self.since_ms = None;
                     }
-                    remembers_since = next;
+                    remembers_since = latest.remembers_since;
                 }
                 () = sleep(pause) => {}
             }
@@ -89,44 +99,45 @@ impl<'a> Reporter<'a> {
         self.options.ttl.mul_f64(0.33 + 0.12 * fastrand::f64())
     }
 
-    /// Writes one report. `outcome` is the result of applying the key. `guidance` tells the operator what this follower
-    /// knows about [targets](crate::target) and the kubelet's volume.
-    async fn write(&mut self, outcome: ApplyOutcome, guidance: Guidance) -> Result<(), ValueError> {
+    /// Writes one report, and remembers its key for [`Self::withdraw`].
+    async fn write(&mut self, outcome: ApplyOutcome, selection: SelectionReport) -> Result<(), ValueError> {
         // Reread the token each time, since a new token may name another prefix for reports.
         let token = self.options.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
         let author = Author { application: &application_of(&token), name: &self.options.name };
-        let key = author.report_key(&self.following.key, &self.following.path);
+        let key = author.report_key(&self.follow_options.key, &self.follow_options.path);
         let key = key.ok_or_else(|| ValueError::Invalid("its name can't be a part of a key".to_owned()))?;
-        // `answer` says how the program confirms a version. Whether it has done so is in `outcome`.
-        let answer = Some(match self.following.reload {
-            Some(Reload::Notify(_)) => Answer::Accepted,
-            Some(Reload::Exec(_) | Reload::Signal(_)) => Answer::Told,
-            None => Answer::Unasked,
-        });
         let report = Report {
             format: FORMAT,
-            key: self.following.key.to_string(),
+            key: self.follow_options.key.to_string(),
             outcome,
-            guidance,
-            answer,
+            selection,
+            confirmation: Some(self.confirmation_kind()),
             since_ms: self.since_ms,
         };
         let content = serde_json::to_vec(&report).map_err(|error| ValueError::Invalid(error.to_string()))?;
         let options = SetOptions::default().with_content_type("application/json").with_ttl(self.options.ttl);
         // Remember the key first: a failed or cancelled write may still reach the mesh, and must be withdrawn.
-        self.written = Some(key.clone());
+        self.key_to_withdraw = Some(key.clone());
+        // Reuse the session of an open watch, which saves a handshake.
         let value = self.values.clone().in_sessions_of_watches().set(&key, &content, options).await?;
-        self.since_ms.get_or_insert(value.version().unix_ms());
+        if self.since_ms.is_none() {
+            self.since_ms = Some(value.version().unix_ms());
+        }
         self.has_warned = false;
         Ok(())
     }
 
-    /// Warns once until a write succeeds again. Also cancels [`Self::withdraw`] if the deletion would be rejected.
-    fn warn_once(&mut self, error: &ValueError) {
-        // If the mesh rejects the request or the token, it would reject the deletion too.
-        if is_mistake(error) {
-            self.written = None;
+    /// How this follower's program confirms versions. Whether it has confirmed one is in the [`ApplyOutcome`].
+    fn confirmation_kind(&self) -> ConfirmationKind {
+        match self.follow_options.reload {
+            Some(Reload::Notify(_)) => ConfirmationKind::Accepted,
+            Some(Reload::Exec(_) | Reload::Signal(_)) => ConfirmationKind::Told,
+            None => ConfirmationKind::Unasked,
         }
+    }
+
+    /// Warns once until a write succeeds again.
+    fn warn_once(&mut self, error: &ValueError) {
         if self.has_warned {
             return;
         }
@@ -142,17 +153,17 @@ impl<'a> Reporter<'a> {
 
     /// Removes the report, so that no status waits for this follower. If that fails, the report expires.
     pub(super) async fn withdraw(&mut self) {
-        if let Some(key) = self.written.take() {
+        if let Some(key) = self.key_to_withdraw.take() {
             let _ = timeout(WITHDRAW_TIMEOUT, self.values.delete(&key, SetOptions::default())).await;
         }
     }
 }
 
-/// Waits for a condition, and returns [`Tracked::remembers_since`]. Never returns if the tracker has ended.
-async fn wait_for(tracked: &mut watch::Receiver<Tracked>, condition: impl Fn(&Tracked) -> bool) -> Option<SystemTime> {
-    let changed = tracked.wait_for(condition).await.map(|tracked| tracked.remembers_since);
-    match changed {
-        Ok(remembers_since) => remembers_since,
+/// Waits until the tracker's state meets `condition`, and returns that state. Never returns if the tracker has ended.
+async fn wait_for_state(tracked: &mut watch::Receiver<Tracked>, condition: impl Fn(&Tracked) -> bool) -> Tracked {
+    let state = tracked.wait_for(condition).await.map(|state| state.clone());
+    match state {
+        Ok(state) => state,
         Err(_) => std::future::pending().await,
     }
 }

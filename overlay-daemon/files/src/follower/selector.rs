@@ -14,16 +14,19 @@
 //! 6. With `newTemplates: Latest`, a pod whose template the operator has not listed starts with the latest
 //!    version, and is *pinned* to it. The pinned version replaces the stable version, even in an outage,
 //!    until a target says otherwise.
+//!
+//! A watch is *current* while its daemon has no reason to think that it misses a write. Versions are identified by
+//! their hash, an [`ObjectName`]. Points in time are durations since the follower started.
 
 use std::time::Duration;
 
 use overlay_client::{ObjectName, Version};
 
 use super::action::{SelectorState, Stored};
-use super::freshness::{Currency, Watched};
+use super::freshness::{WatchHealth, Watched};
 use super::kubelet::KubeletVolumes;
 use crate::content::Revision;
-use crate::report::{Guidance, Targets};
+use crate::report::{SelectionReport, Targets};
 use crate::target::{FollowerId, Target, TemplateHash};
 use crate::timing::{GROUP_TARGET_SKEW, LAPSE};
 
@@ -39,23 +42,28 @@ struct Assignment {
 /// Call the `handle_*` methods as things happen, and give [`VersionSelector::choose`] to the applier.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VersionSelector {
+    // From the mesh.
     /// The followed key. With a rollout, it has the stable version.
     key: Watched,
     has_seen_key: bool,
     /// The value of the key from which canaries get the new version.
     new_version: Option<Revision>,
+    /// Whether a target has come since the watch became current. None while the token grants no targets.
+    targets: Option<Targets>,
+    assignment: Option<Assignment>,
+
+    // From the pod and the kubelet.
     /// The ConfigMap of the volume with the stable version.
     config_map: Option<String>,
     /// The pod's template. None unless the pod mounts the latest version too.
     template: Option<TemplateHash>,
     volumes: Option<KubeletVolumes>,
+
+    // Kept across restarts.
     state: SelectorState,
-    /// The version that an earlier run has left. It may be ahead of the kubelet, so it stays as if a target
-    /// had just named it.
+    /// The version that an earlier run has left. It may be ahead of the kubelet, so it stays as if a target had just
+    /// named it.
     inherited: Option<ObjectName>,
-    /// None while the token grants no targets.
-    targets: Option<Targets>,
-    assignment: Option<Assignment>,
 }
 
 impl VersionSelector {
@@ -78,13 +86,13 @@ impl VersionSelector {
 
     pub(crate) fn handle_current(&mut self, now: Duration) {
         if !self.is_current() {
-            self.key.currency = Currency::CurrentSince(now);
+            self.key.health = WatchHealth::CurrentSince(now);
         }
     }
 
     /// The watch may miss writes, so the follower needs a fresh target.
     pub(crate) fn handle_doubt(&mut self) {
-        self.key.currency = Currency::Doubtful;
+        self.key.health = WatchHealth::Doubtful;
         if self.targets.is_some() {
             self.targets = Some(Targets::Awaited);
         }
@@ -105,6 +113,7 @@ impl VersionSelector {
         if self.state.initial.is_none() {
             self.state.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
             if let Some(first) = self.state.pinned.or(volumes.stable(None)) {
+                // Mounts with `subPath` keep `initial` for ever. `first` is recorded only if it differs.
                 let initial = volumes.of_sub_paths();
                 self.state.initial = Some(initial);
                 self.state.first = (first != initial).then_some(first);
@@ -153,8 +162,8 @@ impl VersionSelector {
         if let Some(pinned) = self.state.pinned {
             // If neither the mesh nor a volume has this version any more, the store's fallback has it.
             let of_mesh = self.key.value.into_iter().chain(self.new_version).find(|value| value.content == pinned);
-            let version = of_mesh.map(|value| value.version).unwrap_or_default();
-            return self.vouch(Some(Revision::new(version, pinned)));
+            let key_version = of_mesh.map(|value| value.key_version).unwrap_or_default();
+            return self.vouch(Some(Revision::new(key_version, pinned)));
         }
 
         // Rules 3 to 5.
@@ -170,9 +179,10 @@ impl VersionSelector {
         self.vouch(of_key.or(of_kubelet))
     }
 
+    /// Rule 5: chooses the key's value, whichever version that is.
     fn follow_key(&self) -> Watched {
-        // After a rollback, the key's write is older than the canary's files. The applier believes it at once only if a
-        // target vouches for it.
+        // After a rollback, the key's write is older than the canary's files. The applier takes an older write at once
+        // only if a target has named its version.
         let is_named =
             self.key.value.zip(self.assignment).is_some_and(|(key, assignment)| key.content == assignment.stable);
         Watched { is_vouched: is_named, ..self.key }
@@ -209,15 +219,16 @@ impl VersionSelector {
     }
 
     /// The selector's part of the report.
-    pub(crate) fn guidance(&self) -> Guidance {
+    pub(crate) fn report(&self) -> SelectionReport {
         let SelectorState { initial, first, pinned, stable, failed, .. } = self.state;
-        Guidance { targets: self.targets, initial, first, pinned, stable, failed }
+        SelectionReport { targets: self.targets, initial, first, pinned, stable, failed }
     }
 
-    /// The kubelet's stable version, if the follower may fall back to it. A follower without targets only
-    /// starts from it.
+    /// The kubelet's stable version, if the follower may fall back to it. A follower without targets only starts from
+    /// it.
     fn trusted_volume(&self) -> Option<ObjectName> {
         let is_starting = self.inherited.is_none() && !self.has_seen_key;
+        // Rule 5: the volume mounts a different ConfigMap (superseded), or is immutable (frozen).
         let is_outdated = self.state.is_superseded || self.state.is_frozen;
         if is_outdated || (self.targets.is_none() && !is_starting) {
             return None;
@@ -226,12 +237,12 @@ impl VersionSelector {
     }
 
     fn is_current(&self) -> bool {
-        matches!(self.key.currency, Currency::CurrentSince(_))
+        matches!(self.key.health, WatchHealth::CurrentSince(_))
     }
 
     /// Marks a value as right whatever the age of its write.
     fn vouch(&self, value: Option<Revision>) -> Watched {
-        Watched { value, currency: self.key.currency, is_vouched: true }
+        Watched { value, health: self.key.health, is_vouched: true }
     }
 }
 

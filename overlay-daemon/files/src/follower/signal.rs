@@ -24,6 +24,9 @@ const MIN_AGE: Duration = Duration::from_secs(5);
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// The kernel truncates the name of a process to this many bytes.
 const MAX_KERNEL_NAME: usize = 15;
+/// The numbers of two fields of `/proc/PID/stat`, as in proc(5).
+const FIRST_FIELD_AFTER_NAME: usize = 3;
+const START_TIME_FIELD: usize = 22;
 
 /// A signal, and the program that gets it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -83,10 +86,10 @@ impl Process {
         if field("State:")?.starts_with(['Z', 'X']) {
             return None;
         }
-        // The start time is field 22. Field 2 is the name, which may contain spaces, so count from its closing bracket.
+        // The name may contain spaces, so count the fields from its closing bracket.
         let stat = read("stat")?;
         let (_, after_name) = stat.rsplit_once(')')?;
-        let ticks: f64 = after_name.split_whitespace().nth(19)?.parse().ok()?;
+        let ticks: f64 = after_name.split_whitespace().nth(START_TIME_FIELD - FIRST_FIELD_AFTER_NAME)?.parse().ok()?;
         Some(Self {
             pid: Pid::from_raw(pid)?,
             parent: field("PPid:")?.parse().ok()?,
@@ -133,6 +136,7 @@ impl Processes {
     fn topmost(&self, name: &str) -> Vec<&Process> {
         let has_name = |process: &Process| process.names.iter().any(|own| own == name);
         let parent = |process: &&Process| self.by_pid.get(&process.parent);
+        // `take` ends a cycle of parents, which a reused PID could cause.
         let is_descendant =
             |process: &Process| std::iter::successors(parent(&process), parent).take(self.by_pid.len()).any(has_name);
         self.by_pid.values().filter(|process| has_name(process) && !is_descendant(process)).collect()
@@ -148,17 +152,20 @@ pub(super) struct Signaller {
 }
 
 impl Signaller {
-    pub(super) async fn tell(&mut self, signal: &ProcessSignal, content: ObjectName) -> Result<(), Failure> {
+    pub(super) async fn notify(&mut self, signal: &ProcessSignal, content: ObjectName) -> Result<(), Failure> {
         let processes = blocking(Processes::read).await;
         let processes = processes.map_err(|error| Failure::NotReady(format!("cannot list processes: {error}")))?;
         self.send(signal, content, &processes).map_err(Failure::NotReady)
     }
 
+    /// Signals the program, unless it has started with the installed version, whose hash is `content`.
     fn send(&mut self, signal: &ProcessSignal, content: ObjectName, processes: &Processes) -> Result<(), String> {
         let name = &signal.process;
         let number = signal.name.signal();
         let named = processes.topmost(name);
-        self.predates_program.take_if(|earlier| *earlier != content);
+        if self.predates_program != Some(content) {
+            self.predates_program = None;
+        }
         if named.is_empty() {
             self.predates_program = Some(content);
             return Err(format!(

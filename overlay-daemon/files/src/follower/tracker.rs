@@ -33,6 +33,7 @@ pub(super) struct Tracked {
     value: Option<Value>,
     /// The value that a rollout offers to its canaries.
     new_version: Option<Value>,
+    /// Chooses the version that the follower should have.
     pub(super) selector: VersionSelector,
     /// Since when the mesh has lost no write. None until a daemon has answered.
     pub(super) remembers_since: Option<SystemTime>,
@@ -43,15 +44,19 @@ impl Tracked {
         Self { selector, ..Self::default() }
     }
 
+    pub(super) fn has_daemon_answered(&self) -> bool {
+        self.remembers_since.is_some()
+    }
+
     /// Finds `revision` in the followed key or the rollout's new version. None if neither has it.
     pub(super) fn value(&self, revision: Revision) -> Option<&Value> {
-        self.value.iter().chain(&self.new_version).find(|value| value.version() == revision.version)
+        self.value.iter().chain(&self.new_version).find(|value| value.version() == revision.key_version)
     }
 }
 
 /// The target keys that the token may read, and the id by which targets address this follower.
 #[derive(Debug, PartialEq, Eq)]
-struct Subscription {
+struct TargetAccess {
     keys: TargetKeys,
     follower: FollowerId,
 }
@@ -60,18 +65,31 @@ pub(super) struct Tracker<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
     log: &'a Log,
-    /// The zero of the selector's clock.
+    /// When the follower started. The selector takes times as durations since then.
     began: Instant,
     tracked: Tracked,
-    subscription: Option<Subscription>,
-    /// The folders to which the kubelet's `..data` links pointed at the last read.
-    volume_versions: Vec<PathBuf>,
-    /// Whether the watch is current and complete. None until the present watch has sent a state.
+    mesh: MeshWatch,
+    volumes: VolumePoll,
+}
+
+/// The state of the watch on the mesh.
+#[derive(Default)]
+struct MeshWatch {
+    /// None unless the token permits reading targets.
+    target_access: Option<TargetAccess>,
+    /// Whether the watch may miss writes or lack keys. None until the present watch has sent a state.
     state: Option<ValueState>,
-    /// The key version of a value from before the mesh's last data loss. An open watch still shows such a value.
+    /// The write of the followed key, if it predates the mesh's last data loss. An open watch still shows that write.
     possibly_lost: Option<Version>,
-    mesh_warning: LastWarning,
-    volume_warning: LastWarning,
+    warning: LastWarning,
+}
+
+/// The state of polling the kubelet's volumes.
+#[derive(Default)]
+struct VolumePoll {
+    /// The folders to which the kubelet's `..data` links pointed at the last read.
+    data_folders: Vec<PathBuf>,
+    warning: LastWarning,
 }
 
 impl<'a> Tracker<'a> {
@@ -82,12 +100,8 @@ impl<'a> Tracker<'a> {
             log,
             began,
             tracked: Tracked::default(),
-            subscription: None,
-            volume_versions: Vec::new(),
-            state: None,
-            possibly_lost: None,
-            mesh_warning: LastWarning::default(),
-            volume_warning: LastWarning::default(),
+            mesh: MeshWatch::default(),
+            volumes: VolumePoll::default(),
         }
     }
 
@@ -102,8 +116,8 @@ impl<'a> Tracker<'a> {
         sender: &watch::Sender<Tracked>,
     ) -> Result<Infallible, ValueError> {
         self.tracked = sender.borrow().clone();
-        self.update_subscription(report);
-        let mut changes = self.watch();
+        self.update_target_access(report);
+        let mut changes = self.open_watch();
         if self.options.retries_refusals {
             changes.retry_refusals();
         }
@@ -113,10 +127,10 @@ impl<'a> Tracker<'a> {
             if next_poll <= Instant::now() {
                 next_poll = Instant::now() + KUBELET_POLL_INTERVAL;
                 self.read_volumes().await;
-                let needs_new_watch = self.update_subscription(report);
+                let needs_new_watch = self.update_target_access(report);
                 if needs_new_watch {
                     self.handle_end_of_watch();
-                    changes = self.watch();
+                    changes = self.open_watch();
                     changes.retry_refusals();
                 }
             }
@@ -130,47 +144,47 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    fn watch(&self) -> Changes {
+    fn open_watch(&self) -> Changes {
         let mut keys = vec![(&self.options.key).into()];
-        keys.extend(self.subscription.as_ref().map(|subscription| subscription.keys.both.clone()));
+        keys.extend(self.mesh.target_access.as_ref().map(|access| access.keys.both.clone()));
         Changes::new(self.values.clone(), keys)
     }
 
-    /// Rereads the token, which the kubelet may have replaced. Returns whether the subscription has changed.
-    fn update_subscription(&mut self, report: Option<&ReportOptions>) -> bool {
+    /// Rereads the token, which the kubelet may have replaced. Returns whether the access to targets has changed.
+    fn update_target_access(&mut self, report: Option<&ReportOptions>) -> bool {
         let Some(report) = report else { return false };
         let Ok(token) = report.token.read() else { return false };
         let keys = TargetKeys::of(self.options.key.as_str()).filter(|keys| keys.are_granted_by(&token));
-        let subscription =
-            keys.map(|keys| Subscription { keys, follower: FollowerId::of(&application_of(&token), &report.name) });
-        if subscription == self.subscription {
+        let access =
+            keys.map(|keys| TargetAccess { keys, follower: FollowerId::of(&application_of(&token), &report.name) });
+        if access == self.mesh.target_access {
             return false;
         }
-        match subscription {
+        match access {
             Some(_) => self.tracked.selector.expect_targets(),
             None => self.tracked.selector.forget_targets(),
         }
-        self.subscription = subscription;
+        self.mesh.target_access = access;
         true
     }
 
     /// Hashes the kubelet's volumes if the kubelet has switched any of them.
     async fn read_volumes(&mut self) {
         let Some(volume) = self.options.own_volume.clone() else { return };
-        let known = self.volume_versions.clone();
+        let known_folders = self.volumes.data_folders.clone();
         let read = blocking(move || {
-            let versions = volume.versions()?;
-            if versions == known { Ok(None) } else { Ok(Some((versions, volume.read()?))) }
+            let folders = volume.data_folders()?;
+            if folders == known_folders { Ok(None) } else { Ok(Some((folders, volume.read()?))) }
         });
         match read.await {
-            Ok(Some((versions, volumes))) => {
-                self.volume_versions = versions;
+            Ok(Some((folders, volumes))) => {
+                self.volumes.data_folders = folders;
                 self.tracked.selector.handle_volumes(volumes);
-                self.volume_warning.clear();
+                self.volumes.warning.clear();
             }
             // A volume that has changed during the read is read again at the next poll.
             Ok(None) | Err(SyncError::Changed(_)) => {}
-            Err(error) => self.volume_warning.raise(self.log, format!("the kubelet's volume is unusable: {error}")),
+            Err(error) => self.volumes.warning.raise(self.log, format!("the kubelet's volume is unusable: {error}")),
         }
     }
 
@@ -181,7 +195,7 @@ impl<'a> Tracker<'a> {
             Event::Change(Change::State(state)) => self.handle_state(state),
             Event::Change(_) => {}
             Event::Interrupted(error) => {
-                self.warn(&error.to_string());
+                self.warn_stale(&error.to_string());
                 self.handle_end_of_watch();
             }
         }
@@ -190,11 +204,11 @@ impl<'a> Tracker<'a> {
 
     /// Warns when the files may become stale, and logs the recovery.
     fn log_staleness(&mut self) {
-        let Some(state) = &self.state else { return };
+        let Some(state) = &self.mesh.state else { return };
         if let Some(cause) = self.staleness_cause(state) {
-            return self.warn(&cause);
+            return self.warn_stale(&cause);
         }
-        let had_warned = self.mesh_warning.clear();
+        let had_warned = self.mesh.warning.clear();
         if had_warned {
             self.log.info(format!("the mesh has a current value for {}", self.options.key));
         }
@@ -203,17 +217,18 @@ impl<'a> Tracker<'a> {
     /// Handles a change of any of the three watched keys. `value` is None if the key was deleted or has expired.
     fn handle_value(&mut self, key: &str, value: Option<&Value>) {
         let tracked = &mut self.tracked;
-        match &self.subscription {
-            Some(Subscription { keys, follower }) if key == keys.target.as_str() => {
+        match &self.mesh.target_access {
+            Some(TargetAccess { keys, follower }) if key == keys.target.as_str() => {
                 if let Some(target) = value.and_then(Value::bytes).and_then(|content| Target::decode(&content)) {
                     tracked.selector.handle_target(&target, *follower, self.began.elapsed());
                 }
                 return;
             }
-            Some(Subscription { keys, .. }) if key == keys.new_version.as_str() => tracked.new_version = value.cloned(),
+            Some(TargetAccess { keys, .. }) if key == keys.new_version.as_str() => tracked.new_version = value.cloned(),
             _ if key == self.options.key.as_str() => tracked.value = value.cloned(),
             _ => return,
         }
+        // A rollout's new version is *on trial*: the rollout may still reject it.
         let new_version = tracked.new_version.as_ref().map(|value| Revision::of(value).on_trial());
         tracked.selector.handle_values(tracked.value.as_ref().map(Revision::of), new_version);
     }
@@ -221,33 +236,35 @@ impl<'a> Tracker<'a> {
     /// Tells the selector whether the watch is current, and detects a data loss: `remembers_since` then advances.
     fn handle_state(&mut self, state: ValueState) {
         let tracked = &mut self.tracked;
-        let has_lost_data = tracked.remembers_since.is_some() && state.remembers_since() > tracked.remembers_since;
+        let has_lost_data = tracked.has_daemon_answered() && state.remembers_since() > tracked.remembers_since;
         if has_lost_data {
-            self.possibly_lost =
+            self.mesh.possibly_lost =
                 tracked.value.as_ref().filter(|value| predates_loss(value, &state)).map(Value::version);
         }
         tracked.remembers_since = tracked.remembers_since.max(state.remembers_since());
+        // A *doubt* is a reason to think that the watch misses writes. A watch without one is *current*.
         match state.doubt() {
             Some(_) => tracked.selector.handle_doubt(),
             None => tracked.selector.handle_current(self.began.elapsed()),
         }
-        self.state = Some(state);
+        self.mesh.state = Some(state);
     }
 
+    /// Forgets the values of the watch that has ended. The next watch sends those that still exist.
     fn handle_end_of_watch(&mut self) {
-        self.state = None;
+        self.mesh.state = None;
         self.tracked.value = None;
         self.tracked.new_version = None;
         self.tracked.selector.handle_values(None, None);
         self.tracked.selector.handle_doubt();
     }
 
-    fn warn(&mut self, cause: &str) {
+    fn warn_stale(&mut self, cause: &str) {
         let consequence = match self.options.own_volume {
             Some(_) => "may get changes only from the kubelet, some minutes late",
             None => "is left as it is, and may be old or missing",
         };
-        self.mesh_warning.raise(self.log, format!("{} {consequence}: {cause}", self.options.path.display()));
+        self.mesh.warning.raise(self.log, format!("{} {consequence}: {cause}", self.options.path.display()));
     }
 
     /// Why the files may be stale. `doubt` says why the watch is not current, and `unknown` why it may lack keys.
@@ -257,7 +274,7 @@ impl<'a> Tracker<'a> {
             (Some(doubt), ..) => Some(doubt.to_string()),
             (None, Some(unknown), _) => Some(unknown.to_string()),
             (None, None, None) => Some(format!("{key} has no value")),
-            (None, None, Some(value)) if self.possibly_lost == Some(value.version()) => {
+            (None, None, Some(value)) if self.mesh.possibly_lost == Some(value.version()) => {
                 Some(format!("the mesh may have lost {key}"))
             }
             (None, None, Some(_)) => None,

@@ -94,16 +94,16 @@ pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Resul
     Ok(writer.bytes)
 }
 
-/// In the PAX formats, a sparse file looks like a regular one, but its content lacks the holes and may
-/// begin with their map.
+/// In the PAX formats, a sparse file looks like a regular one, but its content lacks the holes and may begin with their
+/// map.
 fn is_sparse(entry: &mut Entry<'_, impl Read>) -> io::Result<bool> {
     let has_sparse_type = entry.header().entry_type().is_gnu_sparse();
     let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
     Ok(has_sparse_type || records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")))
 }
 
-/// Fails unless only zeros follow the end of the archive. The files of a second, appended archive would be
-/// lost silently.
+/// Fails unless only zeros follow the end of the archive. The files of a second, appended archive would be lost
+/// silently.
 fn require_zeros(mut rest: impl Read, buffer: &mut [u8]) -> Result<(), Failure> {
     loop {
         let count = rest.read(buffer).map_err(invalid)?;

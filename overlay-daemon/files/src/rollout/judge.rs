@@ -279,9 +279,8 @@ fn next_step(step: usize, cohorts: &[Cohort<'_>], partners: Partners<'_>) -> Opt
     Some((step + 1..partners.steps()).find(adds_canary).unwrap_or(ALL_STEPS))
 }
 
-/// Makes the new version stable. The templates in which it has passed are listed in the same write, since
-/// the next change
-/// may come before their pods report again.
+/// Makes the new version stable. The templates in which it has passed are listed in the same write, since the next
+/// change may come before their pods report again.
 fn promote(state: &mut State, pods: &[Pod]) {
     let Some(trial) = state.trial.take() else { return };
     state.stable = trial.content;

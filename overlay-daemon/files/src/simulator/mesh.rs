@@ -42,7 +42,7 @@ impl Mesh {
 
     /// Returns whether the write has won.
     pub(super) fn write(&mut self, value: Revision) -> bool {
-        let wins = self.value_at(self.now).is_none_or(|present| present.version < value.version);
+        let wins = self.value_at(self.now).is_none_or(|present| present.key_version < value.key_version);
         if wins {
             self.values.push((self.now, value));
             self.wait.handle_value(KEY, value);

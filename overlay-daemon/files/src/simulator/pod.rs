@@ -19,7 +19,7 @@ use crate::follower::action::{Action, DiskAction};
 use crate::follower::applier::{Applier, Completion};
 use crate::follower::disk::{self, faults::DiskFaults};
 use crate::follower::failure::Failure;
-use crate::follower::freshness::{Currency, Watched};
+use crate::follower::freshness::{WatchHealth, Watched};
 use crate::follower::store::{Listener, PathKind, Store};
 use crate::report::{ApplyOutcome, FORMAT, Report};
 
@@ -102,7 +102,7 @@ impl Pod {
 
     pub(super) fn runs_command(&self) -> bool {
         let pending = self.process.as_ref().and_then(|process| process.pending.as_ref());
-        self.listener == Listener::Command && pending.is_some_and(|pending| matches!(pending.action, Action::Tell(_)))
+        self.listener == Listener::Command && pending.is_some_and(|pending| matches!(pending.action, Action::Notify(_)))
     }
 
     /// Ends the follower. Half of the time, a start script runs `--once` before the next one.
@@ -185,11 +185,12 @@ impl Pod {
         let heard_until = if self.cut.contains(&mesh.now) { self.cut.start } else { mesh.now };
         let watched = &mut process.watched;
         // The client lets no watch go back.
-        watched.value = watched.value.into_iter().chain(mesh.value_at(heard_until)).max_by_key(|value| value.version);
-        watched.currency = match watched.currency {
-            _ if mesh.now >= heard_until + NOTICE_TIME => Currency::Doubtful,
-            Currency::CurrentSince(since) => Currency::CurrentSince(since),
-            Currency::Awaited | Currency::Doubtful => Currency::CurrentSince(mesh.now - process.began),
+        watched.value =
+            watched.value.into_iter().chain(mesh.value_at(heard_until)).max_by_key(|value| value.key_version);
+        watched.health = match watched.health {
+            _ if mesh.now >= heard_until + NOTICE_TIME => WatchHealth::Doubtful,
+            WatchHealth::CurrentSince(since) => WatchHealth::CurrentSince(since),
+            WatchHealth::Awaited | WatchHealth::Doubtful => WatchHealth::CurrentSince(mesh.now - process.began),
         };
     }
 
@@ -214,8 +215,8 @@ impl Pod {
                 ends_at = cx.soon(8);
                 self.fetch(revision, &mut process.store, cx)
             }
-            Action::Tell(_) if !process.listener.answers() => Ok(()),
-            Action::Tell(_) => {
+            Action::Notify(_) if !process.listener.answers() => Ok(()),
+            Action::Notify(_) => {
                 let reaction = self.program.reload(cx.edits, cx.checker);
                 if reaction == Reaction::Dies {
                     self.program.starts_at = Some(cx.soon(30));
@@ -261,7 +262,7 @@ impl Process {
     fn finish_action(&mut self, cx: &mut Context<'_>) {
         let Some(Pending { action, result, .. }) = self.pending.take_if(|it| it.ends_at <= cx.mesh.now) else { return };
         match (action, &result) {
-            (Action::Tell(_), _) if self.listener == Listener::Command => self.store.adopt_edits(|_| true),
+            (Action::Notify(_), _) if self.listener == Listener::Command => self.store.adopt_edits(|_| true),
             (Action::Disk(DiskAction::RollBack), Ok(())) => cx.checker.count(Situation::RolledBack),
             (_, Err(Failure::Volume(_))) => cx.checker.count(Situation::VolumeFull),
             _ => {}

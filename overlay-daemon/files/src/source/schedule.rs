@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::error::SyncError;
 use super::input::Input;
 use super::publish::Source;
-use crate::changes::{Changes, Event, is_mistake};
+use crate::changes::{Changes, Event, is_permanent_rejection};
 use crate::content::content_name;
 use crate::log::LastWarning;
 use crate::retry::{Backoff, wait_until};
@@ -125,7 +125,9 @@ impl Source {
                     warning.clear();
                     self.log.info(synced.to_string());
                 }
-                Err(SyncError::Value(error)) if !has_synced && is_mistake(&error) => return Err(error.into()),
+                Err(SyncError::Value(error)) if !has_synced && is_permanent_rejection(&error) => {
+                    return Err(error.into());
+                }
                 Err(error) => {
                     warning.raise(&self.log, format!("{} is not synced, and is tried again: {error}", self.keys));
                     schedule.sync_by(Instant::now() + backoff.next_pause());

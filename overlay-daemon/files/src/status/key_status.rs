@@ -15,7 +15,7 @@ use overlay_client::{ObjectName, Version};
 use serde::Serialize;
 
 use crate::content::short_name;
-use crate::report::{Answer, Guidance};
+use crate::report::{ConfirmationKind, SelectionReport};
 
 /// The most reasons that a summary lists.
 const MAX_REASONS: usize = 5;
@@ -49,12 +49,12 @@ pub struct FollowerStatus {
     pub content: Option<ObjectName>,
     /// Why the follower has not applied the present version.
     pub reason: Option<String>,
-    /// How the program has confirmed the version. None unless the state is `Applied`, and for a follower of
-    /// release 0.4.
-    pub answer: Option<Answer>,
-    /// The part of the report that is meant for the operator.
+    /// How the program has confirmed the version. None unless the state is `Applied`, and for a follower of release
+    /// 0.4.
+    pub answer: Option<ConfirmationKind>,
+    /// For the operator: the versions that the pod has started with, and that the follower knows as stable or failed.
     #[serde(skip)]
-    pub guidance: Guidance,
+    pub guidance: SelectionReport,
 }
 
 /// Whether a follower has applied the key's present version.
@@ -250,7 +250,7 @@ mod tests {
             content: Some(if *state == Applied { NEW } else { OLD }),
             reason: (*state == Refused).then(|| "the check failed".to_owned()),
             answer: None,
-            guidance: Guidance::default(),
+            guidance: SelectionReport::default(),
         };
         let followers = states.iter().enumerate().map(follower).collect();
         KeyStatus { key: "conf".to_owned(), content: Some(NEW), version: None, doubt: None, followers }

@@ -1,7 +1,7 @@
 //! Decides whether the followers have had time to report after the mesh has started or lost its data.
 //!
 //! A data loss removes all reports. If the first of ten followers then reports again, the status reads "1 of 1 has
-//! applied", and a wait would succeed too early. So the status is in doubt until the reports have *settled*.
+//! applied", and a wait would succeed too early. So the status is not trusted until the reports have *settled*.
 //!
 //! A mesh may run for a while before any follower can reach it, so [`SETTLING_TIME`] counts from the first report. All
 //! times are durations since 1970 by the mesh's clock, so this machine's wall clock may be wrong.
@@ -43,7 +43,7 @@ impl Settling {
     }
 
     /// Records when the mesh started, or last lost data.
-    pub(super) fn handle_memory(&mut self, remembers_since: Duration, now: Instant) {
+    pub(super) fn handle_remembers_since(&mut self, remembers_since: Duration, now: Instant) {
         self.remembers_since = remembers_since;
         self.handle_time(remembers_since, now);
     }
@@ -58,8 +58,8 @@ impl Settling {
         // By then, every follower would have renewed its report anyway.
         let at_the_latest = self.remembers_since + DEFAULT_REPORT_TTL;
         let after_first = self.first_report.map(|first| first.max(self.remembers_since) + SETTLING_TIME);
-        let settled = after_first.map_or(at_the_latest, |time| time.min(at_the_latest));
-        settled.checked_sub(self.mesh_time(now)).filter(|rest| !rest.is_zero())
+        let settled_at = after_first.map_or(at_the_latest, |time| time.min(at_the_latest));
+        settled_at.checked_sub(self.mesh_time(now)).filter(|rest| !rest.is_zero())
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
             let mut settling = Settling::default();
             settling.handle_report(seconds(reporting_since));
             settling.handle_time(seconds(newest_write), now);
-            settling.handle_memory(seconds(1_000), now);
+            settling.handle_remembers_since(seconds(1_000), now);
             assert_eq!(settling.remaining(now), remaining.map(seconds), "{reporting_since} {newest_write}");
             assert_eq!(settling.remaining(now + seconds(10)), None);
         }

@@ -1,8 +1,13 @@
 //! Watches some keys and their followers' reports, and says how far the result can be trusted.
 //!
-//! The [`Tally`] counts the reports, but counts alone can mislead: a daemon that is cut off may show that all followers
-//! have applied a value which is no longer the newest. So the survey adds a *doubt* to the status while the watch is
-//! not current or reports may be missing. No wait succeeds while there is a doubt.
+//! A *follower* keeps files equal to a key, and writes a *report* of the version that it has applied. The [`Tally`]
+//! counts these reports, but counts alone can mislead:
+//!
+//! - A daemon that is cut off may show that all followers have applied a value which is no longer the newest.
+//! - After the mesh has lost its data, reports are missing until the followers write again. [`Settling`] times that.
+//!
+//! In such cases, the survey adds a *doubt* to the status: a text that says why the status may be wrong. A status with
+//! a doubt never gets the verdict `Applied`.
 
 use std::time::{Duration, SystemTime};
 
@@ -23,14 +28,15 @@ const MAX_KEYS: usize = 63;
 /// The most queued events that are handled in one batch.
 const MAX_BATCH: usize = 4_096;
 
-/// Watches up to 63 keys and their followers' reports in one session. The mesh's capacity for reports
-/// bounds the memory.
+/// Watches up to 63 keys and their followers' reports in one session. The mesh's capacity for reports bounds the
+/// memory.
 ///
 /// Call [`Self::changed`] in a loop, and [`Self::verdict`] or [`Self::status`] after each return. The token must allow
 /// reading the keys, and [`report_keys`].
 pub struct Survey {
     values: Values,
-    watched: Vec<TopicFilter>,
+    /// The surveyed keys, and the filter for all reports.
+    filters: Vec<TopicFilter>,
     changes: Changes,
     watch: WatchState,
     tally: Tally,
@@ -39,7 +45,7 @@ pub struct Survey {
 /// How far the present watch can be trusted.
 #[derive(Default)]
 struct WatchState {
-    /// None until the watch has sent its first state, which follows the initial values.
+    /// Whether the watch may miss writes or lack keys. None until the initial values have arrived.
     state: Option<ValueState>,
     /// Why the last watch has ended.
     interruption: Option<ValueError>,
@@ -56,9 +62,9 @@ impl Survey {
             Ok(reports) if keys.len() <= MAX_KEYS => reports,
             _ => return Err(ValueError::Invalid(format!("a survey has at most {MAX_KEYS} keys"))),
         };
-        let watched: Vec<TopicFilter> = keys.iter().map(TopicFilter::from).chain([reports]).collect();
-        let changes = Changes::new(values.clone(), watched.clone());
-        Ok(Self { values, watched, changes, watch: WatchState::default(), tally: Tally::default() })
+        let filters: Vec<TopicFilter> = keys.iter().map(TopicFilter::from).chain([reports]).collect();
+        let changes = Changes::new(values.clone(), filters.clone());
+        Ok(Self { values, filters, changes, watch: WatchState::default(), tally: Tally::default() })
     }
 
     /// Keeps counting a follower whose report expires before it has applied the version. Otherwise a wait would succeed
@@ -102,6 +108,7 @@ impl Survey {
         self.remembers_since().is_some()
     }
 
+    /// When the mesh started, or last lost data. None until a daemon has answered.
     fn remembers_since(&self) -> Option<SystemTime> {
         self.watch.state.as_ref()?.remembers_since()
     }
@@ -124,7 +131,7 @@ impl Survey {
         // An open watch still shows values that the mesh has lost, so a data loss needs a new watch.
         let has_lost_data = self.has_answer() && state.remembers_since() > self.remembers_since();
         if has_lost_data {
-            self.changes = Changes::new(self.values.clone(), self.watched.clone());
+            self.changes = Changes::new(self.values.clone(), self.filters.clone());
             self.watch = WatchState::default();
             self.tally.handle_new_watch();
             return;
@@ -132,11 +139,12 @@ impl Survey {
         if let Some(since) = state.remembers_since()
             && let Ok(since_epoch) = since.duration_since(SystemTime::UNIX_EPOCH)
         {
-            self.watch.settling.handle_memory(since_epoch, Instant::now());
+            self.watch.settling.handle_remembers_since(since_epoch, Instant::now());
         }
         self.watch.state = Some(state);
     }
 
+    /// Handles a write of a surveyed key or of a report.
     fn handle_value(&mut self, value: &Value) {
         let written_ms = value.version().unix_ms();
         self.watch.settling.handle_time(Duration::from_millis(written_ms), Instant::now());
@@ -147,16 +155,19 @@ impl Survey {
         // Any report shows that followers can reach the mesh. Only reports about the surveyed keys are kept.
         let report = value.bytes().and_then(|content| Report::decode(&content));
         if let Some(report) = &report {
-            self.watch.settling.handle_report(Duration::from_millis(report.since_ms.unwrap_or(written_ms)));
+            // A follower's first report has no `since_ms`.
+            let reporting_since_ms = report.since_ms.unwrap_or(written_ms);
+            self.watch.settling.handle_report(Duration::from_millis(reporting_since_ms));
         }
         match report.filter(|report| self.is_surveyed(&report.key)) {
             Some(report) => self.tally.handle_report(value.key(), report),
+            // This value may have overwritten a report that was counted.
             None => self.tally.handle_deleted(value.key()),
         }
     }
 
     fn is_surveyed(&self, key: &str) -> bool {
-        self.watched.iter().any(|watched| watched.as_str() == key)
+        self.filters.iter().any(|filter| filter.as_str() == key)
     }
 
     /// The verdict of [`Self::status`], from cached totals. It is cheap enough to call after each report.
@@ -177,24 +188,29 @@ impl Survey {
     /// Compares the followers of `key` with the value of the surveyed key `other`, such as a rollout's new version.
     #[must_use]
     pub fn status_against(&self, key: &Topic, other: &Topic) -> KeyStatus {
+        // Count nothing while the initial values are incomplete.
         let empty = Tally::default();
         let tally = if self.has_answer() { &self.tally } else { &empty };
         let status = tally.status_against(key.as_str(), other.as_str());
         KeyStatus { doubt: self.doubt(status.content), ..status }
     }
 
-    /// Why the status of a key with this hash may be stale or incomplete.
+    /// Why a key's status may be stale or incomplete. `content` is the hash of the key's value, if it has one.
     fn doubt(&self, content: Option<ObjectName>) -> Option<String> {
         let Some(state) = &self.watch.state else {
-            return Some(
-                self.watch.interruption.as_ref().map_or("no daemon has answered".to_owned(), ToString::to_string),
-            );
+            return Some(match &self.watch.interruption {
+                Some(error) => error.to_string(),
+                None => "no daemon has answered".to_owned(),
+            });
         };
+        // The daemon may miss writes.
         if let Some(doubt) = state.doubt() {
             return Some(doubt.to_string());
         }
-        // Unknown keys matter if the surveyed key is among them, or if a full mesh may have dropped reports.
-        if let Some(unknown) = state.unknown().filter(|unknown| content.is_none() || **unknown == Unknown::Full) {
+        // The daemon may lack keys. That matters if this key has no value, or if a full mesh may have dropped reports.
+        if let Some(unknown) = state.unknown()
+            && (content.is_none() || *unknown == Unknown::Full)
+        {
             return Some(unknown.to_string());
         }
         let is_settling = content.is_some() && self.watch.settling.remaining(Instant::now()).is_some();
@@ -205,6 +221,6 @@ impl Survey {
 
 impl std::fmt::Debug for Survey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Survey").field("watched", &self.watched).finish_non_exhaustive()
+        f.debug_struct("Survey").field("watched", &self.filters).finish_non_exhaustive()
     }
 }

@@ -17,6 +17,7 @@ const SILENT: &str = "it has stopped reporting without having applied this";
 /// The latest values and reports that a watch has delivered.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
+    /// The latest write of each followed key.
     values: BTreeMap<String, Revision>,
     /// By the key of the report.
     reports: BTreeMap<String, Report>,
@@ -50,13 +51,14 @@ impl Tally {
         let Some(replaced) = self.reports.get(report_key).filter(|replaced| replaced.key == report.key) else {
             return self.totals.clear();
         };
+        // As in `status_against`, a report counts unless its key is malformed or it is left over from an earlier token.
         let is_counted = Author::of_report_key(report_key).is_some() && !is_superseded(report_key, &self.reports);
         // Without a value, all followers are pending whatever they report.
         if is_counted
             && let Some(&value) = self.values.get(&report.key)
             && let Some(totals) = self.totals.get_mut(&report.key)
         {
-            totals.handle_change(state(&replaced.outcome, value), state(&report.outcome, value));
+            totals.handle_change(follower_state(&replaced.outcome, value), follower_state(&report.outcome, value));
         }
     }
 
@@ -90,7 +92,7 @@ impl Tally {
 
     /// Keeps a vanished report if its follower had not applied the key's value.
     fn handle_silence(&mut self, report_key: String, report: Report) {
-        let lags = |value: &Revision| state(&report.outcome, *value) != FollowerState::Applied;
+        let lags = |value: &Revision| follower_state(&report.outcome, *value) != FollowerState::Applied;
         if self.silent.len() < self.max_silent && self.values.get(&report.key).is_some_and(lags) {
             self.silent.insert(report_key, report);
         }
@@ -107,11 +109,12 @@ impl Tally {
     }
 
     /// Compares the followers of `key` with the value of `other`, which is `key` itself or a rollout's new version. The
-    /// caller fills in `doubt`.
+    /// caller fills in `doubt`, which says why the status may be stale.
     pub(crate) fn status_against(&self, key: &str, other: &str) -> KeyStatus {
         let value = self.values.get(other).copied();
         let all_reports = self.reports.iter().chain(&self.silent);
         let mut reports: Vec<_> = all_reports.filter(|(_, report)| report.key == key).collect();
+        // A follower with a new token may report under a new key. Its old report is then *superseded*.
         reports.retain(|(report_key, _)| !is_superseded(report_key, &self.reports));
         reports.sort_by_key(|(report_key, _)| *report_key);
         let mut followers = Vec::new();
@@ -124,7 +127,13 @@ impl Tally {
             });
         }
         let content = value.map(|value| value.content);
-        KeyStatus { key: key.to_owned(), content, version: value.map(|value| value.version), doubt: None, followers }
+        KeyStatus {
+            key: key.to_owned(),
+            content,
+            version: value.map(|value| value.key_version),
+            doubt: None,
+            followers,
+        }
     }
 }
 
@@ -132,11 +141,13 @@ impl Tally {
 ///
 /// A report counts only for the write that it names. If the key goes from A to B and back to A, an old report of A may
 /// come from a follower that B has killed.
-fn state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
-    let is_of_version = outcome.applied_version.as_ref().is_none_or(|version| *version == value.version.to_string());
+fn follower_state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
+    // Reports of release 0.4 name no write, so only their hash is compared.
+    let names_this_write =
+        outcome.applied_version.as_ref().is_none_or(|version| *version == value.key_version.to_string());
     match &outcome.problem {
-        Some(problem) if problem.refuses(value.version) => FollowerState::Refused,
-        None if is_of_version && outcome.applied == Some(value.content) => FollowerState::Applied,
+        Some(problem) if problem.refuses(value.key_version) => FollowerState::Refused,
+        None if names_this_write && outcome.applied == Some(value.content) => FollowerState::Applied,
         // A follower that reports a problem with another write may have that write's files in place.
         _ => FollowerState::Pending,
     }
@@ -144,8 +155,8 @@ fn state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
 
 /// Turns a report into a follower's status. Without a `value`, the follower is pending.
 fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>) -> FollowerStatus {
-    let state = value.map_or(FollowerState::Pending, |value| state(&report.outcome, value));
-    let version = value.map(|value| value.version.to_string());
+    let state = value.map_or(FollowerState::Pending, |value| follower_state(&report.outcome, value));
+    let version = value.map(|value| value.key_version.to_string());
     let problem = report.outcome.problem.as_ref().filter(|problem| Some(&problem.version) == version.as_ref());
     let reason = match report.format {
         FORMAT => problem.map(|problem| shorten(&problem.reason)),
@@ -157,8 +168,8 @@ fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>)
         state,
         content: report.outcome.applied,
         reason,
-        answer: if state == FollowerState::Applied { report.answer } else { None },
-        guidance: report.guidance,
+        answer: if state == FollowerState::Applied { report.confirmation } else { None },
+        guidance: report.selection,
     }
 }
 
@@ -167,7 +178,7 @@ mod tests {
     use overlay_client::{ObjectName, REPORT_PREFIX};
 
     use super::*;
-    use crate::report::{Guidance, Problem, ProblemKind};
+    use crate::report::{Problem, ProblemKind, SelectionReport};
 
     const KEYS: [&str; 2] = ["conf", "other"];
 
@@ -178,12 +189,19 @@ mod tests {
 
     fn report(random: &mut fastrand::Rng) -> Report {
         let applied = revision(random);
-        let version = revision(random).version.to_string();
+        let version = revision(random).key_version.to_string();
         let problem = random.bool().then(|| Problem { version, kind: ProblemKind::Refused, reason: String::new() });
-        let applied_version = Some(applied.version.to_string());
+        let applied_version = Some(applied.key_version.to_string());
         let outcome = ApplyOutcome { applied: Some(applied.content), applied_version, problem };
         let key = KEYS[usize::from(random.u8(..8) == 0)].to_owned();
-        Report { format: FORMAT, key, outcome, guidance: Guidance::default(), answer: None, since_ms: None }
+        Report {
+            format: FORMAT,
+            key,
+            outcome,
+            selection: SelectionReport::default(),
+            confirmation: None,
+            since_ms: None,
+        }
     }
 
     #[test]

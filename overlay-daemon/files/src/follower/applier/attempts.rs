@@ -3,6 +3,8 @@
 //! Some retries would never end. For example, a program rewrites its configuration at each reload, and the follower
 //! restores the files and causes the next reload. So the follower gives up after a refusal, or after too many restores.
 //! Setting the key again resets the counts, even if the files are the same.
+//!
+//! Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -13,12 +15,12 @@ use crate::timing::{LONGEST_FETCH_PAUSE, SPREADING_TIME};
 /// The most consecutive restores of damaged files. After that, the reload itself probably changes the files.
 pub(super) const MAX_RESTORES: u32 = 5;
 
-/// The revision that should be in place, and the attempts to apply it.
+/// The write whose files should be in place, and the attempts to apply it.
 #[derive(Debug)]
 pub(super) struct Attempts {
     pub(super) revision: Revision,
     wanted_since: Duration,
-    /// The schedule of downloads.
+    /// When the next download is due. None is due once the follower has given up.
     pub(super) fetch: Retry,
     /// How often the program has refused the revision.
     pub(super) refusals: u32,

@@ -1,7 +1,10 @@
-//! Collects the applier's results for the report and for the log.
+//! Collects the results of applying versions, for the follower's log and for its report in the mesh.
 //!
 //! The log gets every failure. The report gets only failures of the wanted version, since a pipeline acts on them. For
 //! example, if the program refuses B after the key has moved on to C, the wait for C must not fail.
+//!
+//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
+//! [`Revision`] has both. The *wanted* revision is the one that should be in place.
 
 use overlay_client::{ObjectName, Version};
 
@@ -38,20 +41,20 @@ impl Reporting {
         setback.reason = shorten(&setback.reason);
         self.warning = Some(setback.clone());
         let Setback { content, kind, reason } = setback;
-        let Some(Revision { version, .. }) = wanted.filter(|wanted| wanted.content == content) else { return };
+        let Some(Revision { key_version, .. }) = wanted.filter(|wanted| wanted.content == content) else { return };
         // Report a refusal once, even if its message contains a timestamp that changes.
-        let was_refused = self.outcome.problem.as_ref().is_some_and(|known| known.refuses(version));
+        let was_refused = self.outcome.problem.as_ref().is_some_and(|known| known.refuses(key_version));
         if kind == ProblemKind::Pending || !was_refused {
-            self.outcome.problem = Some(Problem { version: version.to_string(), kind, reason });
+            self.outcome.problem = Some(Problem { version: key_version.to_string(), kind, reason });
         }
     }
 
     /// Reports that the program has not answered, unless this write already has a problem.
-    pub(super) fn handle_slow_answer(&mut self, version: Version) {
-        let version = version.to_string();
-        if self.outcome.problem.as_ref().is_none_or(|known| known.version != version) {
+    pub(super) fn handle_slow_answer(&mut self, key_version: Version) {
+        let key_version = key_version.to_string();
+        if self.outcome.problem.as_ref().is_none_or(|known| known.version != key_version) {
             let reason = "the program has not answered yet".to_owned();
-            self.outcome.problem = Some(Problem { version, kind: ProblemKind::Pending, reason });
+            self.outcome.problem = Some(Problem { version: key_version, kind: ProblemKind::Pending, reason });
         }
     }
 
@@ -62,12 +65,13 @@ impl Reporting {
 
     /// Reports the applied version. A problem is cleared only when the `newest` write is applied.
     pub(super) fn update(&mut self, files: &PathState, newest: Option<Version>) {
-        let version = files.applied_version();
-        self.outcome.applied_version = Some(version.map(|version| version.to_string()).unwrap_or_default());
+        let key_version = files.applied_key_version();
+        // An empty text means that no write is applied. Only release 0.4 omits the field.
+        self.outcome.applied_version = Some(key_version.map(|key_version| key_version.to_string()).unwrap_or_default());
         if let Some(in_place) = files.in_place.filter(|in_place| in_place.is_accepted) {
             self.outcome.applied = Some(in_place.content);
         }
-        if version.is_some() && version == newest {
+        if key_version.is_some() && key_version == newest {
             self.outcome.problem = None;
         }
     }

@@ -1,8 +1,13 @@
-//! The steps within a round: the result of one action decides the next action.
+//! The steps within a *round*, which applies one version: fetch, install, notify the program, confirm, and tidy. The
+//! result of one action decides the next action.
 //!
 //! If the program refuses a version, the follower restores the *fallback*, which is the last good version, and notifies
 //! the program again. But a failed reload does not always mean a bad version: `nginx -s reload` also fails while nginx
 //! restarts. So if the program fails on the previous version too, the refused version gets one more attempt.
+//!
+//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
+//! [`Revision`] has both. The *wanted* revision is the one that should be in place. Points in time are durations since
+//! the follower started.
 
 use std::time::Duration;
 
@@ -46,7 +51,7 @@ impl Applier {
         {
             self.record_setback(refusal);
         }
-        self.reporting.update(&self.files, self.newest);
+        self.reporting.update(&self.files, self.newest_believed);
     }
 
     /// Returns the next action, or None at the end of the round. `before` was in place before `action`.
@@ -61,14 +66,14 @@ impl Applier {
             (Action::Fetch(revision), Ok(())) => Some(Action::Disk(DiskAction::Install(revision))),
             (Action::Disk(DiskAction::Install(revision)), Ok(())) => {
                 self.files.has_accepted_predecessor = before.is_some_and(|before| before.is_accepted);
-                self.handle_switch(Some(revision.version), now)
+                self.handle_switch(Some(revision.key_version), now)
             }
             (Action::Fetch(revision) | Action::Disk(DiskAction::Install(revision)), Err(failure)) => {
                 self.handle_not_installed(revision, &failure, now);
                 if self.is_stuck_on_trial(now) { Some(ROLL_BACK) } else { Some(TIDY) }
             }
-            (Action::Tell(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
-            (Action::Tell(content), Err(failure)) => Some(self.handle_not_accepted(content, &failure, now)),
+            (Action::Notify(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
+            (Action::Notify(content), Err(failure)) => Some(self.handle_not_accepted(content, &failure, now)),
             (Action::Disk(DiskAction::RollBack), Ok(())) => self.handle_rolled_back(now),
             (Action::Disk(DiskAction::RollBack), Err(failure)) => {
                 if let Some(refusal) = &mut self.refusal {
@@ -78,7 +83,7 @@ impl Applier {
             }
             (Action::Disk(DiskAction::Inspect(_)), _) if self.needs_fallback(before) => Some(ROLL_BACK),
             (Action::Disk(DiskAction::Inspect(revision)), _) => self.handle_inspected(revision, now),
-            // If the record can't be written, a restart only notifies the program once more.
+            // If the acceptance can't be saved, a restart only notifies the program once more.
             (Action::Disk(DiskAction::Confirm), _) => Some(TIDY),
             // If leftovers are in the way, the next version reports the error.
             (Action::Disk(DiskAction::Tidy), _) => None,
@@ -91,22 +96,24 @@ impl Applier {
         !self.has_files() && was_saved && self.wanted.as_ref().is_some_and(Attempts::is_refused)
     }
 
-    /// Whether a former canary must use its fallback to leave the new version, since fetching the stable version fails.
+    /// Whether a former canary must restore its fallback, since fetching the stable version fails. A version is *on
+    /// trial* while a rollout may still reject it.
     fn is_stuck_on_trial(&self, now: Duration) -> bool {
         let (Some(in_place), Some(wanted)) = (self.files.in_place, &self.wanted) else { return false };
         let is_withdrawn = in_place.is_on_trial && !wanted.revision.is_on_trial;
         is_withdrawn && in_place.has_fallback && !wanted.is_spreading(now)
     }
 
-    /// Notifies the program after an installation or a rollback.
-    fn handle_switch(&mut self, version: Option<Version>, now: Duration) -> Option<Action> {
+    /// Resets the timers after an installation or a rollback, and returns the notification of the program.
+    /// `key_version` is None after a rollback.
+    fn handle_switch(&mut self, key_version: Option<Version>, now: Duration) -> Option<Action> {
         let in_place = self.files.in_place?;
         self.files.switched_at = now;
-        self.files.version = version;
+        self.files.key_version = key_version;
         // Without another version to go back to, the program may only now be able to start.
         self.files.grace_until = if in_place.has_fallback { now } else { now + STARTUP_GRACE };
-        self.files.tell.reset();
-        Some(Action::Tell(in_place.content))
+        self.files.notification.reset();
+        Some(Action::Notify(in_place.content))
     }
 
     /// Credits intact files to the wanted write if they match it, and repeats a notification that is due.
@@ -114,14 +121,14 @@ impl Applier {
         self.files.inspect_at = now + INSPECTION_INTERVAL;
         let content = self.files.in_place?.content;
         if let Some(revision) = revision.filter(|revision| revision.content == content) {
-            self.files.version = Some(revision.version);
+            self.files.key_version = Some(revision.key_version);
         }
-        (self.tell_at()? <= now).then_some(Action::Tell(content))
+        (self.notify_at()? <= now).then_some(Action::Notify(content))
     }
 
     /// Somebody has changed or deleted the files. They are fetched again, unless that has happened too often.
     fn handle_damage(&mut self, content: ObjectName, now: Duration) {
-        self.files.version = None;
+        self.files.key_version = None;
         self.reporting.handle_damage();
         let was_stable = now >= self.files.switched_at + STABLE_AFTER;
         let mut setback = Setback { content, kind: ProblemKind::Pending, reason: DAMAGED.to_owned() };
@@ -153,10 +160,10 @@ impl Applier {
 
     /// The notification has failed. Rolls back if that is a refusal and there is a fallback.
     fn handle_not_accepted(&mut self, content: ObjectName, failure: &Failure, now: Duration) -> Action {
-        self.files.tell.postpone(now);
+        self.files.notification.postpone(now);
         let has_just_rolled_back = self.refusal.is_some();
         if has_just_rolled_back {
-            self.doubt_refusal(now);
+            self.retry_first_refusal(now);
             return TIDY;
         }
 
@@ -178,14 +185,14 @@ impl Applier {
             wanted.fetch.give_up();
         }
         if !self.files.has_accepted_predecessor {
-            self.doubt_refusal(now);
+            self.retry_first_refusal(now);
         }
         self.handle_switch(None, now)
     }
 
-    /// Schedules a second attempt after a first refusal. The program has also failed just before or after the refusal,
-    /// so it may only have been down.
-    fn doubt_refusal(&mut self, now: Duration) {
+    /// Schedules a second attempt after a first refusal. Call it if the program has also failed just before or after
+    /// the refusal, since it may then only have been down.
+    fn retry_first_refusal(&mut self, now: Duration) {
         if let Some(wanted) = self.attempts_at_refused().filter(|wanted| wanted.refusals == 1) {
             wanted.fetch.postpone(now);
         }
@@ -201,6 +208,7 @@ impl Applier {
         self.attempts_at(self.refusal.as_ref()?.content)
     }
 
+    /// Queues a failure for the log, and reports it if it concerns the wanted version.
     fn record_setback(&mut self, setback: Setback) {
         let wanted = self.wanted_revision();
         self.reporting.handle_setback(setback, wanted);

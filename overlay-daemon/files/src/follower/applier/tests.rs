@@ -42,13 +42,13 @@ impl Script {
     /// An earlier run has seen version 5.
     fn new(in_place: Option<InPlace>) -> Self {
         let stored =
-            Stored { in_place, has_edited_file: false, newest: Some(revision(5, A).version), ..Stored::default() };
+            Stored { in_place, has_edited_file: false, newest: Some(revision(5, A).key_version), ..Stored::default() };
         Self { applier: Applier::new(stored, 1), now: Duration::ZERO }
     }
 
     fn watch(&mut self, value: Revision) {
         let watched =
-            Watched { value: Some(value), currency: Currency::CurrentSince(Duration::ZERO), is_vouched: false };
+            Watched { value: Some(value), health: WatchHealth::CurrentSince(Duration::ZERO), is_vouched: false };
         self.applier.handle_watch(watched, self.now);
     }
 
@@ -80,12 +80,12 @@ impl Script {
     }
 
     fn accept(&mut self, content: ObjectName) {
-        self.expect(Action::Tell(content), Ok(()), unanswered(content));
+        self.expect(Action::Notify(content), Ok(()), unanswered(content));
         self.expect(Action::Disk(DiskAction::Confirm), Ok(()), accepted(content));
     }
 
     fn refuse_b(&mut self) {
-        self.expect(Action::Tell(B), refused(), unanswered(B));
+        self.expect(Action::Notify(B), refused(), unanswered(B));
         self.expect(Action::Disk(DiskAction::RollBack), Ok(()), unanswered(A));
     }
 }
@@ -111,7 +111,7 @@ fn a_program_that_fails_on_the_good_version_too_gets_exactly_one_more_attempt() 
     for _ in 0..2 {
         script.install(revision(6, B));
         script.refuse_b();
-        script.expect(Action::Tell(A), refused(), unanswered(A));
+        script.expect(Action::Notify(A), refused(), unanswered(A));
         script.accept(A);
     }
     assert_eq!(script.next(), None);
@@ -153,7 +153,7 @@ fn a_change_that_is_taken_back_during_its_download_is_not_installed() {
 fn a_program_that_starts_with_its_follower_does_not_refuse_by_being_late() {
     let mut script = Script::new(unanswered(B));
     script.watch(revision(5, B));
-    script.expect(Action::Tell(B), refused(), unanswered(B));
+    script.expect(Action::Notify(B), refused(), unanswered(B));
     script.now = STARTUP_GRACE;
     script.refuse_b();
 }
@@ -170,7 +170,7 @@ fn unanswered_files_of_an_earlier_run_make_way_for_their_correction() {
 fn an_older_value_is_believed_only_from_a_daemon_that_stays_current() {
     let mut script = Script::new(accepted(A));
     script.applier.handle_watch(
-        Watched { value: Some(revision(4, B)), currency: Currency::Doubtful, is_vouched: false },
+        Watched { value: Some(revision(4, B)), health: WatchHealth::Doubtful, is_vouched: false },
         script.now,
     );
     assert_eq!(script.next(), None);

@@ -19,7 +19,7 @@ thread_local! {
 }
 
 impl DiskFaults {
-    /// Runs `work` with these faults, and counts its changes.
+    /// Runs `work` with these faults, and subtracts its changes from the counters.
     pub(crate) fn during<T>(&mut self, work: impl FnOnce() -> T) -> T {
         FAULTS.set(*self);
         let result = work();
@@ -32,7 +32,8 @@ impl DiskFaults {
     }
 }
 
-pub(super) fn step(space: Space) -> io::Result<()> {
+/// Counts one change of the disk. Fails if the simulated process has ended, or the volume is full.
+pub(super) fn fault_point(space: Space) -> io::Result<()> {
     let mut faults = FAULTS.get();
     if let Some(steps) = &mut faults.steps_left {
         *steps = steps.checked_sub(1).ok_or_else(|| io::Error::other("the process has ended"))?;

@@ -46,7 +46,7 @@ pub(super) struct Fallback {
     pub(super) content: ObjectName,
     #[serde(rename = "standing")]
     pub(super) acceptance: Acceptance,
-    /// The name under which the layout keeps the files as they are. None if they were packed into an archive.
+    /// The name under which the files are kept on the disk, unpacked. None if they were packed into an archive.
     pub(super) retained: Option<String>,
 }
 
@@ -58,6 +58,7 @@ pub(super) fn becomes_fallback(replaced: Acceptance, fallback: Option<Acceptance
         // If the program is never asked, no fallback is needed. But an existing fallback must not grow old through many
         // runs of `--once`.
         (Acceptance::Unasked, Listener::NextFollower) => fallback.is_some(),
+        // The program has probably started with this version, but an accepted fallback is safer.
         (Acceptance::Unasked, _) => fallback != Some(Acceptance::Accepted),
         // If the replaced version has killed the program, a command fails on the correction too. The rollback would
         // then restore the fatal version.

@@ -2,6 +2,9 @@
 //!
 //! A switch renames the new file over the old file, so a reader sees either version in full. A reader that has the old
 //! file open keeps it. This layout therefore needs no previous version, and no repair after a crash.
+//!
+//! The *fallback* is the version that a rollback restores. To *retain* the file as the fallback, the layout hard-links
+//! it into the follower's state folder.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +17,7 @@ use super::layout::{FileSet, Layout, Previous};
 use super::state_folder::{StateFolder, unique_name};
 use crate::follower::disk;
 
-/// The name in the record for a fallback that is the file itself, and not an archive.
+/// The name in the follower's saved state for a fallback that is the file itself, and not an archive.
 pub(super) const RETAINED_FILE: &str = "file";
 
 pub(super) struct FileLayout {

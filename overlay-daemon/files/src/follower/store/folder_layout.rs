@@ -10,12 +10,14 @@
 //! | `..data` | a link to the present version |
 //! | `NAME` | a link to `..data/NAME`, for each entry of the present version |
 //! | `..previous` | a link to the version before it, if that is kept. The kubelet has no such link |
+//!
+//! A *retained* version is a subfolder that stays for a rollback.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::inventory::{Inventory, is_cache};
+use super::inventory::{Inventory, is_python_cache};
 use super::layout::{FileSet, Layout, Previous};
 use super::state_folder::StateFolder;
 use super::version_folder::{self, VersionName};
@@ -42,18 +44,19 @@ pub(super) fn linked_version(folder: &Path, link: &str) -> Option<VersionName> {
 }
 
 /// The version that a program finds in `folder`, unless that is damaged.
-fn whole_version(folder: &Path) -> Option<FileSet> {
+fn intact_version(folder: &Path) -> Option<FileSet> {
     let installed = fs::symlink_metadata(folder.join(DATA)).ok()?.modified().ok()?;
     let name = link_target(folder, DATA)?;
     let files = VersionName::parse(&name)?.verify(&folder.join(name), installed)?;
     files.inventory.is_intact(folder).then_some(files)
 }
 
-/// Whether a program can start with `folder`. Unlike [`whole_version`], this allows for what a reload has edited.
+/// Whether a program can start with `folder`. Unlike [`intact_version`], this allows for edits by the reload command:
+/// the reachable files only need to have at least the size of the version.
 pub(super) fn has_all_files(folder: &Path) -> bool {
     let Some(version) = linked_version(folder, DATA) else { return false };
     let mut files = Inventory::scan(&folder.join(DATA));
-    files.retain(|name| is_cache(name) || folder.join(name).exists());
+    files.retain(|name| is_python_cache(name) || folder.join(name).exists());
     folder.join(DATA).is_dir() && files.bytes() >= version.bytes
 }
 
@@ -87,7 +90,7 @@ impl FolderLayout {
 
     /// Whether `name` still needs its link. The program's own `__pycache__` stays, even if the version has one too.
     fn lacks_link(&self, name: &Path) -> bool {
-        let is_programs_cache = is_cache(name) && self.path.join(name).is_dir();
+        let is_programs_cache = is_python_cache(name) && self.path.join(name).is_dir();
         !self.is_own_link(name) && !is_programs_cache
     }
 
@@ -149,7 +152,7 @@ impl FolderLayout {
 
 impl Layout for FolderLayout {
     fn find(&self) -> io::Result<Option<FileSet>> {
-        Ok(whole_version(&self.path))
+        Ok(intact_version(&self.path))
     }
 
     fn mend(&self) -> bool {
@@ -197,9 +200,9 @@ impl Layout for FolderLayout {
     }
 
     fn tidy(&self, retained: Option<&str>) -> io::Result<()> {
-        // A retained fallback displaces the previous version. With the next version, the folder then has at most three.
-        let second = retained.map(str::to_owned).or_else(|| link_target(&self.path, PREVIOUS));
-        let needed = [link_target(&self.path, DATA), second];
+        // A retained version displaces the previous version. With the next version, the folder then has at most three.
+        let old_version = retained.map(str::to_owned).or_else(|| link_target(&self.path, PREVIOUS));
+        let needed = [link_target(&self.path, DATA), old_version];
         let mut result = disk::remove(&self.path.join(SCRATCH));
         for name in entry_names(&self.path)? {
             let path = self.path.join(&name);

@@ -20,7 +20,7 @@ use super::permissions::Permissions;
 pub(super) struct Inventory {
     files: BTreeMap<PathBuf, FileFacts>,
     folders: Vec<PathBuf>,
-    /// A reload has changed the files, so they no longer have their version's hash.
+    /// Whether the reload command has changed the files, so they no longer have their version's hash.
     pub(super) is_edited: bool,
 }
 
@@ -47,7 +47,7 @@ impl FileFacts {
 
 /// Whether a path is in Python's cache, where changes are no damage. Python rewrites its compiled files whenever their
 /// sources have a new time, even if the compiled files came with the version.
-pub(super) fn is_cache(name: &Path) -> bool {
+pub(super) fn is_python_cache(name: &Path) -> bool {
     name.iter().any(|part| part == "__pycache__")
 }
 
@@ -73,7 +73,7 @@ impl Inventory {
     }
 
     /// A copy without the files that were modified after `time`.
-    pub(super) fn until(&self, time: SystemTime) -> Self {
+    pub(super) fn unmodified_since(&self, time: SystemTime) -> Self {
         let mut earlier = self.clone();
         earlier.files.retain(|_, file| file.modified <= Some(time));
         earlier
@@ -97,12 +97,14 @@ impl Inventory {
 
     /// Whether a program finds every file unchanged below `root`.
     pub(super) fn is_intact(&self, root: &Path) -> bool {
-        self.files.iter().all(|(name, known)| is_cache(name) || known.is_same_as(FileFacts::read(&root.join(name))))
+        self.files
+            .iter()
+            .all(|(name, known)| is_python_cache(name) || known.is_same_as(FileFacts::read(&root.join(name))))
     }
 
     /// Adopts the changes below `root` whose modification time passes `accepts`. That time is None for a deleted file.
     /// Returns whether any change was adopted.
-    pub(super) fn refresh(&mut self, root: &Path, accepts: impl Fn(Option<SystemTime>) -> bool) -> bool {
+    pub(super) fn adopt_changes(&mut self, root: &Path, accepts: impl Fn(Option<SystemTime>) -> bool) -> bool {
         let mut has_changed = false;
         for (name, known) in std::mem::take(&mut self.files) {
             let on_disk = FileFacts::read(&root.join(&name));
@@ -133,7 +135,7 @@ impl Inventory {
         let mut archive = tar::Builder::new(BufWriter::new(archive));
         archive.sparse(false);
         let folders = self.folders.iter().filter(|name| root.join(name).is_dir());
-        for name in folders.chain(self.files.keys().filter(|name| !is_cache(name))) {
+        for name in folders.chain(self.files.keys().filter(|name| !is_python_cache(name))) {
             archive.append_path_with_name(root.join(name), name)?;
         }
         archive.into_inner()?.flush()

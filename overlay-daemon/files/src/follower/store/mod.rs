@@ -56,9 +56,10 @@ pub use path_kind::has_version;
 /// The version that was last in place.
 #[derive(Debug, Default)]
 struct Present {
-    /// None if the path has no version, or the files are damaged.
+    /// The version's hash. None if the path has no version, or the files are damaged.
     content: Option<ObjectName>,
-    /// Kept after damage too, so that restored files get their permissions back.
+    /// Each file's size, time and permissions. Kept after damage too, so that restored files get their permissions
+    /// back.
     inventory: Inventory,
     /// See [`Stored::has_edited_file`].
     is_edited_file: bool,
@@ -72,19 +73,32 @@ impl From<FileSet> for Present {
 
 /// A path that this follower has locked. Every method blocks.
 ///
-/// For a new version, call `begin_staging`, write the files, call `finish_staging`, and carry out the
-/// applier's actions.
+/// For a new version, call `begin_staging`, write the files, call `finish_staging`, and carry out the applier's
+/// actions.
 pub(crate) struct Store {
+    // Settings.
     options: FollowOptions,
     kind: PathKind,
+    /// How the follower learns whether the program accepts a version.
     listener: Listener,
+
+    // The files that the program sees.
     view: PathBuf,
     layout: Box<dyn Layout>,
+    present: Present,
+
+    // The files that the program must not see.
     state: StateFolder,
     record: Record,
-    present: Present,
     staging: Option<StagingFolder>,
+
     log: Log,
+    notices: Notices,
+}
+
+/// The messages that the log already has, so that they are not repeated.
+#[derive(Default)]
+struct Notices {
     /// Whether the log has explained why the previous version stays in the view.
     has_mentioned_previous: bool,
     /// The warning about old files that can't be removed.
@@ -104,7 +118,7 @@ impl Store {
         for mount_point in options.own_volume.iter().flat_map(|volume| volume.mount_points()) {
             disk::create_folders(&view.join(mount_point))?;
         }
-        let old = OldState::open(&path, kind)?;
+        let old_state = OldState::open(&path, kind)?;
         let state = StateFolder::open(&path, &view, options.state_dir.as_deref())?;
         let layout: Box<dyn Layout> = match kind {
             PathKind::File => Box::new(FileLayout::new(&path, &state)),
@@ -121,10 +135,9 @@ impl Store {
             present: Present::default(),
             staging: None,
             log,
-            has_mentioned_previous: false,
-            leftovers: LastWarning::default(),
+            notices: Notices::default(),
         };
-        store.recover(&old)?;
+        store.recover(&old_state)?;
         Ok(store)
     }
 
@@ -153,11 +166,11 @@ impl Store {
     }
 
     /// Saves the selector's state for the next run.
-    pub(crate) fn remember(&mut self, selector_state: SelectorState) -> io::Result<()> {
+    pub(crate) fn save_selector_state(&mut self, selector_state: SelectorState) -> io::Result<()> {
         if selector_state == self.record.selector_state {
             Ok(())
         } else {
-            self.save(Record { selector_state, ..self.record.clone() })
+            self.save_record(Record { selector_state, ..self.record.clone() })
         }
     }
 
@@ -193,7 +206,7 @@ impl Store {
     pub(crate) fn carry_out(&mut self, action: DiskAction) -> io::Result<()> {
         match action {
             DiskAction::Inspect(wanted) => {
-                self.inspect();
+                self.forget_if_damaged();
                 self.record_wanted(wanted)
             }
             DiskAction::Install(revision) => self.install(revision),
@@ -210,8 +223,8 @@ impl Store {
     fn record_wanted(&mut self, wanted: Option<Revision>) -> io::Result<()> {
         let mut record = self.record.clone();
         if let Some(wanted) = wanted {
-            record.newest = Some(wanted.version.to_string());
-            // This is how a canary's files become stable.
+            record.newest = Some(wanted.key_version.to_string());
+            // A canary's files are *on trial* until the rollout makes their version stable. That is recorded here.
             if self.present.content == Some(wanted.content) {
                 record.is_on_trial = wanted.is_on_trial;
             }
@@ -219,7 +232,7 @@ impl Store {
         if record.acceptance == Acceptance::Unasked {
             record.acceptance = self.initial_acceptance();
         }
-        self.save(record)
+        self.save_record(record)
     }
 
     /// Accepts the files as `--exec` has left them, since undoing its edits would cause another reload. `is_edit` gets
@@ -228,7 +241,7 @@ impl Store {
         if self.present.content.is_none() {
             return;
         }
-        let has_edits = self.present.inventory.refresh(&self.view, is_edit);
+        let has_edits = self.present.inventory.adopt_changes(&self.view, is_edit);
         if has_edits {
             self.present.inventory.is_edited = true;
             self.save_inventory();
@@ -242,8 +255,8 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the files in place the mode that the user has chosen, and the executable bit of `source_mode`
-    /// if that is known.
+    /// Gives the files in place the mode that the user has chosen, and the executable bit of `source_mode` if that is
+    /// known.
     pub(crate) fn update_modes(&mut self, source_mode: Option<Mode>) {
         let group = inherited_group(&self.view);
         for name in self.present.inventory.names() {
@@ -259,7 +272,7 @@ impl Store {
         }
     }
 
-    fn save(&mut self, record: Record) -> io::Result<()> {
+    fn save_record(&mut self, record: Record) -> io::Result<()> {
         if record != self.record {
             self.state.write(&record)?;
             self.record = record;
@@ -268,7 +281,7 @@ impl Store {
     }
 
     /// Forgets the present version if its files are damaged.
-    fn inspect(&mut self) {
+    fn forget_if_damaged(&mut self) {
         if !self.layout.is_attached() || !self.present.inventory.is_intact(&self.view) {
             self.present.content = None;
         }
@@ -282,7 +295,7 @@ impl Store {
     /// A failure is ignored: without a saved inventory, the next run examines the files themselves.
     fn save_inventory(&self) {
         if let Some(content) = self.present.content {
-            let _ = self.state.write_files(content, &self.present.inventory);
+            let _ = self.state.write_inventory(content, &self.present.inventory);
         }
     }
 
@@ -301,7 +314,9 @@ impl Store {
         }
         result = result.and(disk::remove(&self.state.trash()));
         if let Err(error) = result {
-            self.leftovers.raise(&self.log, format!("cannot remove old files of {}: {error}", self.view.display()));
+            self.notices
+                .leftovers
+                .raise(&self.log, format!("cannot remove old files of {}: {error}", self.view.display()));
         }
     }
 }

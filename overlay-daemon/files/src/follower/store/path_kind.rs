@@ -35,8 +35,8 @@ impl PathKind {
     }
 }
 
-/// Whether a path has a whole version, even one that the program has yet to accept. It takes no lock and
-/// changes nothing.
+/// Whether a path has a whole version, even one that the program has yet to accept. It takes no lock and changes
+/// nothing.
 ///
 /// # Errors
 /// The path cannot be read, or is neither a file nor a folder.

@@ -15,6 +15,9 @@ use crate::content::Mode;
 use crate::follower::disk;
 use crate::follower::options::FollowOptions;
 
+const READ_BITS: u32 = 0o444;
+const EXECUTE_BITS: u32 = 0o111;
+
 /// The mode, owner and group of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Permissions {
@@ -32,9 +35,9 @@ impl Permissions {
     pub(super) fn for_file(self, source_mode: Mode, chosen: Option<u32>) -> Self {
         let mode = chosen.unwrap_or(self.mode);
         let mode = match (source_mode, Mode::of_bits(mode)) {
-            // Whoever may read an executable may run it.
-            (Mode::Executable, Mode::Plain) => mode | (mode & 0o444) >> 2,
-            (Mode::Plain, Mode::Executable) if chosen.is_none() => mode & !0o111,
+            // Whoever may read an executable may run it. The shift turns each read bit into its execute bit.
+            (Mode::Executable, Mode::Plain) => mode | (mode & READ_BITS) >> 2,
+            (Mode::Plain, Mode::Executable) if chosen.is_none() => mode & !EXECUTE_BITS,
             _ => mode,
         };
         Self { mode, ..self }

@@ -3,6 +3,9 @@
 //! The two may disagree. For example, a follower records version B and is killed before the switch, so the path still
 //! has A. The files decide which version is present. If the record names a different version, the program is notified
 //! again. Damaged files count as no version, and are fetched again.
+//!
+//! The *record* is the follower's saved state. The *inventory* is a saved list of the files, with their sizes and
+//! times. The *view* is the folder that the program reads, and `content` is a version's hash.
 
 use std::io;
 
@@ -16,21 +19,22 @@ use super::takeover::OldState;
 use super::{PathKind, Present, Store};
 
 impl Store {
-    /// Sets `present` and `record`. `old` is the state that release 0.4 may have left.
-    pub(super) fn recover(&mut self, old: &OldState<'_>) -> io::Result<()> {
+    /// Sets `present` and `record`. `old_state` is the state that release 0.4 may have left.
+    pub(super) fn recover(&mut self, old_state: &OldState<'_>) -> io::Result<()> {
         let record = self.state.read()?;
         let expected = record.as_ref().and_then(|record| record.content);
-        self.find_present(expected)?;
+        self.load_present(expected)?;
 
-        // Correct the record. Key versions and a fallback are useless if they belong to another key.
+        // Correct the record. The newest write and the version for a rollback are useless if they belong to another
+        // key.
         let mut record = record.unwrap_or_else(|| self.first_record());
         if record.key != self.options.key.as_str() {
             record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
         }
-        if old.is_unconfirmed() {
-            record.fallback = old.save_fallback(&self.state, self.options.keep_previous)?;
+        if old_state.is_unconfirmed() {
+            record.fallback = old_state.save_fallback(&self.state, self.options.keep_previous)?;
         }
-        if old.is_unconfirmed() || record.content != self.present.content {
+        if old_state.is_unconfirmed() || record.content != self.present.content {
             record.acceptance = Acceptance::Asked;
         }
         self.record = record;
@@ -38,9 +42,9 @@ impl Store {
         // Change the view only once the record is safe. On a full volume, the follower starts anyway, and reports the
         // error with the next version.
         if self.state.write(&self.record).is_ok() {
-            old.remove(&self.state);
+            old_state.remove(&self.state);
             if self.present.content.is_none() && self.layout.mend() {
-                self.find_present(expected)?;
+                self.load_present(expected)?;
             }
         }
         self.tidy();
@@ -48,9 +52,9 @@ impl Store {
         Ok(())
     }
 
-    /// Finds out which version is in place. `expected` is the version that the record names.
-    fn find_present(&mut self, expected: Option<ObjectName>) -> io::Result<()> {
-        let saved = self.state.read_files();
+    /// Sets `present` to the version that is in place. `expected` is the version that the record names.
+    fn load_present(&mut self, expected: Option<ObjectName>) -> io::Result<()> {
+        let saved = self.state.read_inventory();
         // Usually, the saved inventory has the answer. But a power loss can leave zeros in a single file, so such a
         // file is hashed unless a reload has edited it.
         let is_conclusive = |saved: &FileSet| {
@@ -73,8 +77,11 @@ impl Store {
         };
         let saved = saved.filter(|saved| saved.content == found.content);
         let is_damaged = match (self.kind, saved) {
+            // The hash fits the inventory, so the same files must be there.
             (_, Some(saved)) => !saved.inventory.names().eq(found.inventory.names()),
+            // A single file was just hashed, so only the record can reveal an edit.
             (PathKind::File, None) => expected.is_some_and(|expected| expected != found.content),
+            // `find` has verified the files against their subfolder's name.
             (PathKind::Folder, None) => false,
         };
         if is_damaged {

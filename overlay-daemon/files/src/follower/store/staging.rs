@@ -35,8 +35,8 @@ impl StagingFolder {
         Self::create_at(&state.staging())
     }
 
-    /// Like [`Self::create`], but in `$TMPDIR`. The name depends only on `path`, so a restart removes the
-    /// leftovers of a crash.
+    /// Like [`Self::create`], but in `$TMPDIR`. The name depends only on `path`, so a restart removes the leftovers of
+    /// a crash.
     pub(super) fn create_temporary(path: &Path, size: u64) -> io::Result<Self> {
         if size > MAX_TEMPORARY_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -84,7 +84,7 @@ impl StagingFolder {
             }
             let given = wanted.give_to(&self.folder().join(name))?;
             if given != wanted {
-                warning = Some(lost_owner(&view.join(name), wanted, given));
+                warning = Some(lost_owner_warning(&view.join(name), wanted, given));
             }
         }
         if let Some(warning) = warning {
@@ -95,6 +95,7 @@ impl StagingFolder {
 
     /// Links to the entries of `view` and of its parent, so that a check can resolve a path such as `../mime.types`.
     pub(super) fn link_neighbours(&self, view: &Path) -> io::Result<()> {
+        // The staged files' folder mirrors the view, and `root` mirrors the view's parent.
         for (real_folder, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
             for entry in fs::read_dir(real_folder).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {
                 let link = mirror.join(entry.file_name());
@@ -107,7 +108,7 @@ impl StagingFolder {
     }
 }
 
-fn lost_owner(path: &Path, wanted: Permissions, given: Permissions) -> String {
+fn lost_owner_warning(path: &Path, wanted: Permissions, given: Permissions) -> String {
     let owner = |permissions: Permissions| format!("{}:{}", permissions.user, permissions.group);
     format!(
         "{} cannot keep its owner {}, and gets {} with the mode {:o}. If the program can't read it then, run the \

@@ -6,9 +6,9 @@
 //!
 //! | Name | Is |
 //! | --- | --- |
-//! | `record` | the [`Record`]. The follower holds a lock on it |
+//! | `record` | the [`Record`], with the state that survives a restart. The follower holds a lock on it |
 //! | `candidate/` | the staging folder, with the next version |
-//! | `files` | the inventory of the present version |
+//! | `files` | the *inventory*: the size, time and permissions of each installed file |
 //! | `fallback` | the version that a rollback restores |
 //! | `trash/` | old files that are yet to be deleted, or that the follower may not delete |
 
@@ -36,6 +36,8 @@ const FILES: &str = "files";
 const RECORD_BYTES: usize = 2_048;
 /// A longer name is replaced by a hash, since a file's name has at most 255 bytes.
 const MAX_LABEL_BYTES: usize = 200;
+/// The mode bits that let other users read and enter a folder.
+const OTHERS_MAY_LIST: u32 = 0o005;
 
 /// The state that a follower needs after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +45,7 @@ const MAX_LABEL_BYTES: usize = 200;
 pub(super) struct Record {
     /// The key that `newest` is about.
     pub(super) key: String,
-    /// The last version of the key that the follower has believed.
+    /// The mesh's `Version` of the last write that the follower has set out to apply.
     pub(super) newest: Option<String>,
     /// The hash of the version that was last installed or accepted. The next two fields describe that version.
     pub(super) content: Option<ObjectName>,
@@ -77,8 +79,8 @@ pub(super) fn unique_name(path: &Path) -> String {
     format!("overlay-{}", short_name(ObjectName::of(normal.as_os_str().as_bytes())))
 }
 
-/// The name of the state folder for `path` inside its ancestor `folder`. No usual glob matches the name, and
-/// `value sync` skips it.
+/// The name of the state folder for `path` inside its ancestor `folder`. No usual glob matches the name, and `value
+/// sync` skips it.
 fn hidden_name(path: &Path, folder: &Path) -> String {
     let parts = path.strip_prefix(folder).unwrap_or(path).iter();
     let label: String = parts.map(|part| format!("{}.", part.to_string_lossy())).collect();
@@ -109,10 +111,11 @@ impl StateFolder {
             }
             None => default_locations(path, view),
         };
-        // If anybody may list the view, the same goes for the state. A program that walks its folder may
-        // otherwise fail.
-        let is_public = parent.is_none() && fs::metadata(view)?.mode() & 0o005 == 0o005;
+        // If anybody may list the view, the same goes for the state. A program that walks its folder may otherwise
+        // fail.
+        let is_public = parent.is_none() && fs::metadata(view)?.mode() & OTHERS_MAY_LIST == OTHERS_MAY_LIST;
         let mode = if is_public { 0o755 } else { 0o700 };
+        // Use the first location that works, or fail with the last error.
         let mut created = Err(io::ErrorKind::NotFound.into());
         for location in locations {
             created = disk::own_folder(&location, mode);
@@ -148,8 +151,8 @@ impl StateFolder {
         disk::is_at(self.record.file(), &self.path.join(RECORD))
     }
 
-    /// Reads the record. None if no record was ever written. A damaged record, as after a power loss, reads
-    /// as the default.
+    /// Reads the record. None if no record was ever written. A damaged record, as after a power loss, reads as the
+    /// default.
     pub(super) fn read(&self) -> io::Result<Option<Record>> {
         #[derive(Deserialize)]
         struct Unread {}
@@ -168,13 +171,13 @@ impl StateFolder {
     }
 
     /// Reads the saved inventory. None if it is missing or damaged.
-    pub(super) fn read_files(&self) -> Option<FileSet> {
+    pub(super) fn read_inventory(&self) -> Option<FileSet> {
         let file = File::open(self.path.join(FILES)).ok()?;
         let (content, inventory) = serde_json::from_reader(BufReader::new(file)).ok()?;
         Some(FileSet { content, inventory })
     }
 
-    pub(super) fn write_files(&self, content: ObjectName, inventory: &Inventory) -> io::Result<()> {
+    pub(super) fn write_inventory(&self, content: ObjectName, inventory: &Inventory) -> io::Result<()> {
         let scratch = self.path.join("files-new");
         disk::remove(&scratch)?;
         let mut file = BufWriter::new(disk::create_private_file(&scratch)?);

@@ -3,6 +3,14 @@
 //! For example, a follower installs version B and is killed before it notifies the program. The next run must still
 //! notify the program, and must be able to restore A. So an installation first saves A as the *fallback*, then writes B
 //! to the record as not yet accepted, and only then switches the files.
+//!
+//! | Term | Meaning |
+//! | --- | --- |
+//! | record | the follower's saved state |
+//! | view | the folder that the program reads |
+//! | retained | a fallback whose files are kept as they are. Any other fallback is packed into an archive |
+//! | on trial | a canary's version, which the rollout may still reject |
+//! | listener | how the follower learns whether the program accepts a version |
 
 use std::io;
 
@@ -23,43 +31,43 @@ impl Store {
     pub(super) fn install(&mut self, revision: Revision) -> io::Result<()> {
         let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
         let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
-        let previous = self.previous(files.inventory.bytes().max(self.present.inventory.bytes()));
+        let previous = self.previous_policy(files.inventory.bytes().max(self.present.inventory.bytes()));
 
         // Save the outgoing version first, if a rollback would need it.
-        self.inspect();
-        let fallback = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
-        // A pod that is pinned to an old version can't fetch it again. So such a canary saves it even if
-        // its program can't refuse.
+        self.forget_if_damaged();
+        let fallback_acceptance = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
+        // A *pinned* pod runs another version than the stable one, and may be unable to fetch it again. So as a canary,
+        // it saves a fallback as if its program could refuse.
         let is_pinned_canary = revision.is_on_trial && self.record.selector_state.pinned.is_some();
         let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
         // A fallback that is in place is saved again, since a rollback consumes a retained file.
         let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
-        if is_fallback && let Some(acceptance) = fallback {
+        if is_fallback && let Some(acceptance) = fallback_acceptance {
             self.save_fallback(acceptance)?;
-        } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback, listener) {
+        } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback_acceptance, listener) {
             self.save_fallback(self.record.acceptance)?;
         }
 
         // Write the record before the switch, so that the program is notified even after a crash in between.
-        let before = self.record.clone();
-        self.save(Record {
-            key: before.key.clone(),
-            newest: Some(revision.version.to_string()),
+        let old_record = self.record.clone();
+        self.save_record(Record {
+            key: old_record.key.clone(),
+            newest: Some(revision.key_version.to_string()),
             content: Some(files.content),
             acceptance: self.initial_acceptance(),
             is_on_trial: revision.is_on_trial,
-            selector_state: before.selector_state,
-            fallback: if listener == Listener::Nobody { None } else { before.fallback.clone() },
+            selector_state: old_record.selector_state,
+            fallback: if listener == Listener::Nobody { None } else { old_record.fallback.clone() },
         })?;
         if let Err(error) = self.layout.switch(&folder, &files, previous) {
             // If the old files are still intact, the old record is still true.
-            self.inspect();
+            self.forget_if_damaged();
             if self.present.content.is_some() && self.layout.tidy(self.retained()).is_ok() {
-                self.save(before)?;
+                self.save_record(old_record)?;
             }
             return Err(error);
         }
-        self.handle_switch(files, previous);
+        self.finish_switch(files, previous);
         Ok(())
     }
 
@@ -76,15 +84,15 @@ impl Store {
         }
 
         // Drop the old fallback from the record first, so that the record never names a half-written archive.
-        self.save(Record { fallback: None, ..self.record.clone() })?;
+        self.save_record(Record { fallback: None, ..self.record.clone() })?;
         disk::remove(&self.state.fallback())?;
-        let may_stay = self.previous(self.present.inventory.bytes()) == Previous::Keep;
+        let may_stay = self.previous_policy(self.present.inventory.bytes()) == Previous::Keep;
         let retained = if may_stay { self.layout.retain().ok() } else { None };
         if retained.is_none() {
             // Copy instead of linking: a program's watch on a file fires only when the file's last link is deleted.
             self.present.inventory.pack(&self.view, disk::create_private_file(&self.state.fallback())?)?;
         }
-        self.save(Record { fallback: Some(Fallback { retained, ..archived }), ..self.record.clone() })
+        self.save_record(Record { fallback: Some(Fallback { retained, ..archived }), ..self.record.clone() })
     }
 
     /// Puts the fallback in place. The program must then accept it like any other version.
@@ -93,12 +101,12 @@ impl Store {
         if !self.is_attached() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        self.save(Record { acceptance: Acceptance::Asked, ..self.record.clone() })?;
+        self.save_record(Record { acceptance: Acceptance::Asked, ..self.record.clone() })?;
         let restored = match &retained {
             Some(name) => self.layout.restore(name),
             None => self.restore_archive(content),
         };
-        let inventory = restored.inspect_err(|_| self.inspect())?;
+        let inventory = restored.inspect_err(|_| self.forget_if_damaged())?;
         self.record.is_on_trial = false;
         // A fallback that the program has never accepted gets this one chance.
         if acceptance != Acceptance::Accepted {
@@ -106,7 +114,7 @@ impl Store {
             let _ = self.state.write(&self.record);
         }
         let previous = if retained.is_some() { Previous::Keep } else { Previous::Delete };
-        self.handle_switch(FileSet { content, inventory }, previous);
+        self.finish_switch(FileSet { content, inventory }, previous);
         Ok(())
     }
 
@@ -120,19 +128,20 @@ impl Store {
         Ok(files.inventory)
     }
 
-    /// Records the files that a switch has put in place.
-    fn handle_switch(&mut self, files: FileSet, previous: Previous) {
+    /// Records the files that a switch has put in place, and deletes the old files unless they are to stay.
+    fn finish_switch(&mut self, files: FileSet, previous: Previous) {
         self.present = files.into();
         // Copying or touching the files has changed their times.
-        self.present.inventory.refresh(&self.view, |_| true);
+        self.present.inventory.adopt_changes(&self.view, |_| true);
         self.save_inventory();
         if previous == Previous::Delete {
-            // Delete the old files before the program is notified. A large folder is tidied afterwards,
-            // since that takes long.
+            // Delete the old files before the program is notified. A large folder is tidied afterwards, since that
+            // takes long.
             return self.tidy();
         }
-        if self.kind == PathKind::Folder && self.options.keep_previous.is_none() && !self.has_mentioned_previous {
-            self.has_mentioned_previous = true;
+        if self.kind == PathKind::Folder && self.options.keep_previous.is_none() && !self.notices.has_mentioned_previous
+        {
+            self.notices.has_mentioned_previous = true;
             self.log.info(format!(
                 "{} has more than 1 MiB, so its previous version stays in it for slow readers. If the program watches \
                  a file or reads the whole folder, set --keep-previous=false or keepPrevious: false",
@@ -146,7 +155,7 @@ impl Store {
         if !self.listener.answers() {
             return Ok(());
         }
-        self.inspect();
+        self.forget_if_damaged();
         let Some(content) = self.present.content else { return Ok(()) };
         self.record.content = Some(content);
         self.record.acceptance = Acceptance::Accepted;
@@ -154,18 +163,19 @@ impl Store {
         if self.record.is_on_trial {
             return self.state.write(&self.record);
         }
+        // The fallback is obsolete now, unless it is an archive of this very version.
         self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
         self.state.write(&self.record)?;
         // Save a small version at once, so that there is a fallback even if the files are damaged later.
         let bytes = self.present.inventory.bytes();
-        if bytes <= MAX_CONFIG_MAP_BYTES && self.previous(bytes) == Previous::Delete {
+        if bytes <= MAX_CONFIG_MAP_BYTES && self.previous_policy(bytes) == Previous::Delete {
             self.save_fallback(Acceptance::Accepted)?;
         }
         Ok(())
     }
 
     /// Whether a replaced version of this size stays in the view.
-    fn previous(&self, bytes: u64) -> Previous {
+    fn previous_policy(&self, bytes: u64) -> Previous {
         Previous::decide(self.options.keep_previous, bytes)
     }
 }

@@ -1,7 +1,7 @@
 //! Takes a path over from a follower of release 0.4, which kept its state among the program's files.
 //!
 //! An upgrade may happen while the program has yet to accept a version, and a rollback must still work afterwards. So
-//! the old follower's last good version becomes the fallback in the state folder, before these files are removed:
+//! the old follower's last good version is saved as the *fallback*, which a rollback restores. Then these files go:
 //!
 //! | In a folder | Beside a file | Was |
 //! | --- | --- | --- |
@@ -31,18 +31,18 @@ pub(super) struct OldState<'a> {
 }
 
 impl<'a> OldState<'a> {
-    /// Fails if an old follower still locks the file. A folder needs no check here, since both releases
-    /// lock it in the same way.
+    /// Fails if an old follower still locks the file. A folder needs no check here, since both releases lock it in the
+    /// same way.
     pub(super) fn open(path: &'a Path, kind: PathKind) -> io::Result<Self> {
         let old = Self { path, kind };
-        if let Ok(lock) = File::open(old.companion("lock")) {
+        if let Ok(lock) = File::open(old.state_file("lock")) {
             disk::lock(lock)?;
         }
         Ok(old)
     }
 
     /// The path of one of the state files in the table above.
-    fn companion(&self, role: &str) -> PathBuf {
+    fn state_file(&self, role: &str) -> PathBuf {
         if self.kind == PathKind::Folder {
             return self.path.join(format!("..{role}"));
         }
@@ -51,8 +51,9 @@ impl<'a> OldState<'a> {
         self.path.with_file_name(name)
     }
 
+    /// Whether the program had yet to accept the installed version when the old follower stopped.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        self.companion("unconfirmed").exists()
+        self.state_file("unconfirmed").exists()
     }
 
     /// Saves the last good version as the fallback. The old files stay, so this can be repeated after a crash.
@@ -63,7 +64,7 @@ impl<'a> OldState<'a> {
     ) -> io::Result<Option<Fallback>> {
         disk::remove(&state.fallback())?;
         if self.kind == PathKind::File {
-            let good = self.companion("good");
+            let good = self.state_file("good");
             let Ok(file) = File::open(&good) else { return Ok(None) };
             fs::hard_link(&good, state.fallback()).or_else(|_| disk::copy_file(&good, &state.fallback()))?;
             return Ok(Some(Fallback {
@@ -72,7 +73,8 @@ impl<'a> OldState<'a> {
                 retained: Some(RETAINED_FILE.to_owned()),
             }));
         }
-        let name = fs::read_to_string(self.companion("unconfirmed"))?;
+        // In a folder, `..unconfirmed` contains the name of the last good version's subfolder.
+        let name = fs::read_to_string(self.state_file("unconfirmed"))?;
         let folder = self.path.join(&name);
         let Some(version) = VersionName::parse(&name) else { return Ok(None) };
         if !folder.is_dir() {
@@ -92,7 +94,7 @@ impl<'a> OldState<'a> {
     /// Removes the old state files, as far as this process may.
     pub(super) fn remove(&self, state: &StateFolder) {
         for role in ["unconfirmed", "good", "candidate", "copy", "trash", "lock"] {
-            let _ = disk::remove_or_move(&self.companion(role), &state.trash());
+            let _ = disk::remove_or_move(&self.state_file(role), &state.trash());
         }
     }
 }

@@ -3,8 +3,14 @@
 //! The follower's saved state, its *record*, may be missing, for example after somebody has copied the folder. So the
 //! subfolder's name says enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`.
 //!
-//! The final `_r` means that the follower kept a record. Release 0.4 does not write that part, and ignores it. This
-//! distinguishes files that predate records, which may count as accepted, from files whose record was lost.
+//! | Part | Meaning |
+//! | --- | --- |
+//! | `HASH` | the version's hash |
+//! | `BYTES` | the total size of the files |
+//! | `RANDOM` | keeps two installations of one version apart |
+//! | `r` | the follower kept a record. Release 0.4 does not write this part, and ignores it |
+//!
+//! Files without the `r` predate records, and may count as accepted by the program. Files whose record was lost do not.
 
 use std::fs::File;
 use std::path::Path;
@@ -28,6 +34,7 @@ pub(super) struct VersionName {
     pub(super) has_record: bool,
 }
 
+/// A new name for the subfolder of these files.
 pub(super) fn new_name(files: &FileSet) -> String {
     let content = blake3::Hash::from(files.content.0);
     let random = fastrand::u32(..);
@@ -36,33 +43,45 @@ pub(super) fn new_name(files: &FileSet) -> String {
 
 impl VersionName {
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let mut parts = name.strip_prefix(PREFIX).filter(|rest| !rest.contains('/'))?.split('_');
-        let content = ObjectName(blake3::Hash::from_hex(parts.next()?).ok()?.into());
-        let bytes = parts.next()?.parse().ok()?;
-        // `nth(1)` skips RANDOM, and finds the final `r`.
-        Some(Self { content, bytes, has_record: parts.nth(1).is_some() })
+        if name.contains('/') {
+            return None;
+        }
+        let mut parts = name.strip_prefix(PREFIX)?.split('_');
+        let hash_hex = parts.next()?;
+        let total_bytes = parts.next()?;
+        let _random = parts.next();
+        let record_marker = parts.next();
+        Some(Self {
+            content: ObjectName(blake3::Hash::from_hex(hash_hex).ok()?.into()),
+            bytes: total_bytes.parse().ok()?,
+            has_record: record_marker.is_some(),
+        })
     }
 
     /// Returns this version's files in `folder`, or None if they are damaged.
     ///
-    /// `installed` is the modification time of the `..data` link. Somebody else has edited, added or copied any file
-    /// that is newer.
-    pub(super) fn verify(&self, folder: &Path, installed: SystemTime) -> Option<FileSet> {
+    /// `installed_at` is the modification time of `..data`, the link to this subfolder. Somebody else has edited, added
+    /// or copied any file that is newer.
+    pub(super) fn verify(&self, folder: &Path, installed_at: SystemTime) -> Option<FileSet> {
         // If the files from before the installation add up to the right size, no hashing is needed.
         let all = Inventory::scan(folder);
-        let unchanged = all.until(installed);
+        let unchanged = all.unmodified_since(installed_at);
         if folder.is_dir() && self.bytes == unchanged.bytes() {
             return Some(FileSet { content: self.content, inventory: unchanged });
         }
         // Copying a folder changes its times, so only the hash can tell.
-        let is_intact = self.bytes == all.bytes() && self.has_content(folder, &all);
+        let is_intact = self.bytes == all.bytes() && self.matches_hash(folder, &all);
         is_intact.then_some(FileSet { content: self.content, inventory: all })
     }
 
     /// Whether the files have this version's hash. The value was either a single file or an archive of the folder.
-    fn has_content(&self, folder: &Path, inventory: &Inventory) -> bool {
-        let is_the_value = |name| File::open(folder.join(name)).and_then(|file| hash(&file)).ok() == Some(self.content);
-        inventory.names().next().is_some_and(is_the_value)
-            || Snapshot::scan(folder).and_then(|files| files.content_name()).ok() == Some(self.content)
+    fn matches_hash(&self, folder: &Path, inventory: &Inventory) -> bool {
+        let hash_file = |name| File::open(folder.join(name)).and_then(|file| hash(&file)).ok();
+        let first_file_hash = inventory.names().next().and_then(hash_file);
+        if first_file_hash == Some(self.content) {
+            return true;
+        }
+        let archive_hash = Snapshot::scan(folder).and_then(|files| files.content_name()).ok();
+        archive_hash == Some(self.content)
     }
 }

@@ -119,7 +119,7 @@ impl Follower {
                 member.selector.handle_values(member.key, member.new_version);
             }
             if let Some((version, target)) = &values.target
-                && member.selector.guidance().targets.is_some()
+                && member.selector.report().targets.is_some()
                 && member.target.replace(*version) != Some(*version)
             {
                 member.selector.handle_target(target, id, time);
@@ -136,13 +136,13 @@ impl Follower {
         let mut has_accepted = false;
         for _ in 0..MAX_ACTIONS_PER_TICK {
             for (index, member) in self.members.iter_mut().enumerate() {
-                member.store.remember(member.selector.state()).unwrap();
+                member.store.save_selector_state(member.selector.state()).unwrap();
                 self.group.handle_watch(index, member.selector.choose(group_time), time);
             }
             let (actions, result) = match self.group.poll_task(time) {
                 None => return has_accepted,
                 Some(Task::Act(index, action)) => (vec![(index, action)], self.carry_out(index, action, program, cx)),
-                Some(Task::Tell(waiting)) => (waiting, program.reload(cx)),
+                Some(Task::Notify(waiting)) => (waiting, program.reload(cx)),
                 Some(Task::RepeatSignal) => (Vec::new(), program.reload(cx)),
             };
             for (index, action) in actions {
@@ -168,21 +168,21 @@ impl Follower {
         match action {
             Action::Disk(action) => self.members[index].carry_out(action),
             Action::Fetch(revision) => self.members[index].fetch(revision.content, self.is_connected, program, cx),
-            Action::Tell(_) => program.reload(cx),
+            Action::Notify(_) => program.reload(cx),
         }
     }
 
     pub(super) fn report(&mut self, name: &str, cx: &mut Context) {
         for (index, member) in self.members.iter_mut().enumerate() {
             let outcome = self.group.outcome(index);
-            let guidance = member.selector.guidance();
+            let selection = member.selector.report();
             let is_known =
-                member.reported.as_ref().is_some_and(|last| last.outcome == outcome && last.guidance == guidance);
+                member.reported.as_ref().is_some_and(|last| last.outcome == outcome && last.selection == selection);
             if !self.is_connected || (is_known && cx.now < member.renews_at) {
                 continue;
             }
             let key = KEYS[member.config_map];
-            let report = Report { format: FORMAT, key: key.to_owned(), outcome, guidance, ..Report::default() };
+            let report = Report { format: FORMAT, key: key.to_owned(), outcome, selection, ..Report::default() };
             cx.mesh.write_report(format!("{REPORT_PREFIX}{APPLICATION}/{name}/{key}"), report.clone(), cx.now);
             member.reported = Some(report);
             member.renews_at = cx.now + RENEWAL_SECONDS;

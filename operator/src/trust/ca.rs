@@ -18,7 +18,9 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::{Pem, parse_x509_pem};
 use zeroize::Zeroizing;
 
-use super::{CA_LIFETIME, RequestedKey, TrustError};
+use super::error::TrustError;
+use super::lifetime::CA_LIFETIME;
+use super::request::RequestedKey;
 
 /// Certificates are valid from this long before they are issued, for machines whose clock is behind.
 const BACKDATE: Duration = Duration::from_secs(60);

@@ -8,8 +8,9 @@ use overlay_core::grant::{Claims, MAX_CLAIM_ENTRIES, TARGET_PREFIX};
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
 
+use super::error::TrustError;
+use super::token::TokenRoot;
 use super::token_pair::{from_seconds, peer_claims, renewal};
-use super::{TokenRoot, TrustError};
 use crate::api::{ObjectAction, Permissions};
 
 /// Who a client is, and what it may do.

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{LEAF_LIFETIME, TOKEN_LIFETIME};
+use super::lifetime::{LEAF_LIFETIME, TOKEN_LIFETIME};
 use crate::api::{KeyStatus, RotationPhase};
 
 /// Old keys that are trusted at once, at most. A further rotation waits until one is dropped.

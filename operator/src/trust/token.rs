@@ -9,7 +9,7 @@ use rcgen::{KeyPair, PKCS_ED25519};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::TrustError;
+use super::error::TrustError;
 
 /// Length of a key id in hexadecimal digits.
 const KEY_ID_LENGTH: usize = 16;

@@ -12,7 +12,9 @@ use overlay_core::grant::{
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
 
-use super::{TOKEN_LIFETIME, TokenRoot, TrustError, renew_at};
+use super::error::TrustError;
+use super::lifetime::{TOKEN_LIFETIME, renew_at};
+use super::token::TokenRoot;
 
 /// The tokens of an OverlayNode's daemons. No `Debug`: whoever has them can use them.
 #[derive(Clone)]

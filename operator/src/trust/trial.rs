@@ -10,7 +10,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, RootCertStore};
 
-use super::{Ca, LEAF_LIFETIME, TrustError};
+use super::ca::Ca;
+use super::error::TrustError;
+use super::lifetime::LEAF_LIFETIME;
 
 /// Issues a certificate, and verifies it with the library that daemons use.
 ///

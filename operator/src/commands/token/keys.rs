@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use jsonwebtoken::jwk::JwkSet;
 
-use super::TokenError;
 use super::args::KeysArgs;
+use super::error::TokenError;
 use crate::trust::{TokenRoot, Zeroizing};
 
 /// Creates the key that `args` asks for. Returns the public keys of all as a JSON Web Key Set.

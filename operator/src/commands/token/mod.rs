@@ -4,12 +4,12 @@
 //! run by hand. Standard output has only the token.
 
 mod args;
+mod error;
 mod keys;
 mod version1;
 
-use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -21,59 +21,16 @@ use overlay_core::identity::SpiffeId;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
+use self::error::option;
 use crate::api::OverlayNode;
 use crate::build::{TOKEN_ROOT_KEY, names};
-use crate::commands::local::{self, TokenRootError};
+use crate::commands::local;
 use crate::k8s::cluster::ClusterArgs;
 use crate::manifest::{self, Manifest};
-use crate::trust::{TokenRoot, TrustError, Zeroizing};
+use crate::trust::{TokenRoot, Zeroizing};
 
 pub use args::{Args, CreateArgs};
-
-/// The token cannot be created. The message names the option and the fix.
-#[derive(Debug, thiserror::Error)]
-pub enum TokenError {
-    /// The manifest cannot be used. One error per line.
-    #[error("{0}")]
-    Manifest(String),
-    /// An option has an impossible value.
-    #[error("{option}: {message}")]
-    Option {
-        /// The option.
-        option: &'static str,
-        /// What is wrong, and what to write instead.
-        message: String,
-    },
-    /// There is no token root on this machine.
-    #[error(transparent)]
-    Local(#[from] TokenRootError),
-    /// The token root of the cluster cannot be read.
-    #[error("--namespace {namespace}: Secret {}: {message}", names::TOKEN_ROOT_SECRET)]
-    Cluster {
-        /// The namespace of the Secret.
-        namespace: String,
-        /// What is wrong.
-        message: String,
-    },
-    /// A file with a private key cannot be used.
-    #[error("{}: {message}", path.display())]
-    Key {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        message: String,
-    },
-    /// The token cannot be signed.
-    #[error(transparent)]
-    Trust(#[from] TrustError),
-    /// Standard output cannot be written.
-    #[error("cannot write to standard output: {0}")]
-    Output(#[source] io::Error),
-}
-
-fn option(option: &'static str, message: impl fmt::Display) -> TokenError {
-    TokenError::Option { option, message: message.to_string() }
-}
+pub use error::TokenError;
 
 /// Runs the command to its end. Prints errors to standard error.
 pub async fn run(args: Args) -> ExitCode {

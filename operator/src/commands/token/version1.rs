@@ -3,8 +3,8 @@
 use overlay_core::grant::{Claims, LOCAL_SUBJECT, Version1Action, Version1Claims};
 use overlay_core::identity::SpiffeId;
 
-use super::args::ActionName;
-use super::{CreateArgs, TokenError, option};
+use super::args::{ActionName, CreateArgs};
+use super::error::{TokenError, option};
 use crate::build::names;
 
 impl From<ActionName> for Version1Action {

@@ -43,7 +43,7 @@ pub(crate) async fn apply_changes(
     // The counts of pods must be those of the StatefulSet that is compared.
     let cached = read_existing(reader, namespace, secrets, desired, ReadFrom::Cache).await?;
     for (object, cached) in desired.iter().zip(&cached) {
-        count_pods(node, object.kind, cached.as_ref(), pods);
+        update_pod_counts(node, object.kind, cached.as_ref(), pods);
     }
     if diff(desired, &cached, owner).is_ok_and(|changed| changed.is_empty()) {
         return Ok(());
@@ -52,7 +52,7 @@ pub(crate) async fn apply_changes(
     // The cache shows a difference, but may be stale. So may the spec.
     let live = read_existing(reader, namespace, secrets, desired, ReadFrom::ApiServer).await?;
     for (object, live) in desired.iter().zip(&live) {
-        count_pods(node, object.kind, live.as_ref(), pods);
+        update_pod_counts(node, object.kind, live.as_ref(), pods);
     }
     let changes = diff(desired, &live, owner).map_err(|conflicts| conflict_problem(&conflicts))?;
     if !changes.is_empty() {
@@ -70,7 +70,7 @@ pub(crate) async fn apply_changes(
     for change in changes {
         let object = change.object;
         let applied = apply_change(writer, node, change).await.map_err(|error| request_failed(object, &error))?;
-        count_pods(node, object.kind, Some(&applied), pods);
+        update_pod_counts(node, object.kind, Some(&applied), pods);
     }
     Ok(())
 }
@@ -104,14 +104,22 @@ async fn read_existing(
 
 /// Writes one object, and reports if that has undone somebody's edit. Returns the object as it is stored.
 async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -> Result<Value, kube::Error> {
-    let Change { object, reverted_field, edited } = change;
+    let Change { object, reverted_field, with_foreign_fields } = change;
     let namespace = names::namespace(node);
-    if let Some(edited) = edited {
-        writer.take_over_fields(namespace, object, edited).await?;
+    // An apply removes fields that others have added only after the operator has become their manager.
+    if let Some(existing) = with_foreign_fields {
+        writer.take_over_fields(namespace, object, existing).await?;
     }
     let applied = writer.apply(namespace, object).await?;
-    let reverted_field = reverted_field.or_else(|| changed_in_spec(edited?, &applied));
-    tracing::info!(target: log_target::APPLY, namespace, kind = object.kind.as_str(), name = object.name, reverted_field, "applied");
+    let reverted_field = reverted_field.or_else(|| changed_in_spec(with_foreign_fields?, &applied));
+    tracing::info!(
+        target: log_target::APPLY,
+        namespace,
+        kind = object.kind.as_str(),
+        name = object.name,
+        reverted_field,
+        "applied"
+    );
     // If the object still differs, the API server changes the field at each write, and no person has edited it.
     if let Some(field) = &reverted_field
         && is_subset(&object.manifest, &applied)
@@ -144,7 +152,7 @@ where
 }
 
 /// Updates `pods` if `object` is the StatefulSet.
-fn count_pods(node: &OverlayNode, kind: ObjectKind, object: Option<&Value>, pods: &mut PodCounts) {
+fn update_pod_counts(node: &OverlayNode, kind: ObjectKind, object: Option<&Value>, pods: &mut PodCounts) {
     if kind == ObjectKind::StatefulSet
         && let Some(set) = object.and_then(|object| serde_json::from_value::<StatefulSet>(object.clone()).ok())
     {

@@ -1,5 +1,5 @@
 //! Finds out whether the cluster supports certificates for single pods (PodCertificateRequests), and whether it
-//! assigns the users of pods.
+//! assigns the user ids of pods, as OpenShift does.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -50,26 +50,37 @@ impl Kubelets {
     /// Decides by the `kubeletVersion` of every node.
     #[must_use]
     fn new<'a>(versions: impl IntoIterator<Item = &'a str>) -> Self {
-        versions.into_iter().fold(Self::Unknown, |so_far, version| match so_far {
-            Self::Unknown | Self::AllSupported if is_supported(version) => Self::AllSupported,
-            _ => Self::SomeUnsupported,
-        })
+        let mut kubelets = Self::Unknown;
+        for version in versions {
+            if !is_supported(version) {
+                return Self::SomeUnsupported;
+            }
+            kubelets = Self::AllSupported;
+        }
+        kubelets
     }
 }
 
 /// Versions that cannot be parsed count as unsupported.
 fn is_supported(version: &str) -> bool {
     let mut numbers = version.strip_prefix('v').unwrap_or(version).split('.').map(|part| part.parse::<u32>().ok());
-    let version = numbers.next().flatten().zip(numbers.next().flatten());
-    version.is_some_and(|version| version >= FIRST_KUBELET)
+    let Some(major) = numbers.next().flatten() else { return false };
+    let Some(minor) = numbers.next().flatten() else { return false };
+    (major, minor) >= FIRST_KUBELET
 }
 
 /// Queries the cluster's capabilities and caches them for [`MAX_AGE`].
 pub(crate) struct CapabilityCache {
     client: Client,
-    latest: Mutex<Option<(Instant, Arc<Capabilities>)>>,
-    /// Whether the cluster assigns the users of pods, and since when that is known.
-    assigns_users: Mutex<Option<(Instant, bool)>>,
+    latest: Mutex<Option<Cached<Arc<Capabilities>>>>,
+    /// Whether the cluster assigns the users of pods. A true answer never expires.
+    assigns_users: Mutex<Option<Cached<bool>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Cached<T> {
+    value: T,
+    read_at: Instant,
 }
 
 impl CapabilityCache {
@@ -85,16 +96,16 @@ impl CapabilityCache {
     /// The request fails.
     pub(crate) async fn assigns_users(&self) -> Result<bool, kube::Error> {
         let latest = *self.assigns_users.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, assigns_users)) = latest
-            && (assigns_users || at.elapsed() <= MAX_AGE)
+        if let Some(Cached { value: assigns_users, read_at }) = latest
+            && (assigns_users || read_at.elapsed() <= MAX_AGE)
         {
             return Ok(assigns_users);
         }
         let is_served = self.client.list_api_groups().await?.groups.iter().any(|group| group.name == OPENSHIFT_GROUP);
         let mut latest = self.assigns_users.lock().unwrap_or_else(PoisonError::into_inner);
         // Stays true once it is: a group that is missing for a moment must not restart pods.
-        let assigns_users = is_served || matches!(*latest, Some((_, true)));
-        *latest = Some((Instant::now(), assigns_users));
+        let assigns_users = is_served || matches!(*latest, Some(Cached { value: true, .. }));
+        *latest = Some(Cached { value: assigns_users, read_at: Instant::now() });
         Ok(assigns_users)
     }
 
@@ -103,8 +114,9 @@ impl CapabilityCache {
     /// # Errors
     /// A request fails.
     pub(crate) async fn get(&self) -> Result<Arc<Capabilities>, kube::Error> {
-        if let Some((at, capabilities)) = &*self.latest.lock().unwrap_or_else(PoisonError::into_inner)
-            && at.elapsed() <= MAX_AGE
+        if let Some(Cached { value: capabilities, read_at }) =
+            &*self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+            && read_at.elapsed() <= MAX_AGE
         {
             return Ok(capabilities.clone());
         }
@@ -113,7 +125,8 @@ impl CapabilityCache {
         // There may be thousands of nodes: list them only if the answer matters.
         let kubelets = if may_sign { kubelets(&self.client).await? } else { Kubelets::Unknown };
         let capabilities = Arc::new(Capabilities { serves_requests, may_sign, kubelets });
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), capabilities.clone()));
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Cached { value: capabilities.clone(), read_at: Instant::now() });
         Ok(capabilities)
     }
 }

@@ -3,6 +3,8 @@
 //! Caches cost no request, but may be behind. For example, right after a start a StatefulSet may be missing from its cache,
 //! and a running mesh would look like a new one. So a live read confirms a cache miss. Secrets, daemon pods and events have
 //! no cache. Anyone in a namespace can create pods and events, so their lists are bounded.
+//!
+//! `node` is always an OverlayNode, which describes one mesh of daemons. NAME stands for its name.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -102,7 +104,7 @@ impl ExistingSecrets {
         self.stored_token(build::PEER_TOKEN).map(trust::token_version)
     }
 
-    /// Whether the token for the daemons' sockets has permissions for objects, which version 0.1 doesn't know.
+    /// Whether the token for the daemons' sockets has permissions for the object store, which version 0.1 doesn't know.
     #[must_use]
     pub(crate) fn token_allows_objects(&self) -> bool {
         self.stored_token(build::LOCAL_TOKEN).is_some_and(trust::allows_objects)
@@ -126,16 +128,17 @@ impl Reader {
             let secret = self.secret(namespace, &name).await;
             secret.map_err(|error| Problem::request_failed("Secret", &name, &error))
         };
-        let config_map = names::config_map(node);
-        let clients = build::client_secret_names(node)
-            .into_iter()
-            .map(|name| async move { secret(name.clone()).await.map(|found| found.map(|found| (name, found))) });
+        let config_name = names::config_map(node);
+        let clients = build::client_secret_names(node).into_iter().map(|name| async move {
+            let found = secret(name.clone()).await?;
+            Ok::<_, Problem>(found.map(|secret| (name, secret)))
+        });
         let (tls, token, clients, stateful_set, config_map) = futures::try_join!(
             secret(names::tls_secret(node)),
             secret(names::token_secret(node)),
             futures::future::try_join_all(clients),
-            self.confirmed(node, name, self.caches.stateful_set(namespace, name)),
-            self.confirmed(node, &config_map, self.caches.config_map(namespace, &config_map)),
+            self.cached_or_live(node, name, self.caches.stateful_set(namespace, name)),
+            self.cached_or_live(node, &config_name, self.caches.config_map(namespace, &config_name)),
         )?;
         let stateful_set = stateful_set.filter(|set| belongs_to(node, set));
         let clients = clients.into_iter().flatten().collect();
@@ -166,7 +169,7 @@ impl Reader {
 
     /// Confirms a cache miss with a live read, if the operator has created the objects of `node`
     /// before: right after a start, caches may still be incomplete.
-    async fn confirmed<K>(
+    async fn cached_or_live<K>(
         &self,
         node: &OverlayNode,
         name: &str,
@@ -334,6 +337,7 @@ fn covers(budget: &PodDisruptionBudget, pod_labels: &BTreeMap<String, String>) -
     Selector::try_from(selector).is_ok_and(|selector| selector.matches(pod_labels))
 }
 
+/// Drops the large fields that the operator does not read.
 fn trim_pod(mut pod: Pod) -> Pod {
     pod.spec = None;
     pod.metadata.managed_fields = None;
@@ -384,6 +388,7 @@ impl PodCounts {
             existing: status.replicas,
             ready,
             updated,
+            // If more pods are ready than are outdated, at least one ready pod is updated.
             has_ready_update: observed && ready > status.replicas - updated,
             settled: observed && status.current_revision == status.update_revision,
         }

@@ -60,22 +60,28 @@ impl Events {
     /// Publishes an event about `object`, unless the same one was published within [`WINDOW`]: for causes that
     /// every retry finds again. A failure is only logged.
     pub(crate) async fn publish_once(&self, object: &ObjectReference, notice: Notice<'_>) {
-        let text = blake3::hash(format!("{}/{}", notice.reason, notice.note).as_bytes());
-        self.publish_unless_repeated(object, notice, Some(text)).await;
+        let dedup_key = blake3::hash(format!("{}/{}", notice.reason, notice.note).as_bytes());
+        self.publish_within_limits(object, notice, Some(dedup_key)).await;
     }
 
     /// Publishes an event about `object`, for something that has just changed. A failure is only logged.
     pub(crate) async fn publish(&self, object: &ObjectReference, notice: Notice<'_>) {
-        self.publish_unless_repeated(object, notice, None).await;
+        self.publish_within_limits(object, notice, None).await;
     }
 
-    async fn publish_unless_repeated(&self, object: &ObjectReference, notice: Notice<'_>, text: Option<blake3::Hash>) {
+    async fn publish_within_limits(
+        &self,
+        object: &ObjectReference,
+        notice: Notice<'_>,
+        dedup_key: Option<blake3::Hash>,
+    ) {
         let uid = object.uid.as_deref().unwrap_or_default();
         let (recent, budget) = match notice.type_ {
             EventType::Normal => (&self.normal, blake3::hash(uid.as_bytes())),
             EventType::Warning => (&self.warnings, blake3::hash(format!("{uid}/{}", notice.reason).as_bytes())),
         };
-        let is_allowed = recent.lock().unwrap_or_else(PoisonError::into_inner).insert(budget, text, Instant::now());
+        let is_allowed =
+            recent.lock().unwrap_or_else(PoisonError::into_inner).try_record(budget, dedup_key, Instant::now());
         if !is_allowed {
             return;
         }
@@ -91,10 +97,17 @@ impl Events {
         // A new recorder each time: its cache ignores notes, and would repeat the old one.
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         if let Err(error) = recorder.publish(&event, object).await {
+            // A deleted namespace accepts no events, which is not worth a warning.
             if !is_deleted(&self.client, object.namespace.as_deref().unwrap_or_default()).await {
-                tracing::warn!(target: log_target::EVENTS, name = object.name, reason, "cannot publish an event: {}", describe(&error));
+                tracing::warn!(
+                    target: log_target::EVENTS,
+                    name = object.name,
+                    reason,
+                    "cannot publish an event: {}",
+                    describe(&error)
+                );
             }
-            recent.lock().unwrap_or_else(PoisonError::into_inner).allow_again(budget, text);
+            recent.lock().unwrap_or_else(PoisonError::into_inner).allow_again(budget, dedup_key);
         }
     }
 }
@@ -105,32 +118,32 @@ struct Recent(VecDeque<RecentEvent>);
 
 struct RecentEvent {
     at: Instant,
-    /// Identifies the object, and for a warning also the reason.
-    object: blake3::Hash,
-    /// None if the event may be repeated.
-    text: Option<blake3::Hash>,
+    /// Events with the same hash share [`MAX_EVENTS_OF_OBJECT`]. It covers the object's UID, and a warning's reason.
+    budget: blake3::Hash,
+    /// The hash of reason and note. None if the event may be repeated.
+    dedup_key: Option<blake3::Hash>,
 }
 
 impl Recent {
     /// Records an event. Returns false instead if it is a repetition or exceeds a limit.
-    fn insert(&mut self, object: blake3::Hash, text: Option<blake3::Hash>, now: Instant) -> bool {
+    fn try_record(&mut self, budget: blake3::Hash, dedup_key: Option<blake3::Hash>, now: Instant) -> bool {
         while self.0.front().is_some_and(|event| now.duration_since(event.at) >= WINDOW) {
             self.0.pop_front();
         }
-        let of_object = || self.0.iter().filter(|event| event.object == object);
-        let is_repeated = text.is_some() && of_object().any(|event| event.text == text);
-        let is_allowed = !is_repeated && self.0.len() < MAX_EVENTS && of_object().count() < MAX_EVENTS_OF_OBJECT;
+        let in_budget = || self.0.iter().filter(|event| event.budget == budget);
+        let is_repeated = dedup_key.is_some() && in_budget().any(|event| event.dedup_key == dedup_key);
+        let is_allowed = !is_repeated && self.0.len() < MAX_EVENTS && in_budget().count() < MAX_EVENTS_OF_OBJECT;
         if is_allowed {
-            self.0.push_back(RecentEvent { at: now, object, text });
+            self.0.push_back(RecentEvent { at: now, budget, dedup_key });
         }
         is_allowed
     }
 
     /// An event could not be published: the next attempt is no repetition.
-    fn allow_again(&mut self, object: blake3::Hash, text: Option<blake3::Hash>) {
-        let failed = self.0.iter_mut().filter(|event| event.object == object && event.text == text);
+    fn allow_again(&mut self, budget: blake3::Hash, dedup_key: Option<blake3::Hash>) {
+        let failed = self.0.iter_mut().filter(|event| event.budget == budget && event.dedup_key == dedup_key);
         for event in failed {
-            event.text = None;
+            event.dedup_key = None;
         }
     }
 }
@@ -144,15 +157,15 @@ mod tests {
         let mut recent = Recent::default();
         let now = Instant::now();
         let hash = |number: usize| blake3::hash(&number.to_le_bytes());
-        assert!(recent.insert(hash(0), Some(hash(0)), now));
-        assert!(!recent.insert(hash(0), Some(hash(0)), now), "repeated");
+        assert!(recent.try_record(hash(0), Some(hash(0)), now));
+        assert!(!recent.try_record(hash(0), Some(hash(0)), now), "repeated");
         recent.allow_again(hash(0), Some(hash(0)));
-        assert!(recent.insert(hash(0), Some(hash(0)), now), "the first attempt failed");
-        assert!((2..MAX_EVENTS_OF_OBJECT).all(|_| recent.insert(hash(0), None, now)));
-        assert!(!recent.insert(hash(0), None, now), "too many about this object");
-        assert!((MAX_EVENTS_OF_OBJECT..MAX_EVENTS).all(|object| recent.insert(hash(object), Some(hash(0)), now)));
-        assert!(!recent.insert(hash(MAX_EVENTS), None, now), "too many");
-        assert!(recent.insert(hash(0), Some(hash(0)), now + WINDOW), "later");
+        assert!(recent.try_record(hash(0), Some(hash(0)), now), "the first attempt failed");
+        assert!((2..MAX_EVENTS_OF_OBJECT).all(|_| recent.try_record(hash(0), None, now)));
+        assert!(!recent.try_record(hash(0), None, now), "too many about this object");
+        assert!((MAX_EVENTS_OF_OBJECT..MAX_EVENTS).all(|object| recent.try_record(hash(object), Some(hash(0)), now)));
+        assert!(!recent.try_record(hash(MAX_EVENTS), None, now), "too many");
+        assert!(recent.try_record(hash(0), Some(hash(0)), now + WINDOW), "later");
         assert_eq!(recent.0.len(), 1);
     }
 }

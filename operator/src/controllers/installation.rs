@@ -1,8 +1,11 @@
-//! Reads, creates and rotates the keys of the installation: its CA and its token root, in Secrets of the operator's
-//! namespace.
+//! Reads, creates and rotates the two keys that all meshes of this operator share: the CA, which signs certificates,
+//! and the *token root*, which signs tokens. They are in Secrets of the operator's namespace.
 //!
 //! Each key has a Secret with the *desired* key, which an administrator may replace. Daemons must trust a new key before
 //! it signs, so a third Secret has the *state* of the rotation: the keys that sign now, and the keys that are trusted.
+//!
+//! An annotation on the desired key shortens its rotation, as after a leak. An *urgent* rotation drops the old keys at
+//! once. A *hurried* rotation first replaces the pods that still need the old CA.
 //!
 //! The operator creates missing keys only while no OverlayNode has a certificate. Later a new CA
 //! would split every mesh: daemons with certificates of the old CA and of the new one reject each
@@ -45,7 +48,12 @@ pub(crate) struct Installation {
     namespace: String,
     /// See [`RotationInput::propagation`].
     propagation: Duration,
-    latest: Mutex<Option<(Instant, Arc<InstallationKeys>)>>,
+    latest: Mutex<Option<CachedKeys>>,
+}
+
+struct CachedKeys {
+    read_started: Instant,
+    keys: Arc<InstallationKeys>,
 }
 
 /// The state of the rotation after the steps that were due.
@@ -79,9 +87,10 @@ impl Installation {
             let renew_before = if is_hurried { state.renew_before(Timestamp::now()) } else { None };
             let keys = Arc::new(InstallationKeys { renew_before, ..self.signing_keys(&state, rejection)? });
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-            // A slow reader must not bring back keys that a later one has replaced.
-            latest.take_if(|(at, _)| *at <= started);
-            return Ok(latest.get_or_insert((started, keys)).1.clone());
+            // A slow read must not bring back keys that a later read has replaced.
+            latest.take_if(|cached| cached.read_started <= started);
+            let newest = latest.get_or_insert(CachedKeys { read_started: started, keys });
+            return Ok(newest.keys.clone());
         }
         let message = format!("something else keeps changing the operator's Secrets in namespace {}", self.namespace);
         Err(Problem { reason: Reason::ApplyFailed, message })
@@ -111,7 +120,7 @@ impl Installation {
             let expiry = LeafInfo::parse(keys.ca.cert_pem()).ok().and_then(|ca| Timestamp::try_from(ca.not_after).ok());
             metrics.ca_expiry.set(expiry.map_or(0, Timestamp::as_second));
 
-            // No status shows whether a mesh has seen these two, so every change is announced.
+            // No status shows whether a mesh has seen a rejection or `renew_before`, so every change is announced.
             if last_rejection != keys.rejection || last_renew_before != keys.renew_before {
                 last_rejection.clone_from(&keys.rejection);
                 last_renew_before = keys.renew_before;
@@ -129,6 +138,7 @@ impl Installation {
         }
     }
 
+    /// The keys that sign in `state`. The `rejection` of a desired key is an error only if the stored CA fails too.
     fn signing_keys(&self, state: &TrustState, rejection: Option<Problem>) -> Result<InstallationKeys, Problem> {
         let keys = state.keys().map_err(|error| self.invalid(TRUST_SECRET, &error))?;
         match rejection {
@@ -140,14 +150,14 @@ impl Installation {
 
     fn cached(&self) -> Option<Arc<InstallationKeys>> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        latest.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, keys)| keys.clone())
+        latest.as_ref().filter(|cached| cached.read_started.elapsed() < MAX_AGE).map(|cached| cached.keys.clone())
     }
 
-    /// Brings the stored state up to date. None if a Secret has changed meanwhile.
+    /// Brings the stored state up to date. None if a Secret was created or has changed: the caller must try again.
     async fn advance(&self) -> Result<Option<Advanced>, Problem> {
         // Check before reading: another reconciliation may create the keys and issue the
         // first certificate in between.
-        let in_use = self.reader.caches.any_has_certificate();
+        let are_keys_in_use = self.reader.caches.any_has_certificate();
         let has_trust = |node: &OverlayNode| node.status.as_ref().is_some_and(|status| status.trust.is_some());
         let is_state_in_use = self.reader.caches.nodes.find(has_trust).is_some();
 
@@ -158,11 +168,12 @@ impl Installation {
         // An invalid desired key must not stop the meshes while the previous key can go on signing.
         let can_fall_back = is_state_in_use && secret.is_some();
         for kind in KeyKind::ALL {
-            match self.desired(kind, in_use).await {
+            match self.read_or_create_desired(kind, are_keys_in_use).await {
                 Err(problem) if can_fall_back && problem.reason == Reason::CaInvalid => rejection = Some(problem),
                 key => desired.push(key?),
             }
         }
+        // A key that had to be created is read in the next attempt.
         let Some(desired) = desired.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
 
         // Take the steps of each rotation that are due.
@@ -175,7 +186,7 @@ impl Installation {
         state.expire(whole_seconds(Timestamp::now()).0);
         for key in &desired {
             // A state that no mesh uses is either restored from a backup, and knows the desired key, or was left behind,
-            // as by a rollback to 0.1. It may then hold a leaked key.
+            // as by a rollback of the operator to version 0.1. It may then hold a leaked key.
             if !is_state_in_use {
                 state.reset_if_unknown(key);
             }
@@ -190,7 +201,11 @@ impl Installation {
             if !is_written {
                 return Ok(None);
             }
-            tracing::info!(target: log_target::TRUST_INSTALLATION, trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
+            tracing::info!(
+                target: log_target::TRUST_INSTALLATION,
+                trust = %serde_json::json!(state.status()),
+                "the keys of the installation have changed"
+            );
         }
         Ok(Some(Advanced { state, rejection, is_hurried }))
     }
@@ -235,17 +250,22 @@ impl Installation {
     }
 
     /// Reads a desired key. None if it had to be created.
-    async fn desired(&self, kind: KeyKind, in_use: bool) -> Result<Option<DesiredKey>, Problem> {
+    async fn read_or_create_desired(
+        &self,
+        kind: KeyKind,
+        are_keys_in_use: bool,
+    ) -> Result<Option<DesiredKey>, Problem> {
         let name = kind.secret();
         let now = SystemTime::now();
         match self.read(name).await? {
             Some(secret) => kind.parse(&secret, now).map(Some).map_err(|error| self.invalid(name, &error)),
-            None if in_use => Err(self.missing(name)),
+            None if are_keys_in_use => Err(self.missing(name)),
             None => {
                 let secret = kind.generate(now).map_err(|error| self.invalid(name, &error))?;
                 let created = self.writer.create_secret(&self.namespace, &secret).await;
                 if created.map_err(|error| self.request_failed("create", name, &error))? {
-                    tracing::info!(target: log_target::TRUST_INSTALLATION,
+                    tracing::info!(
+                        target: log_target::TRUST_INSTALLATION,
                         namespace = self.namespace,
                         secret = name,
                         "created a key of the installation: back it up"

@@ -69,9 +69,9 @@ pub(crate) enum Reason {
     UpToDate,
     /// Nothing has to be changed by a person.
     NotStalled,
-    /// Nothing is wrong with the values.
+    /// Nothing is wrong with the mesh's key-value store.
     Available,
-    /// Something is wrong with the values.
+    /// Something is wrong with the mesh's key-value store.
     #[serde(skip)]
     Values(Trouble),
     /// All ConfigMaps are written, and all pods have applied their files.
@@ -89,7 +89,7 @@ pub(crate) enum Reason {
     /// A pod crashes or is unready since a change.
     #[serde(rename = "Unhealthy")]
     FilesUnhealthy,
-    /// Canaries are trying a new version.
+    /// A few pods, the canaries, are trying a new version of a ConfigMap.
     #[serde(rename = "RollingOut")]
     FilesRollingOut,
     /// A new version has failed in its rollout.
@@ -188,7 +188,7 @@ impl Reason {
         )
     }
 
-    /// Whether it concerns the installation's CA or token root.
+    /// Whether the reason concerns the CA or the token root, which is the key that signs tokens.
     #[must_use]
     pub(crate) fn is_about_trust(self) -> bool {
         matches!(self, Self::CaMissing | Self::CaInvalid)

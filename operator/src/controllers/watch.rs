@@ -1,5 +1,7 @@
 //! Watches OverlayNodes and the objects that the operator manages, and keeps them in caches.
 //! Each change also triggers a reconciliation.
+//!
+//! *Applications* are users' pods whose label asks for the sidecar, the container that connects them to a mesh.
 
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -64,7 +66,7 @@ pub(crate) struct Watches {
 /// writes. There is no cache of Secrets: the operator may only read them by name.
 #[derive(Clone)]
 pub(crate) struct Caches {
-    /// All OverlayNodes, without annotations.
+    /// All OverlayNodes, as [`trim_node`] leaves them.
     pub nodes: Store<OverlayNode>,
     stateful_sets: Store<StatefulSet>,
     config_maps: Store<ConfigMap>,
@@ -106,13 +108,13 @@ impl Caches {
     pub(crate) fn applications(&self, node: &OverlayNode) -> Vec<Arc<PartialObjectMeta<Pod>>> {
         let mesh = (names::name(node), names::namespace(node));
         let served = sidecar_users(node).map(SidecarUser::namespace);
-        let served: Vec<&str> = served.chain([mesh.1]).collect();
-        let asks = |pod: &PartialObjectMeta<Pod>| {
+        let served: Vec<&str> = served.chain([names::namespace(node)]).collect();
+        let asks_for_sidecar = |pod: &PartialObjectMeta<Pod>| {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             pod.labels().get(labels::SIDECAR).is_some_and(|label| names::resolve(label, namespace) == mesh)
                 && served.contains(&namespace)
         };
-        self.applications.state().into_iter().filter(|pod| asks(pod)).collect()
+        self.applications.state().into_iter().filter(|pod| asks_for_sidecar(pod)).collect()
     }
 
     /// Whether any OverlayNode reports a certificate in its status, and so depends on the
@@ -136,18 +138,11 @@ where
 pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metrics: &Arc<Metrics>) -> (Watches, Caches) {
     let listed = Arc::new(Notify::new());
     let reporter = |watch| Reporter { watch, listed: listed.clone(), health: health.clone(), metrics: metrics.clone() };
-    let nodes = |api| {
+    let watch_nodes = |api| {
         let nodes = watch::<DeserializeGuard<OverlayNode>>(api, watcher::Config::default());
         nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()))
     };
-    let (nodes, cached_nodes) =
-        reflect(client, scope, nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
-            // They are the user's, up to 256 KiB, and the operator reads them only for this warning.
-            let has_warning = !NullSwitch::last_applied(node).is_empty();
-            node.annotations_mut().retain(|key, _| has_warning && key == LAST_APPLIED);
-            node.metadata.managed_fields = None;
-            node.status.take_if(|status| status.is_placeholder());
-        });
+    let (nodes, cached_nodes) = reflect(client, scope, watch_nodes, reporter(Watch::OverlayNode), trim_node);
     let changes = predicates::generation.combine(predicates::annotations);
     let nodes = nodes.applied_objects().predicate_filter(changes, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));
@@ -178,8 +173,18 @@ pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
     (watches, caches)
 }
 
-/// Watches the metadata of running pods that should have a sidecar. They may be many, and change often: only what
-/// `sidecars` counts is kept, and only changes of it are reported.
+/// Drops the parts of an OverlayNode that its cache does not need.
+fn trim_node(node: &mut OverlayNode) {
+    // Annotations take up to 256 KiB. The operator reads only kubectl's copy of the manifest, to warn about a
+    // feature that is off because its field is null.
+    let has_warning = !NullSwitch::last_applied(node).is_empty();
+    node.annotations_mut().retain(|key, _| has_warning && key == LAST_APPLIED);
+    node.metadata.managed_fields = None;
+    node.status.take_if(|status| status.is_placeholder());
+}
+
+/// Watches the metadata of running pods that should have a sidecar. They may be many, and change often: the cache
+/// keeps only the fields by which the status counts sidecars, and only changes of those fields are reported.
 fn applications(
     client: &Client,
     scope: &Scope,
@@ -194,12 +199,12 @@ fn applications(
         pod.finalizers_mut().clear();
         pod.metadata.managed_fields = None;
     });
-    let counted = |pod: &PartialObjectMeta<Pod>| {
+    let fingerprint = |pod: &PartialObjectMeta<Pod>| {
         let mut hasher = DefaultHasher::new();
         (pod.labels(), pod.annotations(), pod.metadata.deletion_timestamp.is_some()).hash(&mut hasher);
         Some(hasher.finish())
     };
-    (events.touched_objects().predicate_filter(counted, PredicateConfig::default()).boxed(), store)
+    (events.touched_objects().predicate_filter(fingerprint, PredicateConfig::default()).boxed(), store)
 }
 
 /// Watches the objects with the operator's label. The stream also contains objects that were
@@ -228,7 +233,8 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
             let namespace = invalid.metadata.namespace.as_deref();
             let name = invalid.metadata.name.as_deref();
             let generation = invalid.metadata.generation;
-            tracing::error!(target: log_target::WATCH,
+            tracing::error!(
+                target: log_target::WATCH,
                 namespace,
                 name,
                 generation,
@@ -251,7 +257,7 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
     }
 }
 
-/// Keeps the watched objects in a cache.
+/// Keeps the watched objects in a cache, after `trim` has dropped their unused fields.
 fn reflect<A, K, S>(
     client: &Client,
     scope: &Scope,
@@ -269,7 +275,7 @@ where
         .watch(client, store.clone(), watch)
         // Managed fields are half of an object's size, and the operator reads few of them.
         .modify(move |object| {
-            object.managed_fields_mut().retain(foreign_fields::may_have_some);
+            object.managed_fields_mut().retain(foreign_fields::may_have_foreign_fields);
             trim(object);
         })
         .reflect(writer)
@@ -304,7 +310,8 @@ impl Reporter {
                 self.metrics.watch_errors.inc();
                 self.health.handle_error(self.watch, Instant::now() + UNREADY_FOR);
                 if self.watch == Watch::OverlayNode && is_not_served(error) {
-                    tracing::warn!(target: log_target::WATCH,
+                    tracing::warn!(
+                        target: log_target::WATCH,
                         "the API server does not know OverlayNodes: install the CRD (overlay-operator crd | kubectl apply -f -)"
                     );
                 } else {

@@ -4,7 +4,7 @@
 //! was read names its UID or its resource version.
 //!
 //! Two kinds of write have their own connections, and do not pass through here: the lease, and the ConfigMaps that
-//! `files` keeps for rollouts. `files` counts its writes in the same metric.
+//! the files controller keeps for rollouts. That controller counts its writes in the same metric.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -68,11 +68,11 @@ impl Writer {
         let patch = json!({ "metadata": {
             "resourceVersion": existing["metadata"]["resourceVersion"],
             "managedFields": foreign_fields::taken_over(object.kind, existing),
-            // So that the object is applied again, even if the operator stops now.
+            // Without its digest the object counts as changed, and is applied again even if the operator stops now.
             "annotations": { DIGEST: null },
         } });
         self.metrics.count_write(WriteKind::Object(object.kind));
-        unless_outdated(api.patch(&object.name, &merge_params(), &Patch::Merge(&patch)).await)
+        ignore_gone_or_changed(api.patch(&object.name, &merge_params(), &Patch::Merge(&patch)).await)
     }
 
     /// Replaces one file of `config`, unless the file is missing or has these bytes already.
@@ -128,7 +128,7 @@ impl Writer {
         let patch = json!({ "metadata": { "uid": pod.meta().uid, "annotations": { labels::CONFIG_HASH: value } } });
         self.metrics.count_write(WriteKind::PodAnnotation);
         // A conflict is about the UID: a new pod has the name, and has the new configuration.
-        unless_outdated(api.patch(&name, &merge_params(), &Patch::Merge(&patch)).await)
+        ignore_gone_or_changed(api.patch(&name, &merge_params(), &Patch::Merge(&patch)).await)
     }
 
     /// Applies the status of a PodCertificateRequest. Fails if another request has its name by now.
@@ -158,7 +158,7 @@ impl Writer {
     /// # Errors
     /// The request fails.
     pub(crate) async fn delete_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
-        unless_outdated(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
+        ignore_gone_or_changed(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
     }
 
     /// Deletes an object that the spec no longer asks for.
@@ -199,7 +199,7 @@ impl Writer {
         self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));
         let result = api.patch(&old.name_any(), &merge_params(), &Patch::Merge(&patch)).await;
         let is_written = result.is_ok();
-        unless_outdated(result).map(|()| is_written)
+        ignore_gone_or_changed(result).map(|()| is_written)
     }
 
     /// Creates a Secret. Returns false if it exists already.
@@ -232,7 +232,7 @@ fn merge_params() -> PatchParams {
 }
 
 /// Ignores that a write was about an object that is gone, or has changed.
-fn unless_outdated<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
+fn ignore_gone_or_changed<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
         other => other.map(drop),

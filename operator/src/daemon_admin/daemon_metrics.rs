@@ -49,7 +49,7 @@ impl<'a> DaemonMetrics<'a> {
         self.samples(name).count()
     }
 
-    /// How many objects the daemon keeps without a second keeper, although it has peers.
+    /// How many of the daemon's stored objects lack their copy on a second daemon, although the daemon has peers.
     pub(crate) fn unpaired_objects(self) -> u64 {
         self.value("overlay_objects_unpaired").unwrap_or(0)
     }

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `admin_client` | gets `/readyz` or `/metrics` |
 //! | `daemon_metrics` | parses the text of `/metrics` |
-//! | `values` | finds troubles of a mesh's values in those metrics |
+//! | `values` | finds problems of a mesh's key-value store in those metrics |
 
 pub(crate) mod admin_client;
 pub(crate) mod daemon_metrics;

@@ -30,7 +30,8 @@ impl Backoff {
     pub(crate) fn failed(&self, node: &OverlayNode, existing: &Store<OverlayNode>) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let key = ObjectRef::from_obj(node);
-        if failures.len() + usize::from(!failures.contains_key(&key)) > existing.len() {
+        let entries_needed = if failures.contains_key(&key) { failures.len() } else { failures.len() + 1 };
+        if entries_needed > existing.len() {
             failures.retain(|node, _| existing.get(node).is_some());
         }
         let count = failures.entry(key).or_insert(0);

@@ -63,11 +63,11 @@ fn current_cluster(Kubeconfig { current_context, contexts, clusters, .. }: &Kube
 fn proxy(cluster: Cluster, server: &Uri) -> Option<Uri> {
     let variable = |names: [&str; 2]| names.iter().find_map(|name| env::var(name).ok().filter(|v| !v.is_empty()));
     let exceptions = variable(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-    let of_shell = match variable(["HTTPS_PROXY", "https_proxy"]) {
+    let from_environment = match variable(["HTTPS_PROXY", "https_proxy"]) {
         Some(url) if !is_direct(server, &exceptions) => Some(url),
         _ => None,
     };
-    let url = cluster.proxy_url.filter(|url| !url.is_empty()).or(of_shell)?;
+    let url = cluster.proxy_url.filter(|url| !url.is_empty()).or(from_environment)?;
     let with_scheme = if url.contains("://") { url } else { format!("http://{url}") };
     with_scheme.parse().ok()
 }
@@ -79,6 +79,7 @@ fn is_direct(server: &Uri, exceptions: &str) -> bool {
     let port = format!(":{}", server.port_u16().unwrap_or(443));
     let exceptions = exceptions.split(',').map(|entry| entry.trim().trim_end_matches(&port).trim_start_matches("*."));
     let exceptions: Vec<&str> = exceptions.collect();
+    // The matcher only evaluates the exceptions, so its proxy is a placeholder.
     let matcher = Matcher::builder().all("http://proxy.invalid").no(exceptions.join(",")).build();
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     is_loopback || exceptions.contains(&"*") || matcher.intercept(server).is_none()

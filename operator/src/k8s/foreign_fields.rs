@@ -1,10 +1,13 @@
-//! Removes *foreign fields*: fields that somebody has added to an owned object, such as a `nodeSelector`.
+//! Removes *foreign fields*: fields that somebody has added to an object of the operator, such as a `nodeSelector`.
 //!
 //! Server-side apply removes only fields that the operator manages. So the operator first declares itself their
 //! manager in `metadata.managedFields`, and its next apply removes them or sets them back to their defaults.
 //!
 //! Labels and annotations stay, also those of the pod template: `kubectl rollout restart` works with one. So does what
 //! admission webhooks add, which has no manager, and all of a Service but its selector.
+//!
+//! `managedFields` has an entry for each manager. Its `fieldsV1` is a tree of field names with the prefix `f:`, such as
+//! `{"f:spec": {"f:replicas": {}}}`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use serde_json::{Value, json};
@@ -14,7 +17,7 @@ use crate::build::labels::OPERATOR;
 
 /// Whether an entry of `managedFields` can contain foreign fields. The caches keep no other entries.
 #[must_use]
-pub(crate) fn may_have_some(entry: &ManagedFieldsEntry) -> bool {
+pub(crate) fn may_have_foreign_fields(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() != Some(OPERATOR) && entry.fields_v1.as_ref().is_some_and(|f| f.0.get("f:spec").is_some())
 }
 
@@ -22,13 +25,19 @@ pub(crate) fn may_have_some(entry: &ManagedFieldsEntry) -> bool {
 #[must_use]
 pub(crate) fn taken_over(kind: ObjectKind, object: &Value) -> Option<Vec<Value>> {
     let mut entries = object["metadata"]["managedFields"].as_array()?.clone();
-    let others = entries.iter_mut().filter(|entry| entry["manager"] != OPERATOR);
-    let taken: Vec<Value> = others.filter_map(|entry| take(kind, entry.get_mut("fieldsV1")?)).collect();
+    let mut taken = Vec::new();
+    for entry in entries.iter_mut().filter(|entry| entry["manager"] != OPERATOR) {
+        if let Some(fields) = entry.get_mut("fieldsV1") {
+            taken.extend(take(kind, fields));
+        }
+    }
     if taken.is_empty() {
         return None;
     }
-    let own = entries.iter().position(|entry| entry["manager"] == OPERATOR && entry["operation"] == "Apply");
-    let mut own = own.map(|index| entries.remove(index)).unwrap_or_else(|| {
+
+    // Add the fields to the entry of the operator's applies, which may not exist yet.
+    let own_index = entries.iter().position(|entry| entry["manager"] == OPERATOR && entry["operation"] == "Apply");
+    let mut own = own_index.map(|index| entries.remove(index)).unwrap_or_else(|| {
         json!({ "manager": OPERATOR, "operation": "Apply", "apiVersion": object["apiVersion"], "fieldsType": "FieldsV1" })
     });
     for spec in taken {
@@ -38,11 +47,12 @@ pub(crate) fn taken_over(kind: ObjectKind, object: &Value) -> Option<Vec<Value>>
     Some(entries)
 }
 
-/// Removes the foreign fields from the set that one manager has, and returns them.
+/// Removes the foreign fields from the set that one manager has, and returns them, relative to `spec`.
 fn take(kind: ObjectKind, fields: &mut Value) -> Option<Value> {
     if kind == ObjectKind::Service {
         return Some(json!({ "f:selector": remove(fields, &["f:spec", "f:selector"])? }));
     }
+    // Take the whole spec, but leave the pod template's labels and annotations to their manager.
     let kept = remove(fields, &["f:spec", "f:template", "f:metadata"]);
     let spec = remove(fields, &["f:spec"]);
     if let Some(metadata) = kept {
@@ -66,8 +76,11 @@ fn remove(fields: &mut Value, path: &[&str]) -> Option<Value> {
     Some(removed)
 }
 
+/// Adds the tree of field names `from` to the tree `into`.
 fn merge(into: &mut Value, from: Value) {
     if let (Value::Object(into), Value::Object(from)) = (into, from) {
-        from.into_iter().for_each(|(key, value)| merge(into.entry(key).or_insert_with(|| json!({})), value));
+        for (key, value) in from {
+            merge(into.entry(key).or_insert_with(|| json!({})), value);
+        }
     }
 }

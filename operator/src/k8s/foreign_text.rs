@@ -1,7 +1,8 @@
 //! Makes text from programs, pods and specs safe to store in the API server.
 //!
-//! The API server parses the body of a server-side apply as YAML, which forbids some characters that JSON allows. Requests
-//! escape them, so that data keeps its meaning. Messages lose them, because people and tools read those as YAML too.
+//! The API server parses the body of a server-side apply as YAML, which forbids some characters that JSON allows.
+//! [`apply_body`] escapes those characters, so that data keeps its meaning. [`clean`] replaces them in messages,
+//! because people and tools read a status or an event as YAML too.
 
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -12,6 +13,7 @@ use crate::api::OverlayNodeStatus;
 fn is_unprintable(character: char) -> bool {
     match character {
         '\t' | '\n' => false,
+        // Line separators, controls of the text direction, the byte order mark, and two noncharacters.
         '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => true,
         _ => character.is_control(),
     }

@@ -1,4 +1,9 @@
-//! Reads a pod or a pod template as JSON, since that of a manifest may be invalid.
+//! Reads a pod or a pod template as JSON, since a user's manifest may not fit the type `Pod`.
+//!
+//! Missing fields and fields of the wrong type read as empty.
+//!
+//! The *follower* is the container that we add to a pod to write files from the mesh, in place of the kubelet. The
+//! *program* is the user's code that reads those files.
 
 use serde_json::Value;
 
@@ -31,7 +36,7 @@ pub(crate) fn mounts(pod: &Value) -> impl Iterator<Item = &Value> {
     containers(pod).flat_map(|container| list(&container["volumeMounts"]))
 }
 
-/// The container's mounts of `volume`. The follower is not the user's program, and has none.
+/// The container's mounts of `volume`. Empty for the follower, which is not the user's program.
 pub(crate) fn program_mounts<'a>(container: &'a Value, volume: &str) -> impl Iterator<Item = &'a Value> {
     let mounts = if container["name"] == names::FILES_CONTAINER { &[] } else { list(&container["volumeMounts"]) };
     mounts.iter().filter(move |mount| mount["name"] == volume)
@@ -56,13 +61,16 @@ pub(crate) fn sources(volume: &Value) -> impl Iterator<Item = &Value> {
 /// A volume that has one ConfigMap and nothing else.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConfigMapVolume<'a> {
+    /// The name of the volume.
     pub(crate) name: &'a str,
-    /// It has the ConfigMap's `name`, `items` and `optional`.
+    /// The reference to the ConfigMap, with `name`, `items` and `optional`.
     pub(crate) source: &'a Value,
+    /// The permission bits of files without a `mode` of their own.
     pub(crate) default_mode: u64,
 }
 
 impl<'a> ConfigMapVolume<'a> {
+    /// None unless `volume` is a `configMap` volume, or a projected volume whose only source is a ConfigMap.
     pub(crate) fn of(volume: &'a Value) -> Option<Self> {
         let (kind, pointer) = match list(&volume["projected"]["sources"]) {
             [_] => ("projected", "/projected/sources/0/configMap"),
@@ -73,6 +81,7 @@ impl<'a> ConfigMapVolume<'a> {
         Some(Self { name: text(&volume["name"]), source, default_mode })
     }
 
+    /// The permission bits of the file for an element of `items`.
     pub(crate) fn mode_of(self, item: &Value) -> u64 {
         item["mode"].as_u64().unwrap_or(self.default_mode)
     }
@@ -83,7 +92,15 @@ impl<'a> ConfigMapVolume<'a> {
             [] => vec![self.default_mode],
             items => items.iter().map(|item| self.mode_of(item)).collect(),
         };
-        !pod["spec"]["securityContext"]["fsGroup"].is_null()
-            || modes.iter().all(|mode| mode & 0o004 != 0 && mode & 0o101 != 0o100)
+        let has_shared_group = !pod["spec"]["securityContext"]["fsGroup"].is_null();
+        has_shared_group || modes.into_iter().all(is_open_to_others)
     }
+}
+
+/// Whether any user may read a file with these permission bits, and may run it if its owner may.
+fn is_open_to_others(mode: u64) -> bool {
+    let others_read = mode & 0o004 != 0;
+    let others_run = mode & 0o001 != 0;
+    let owner_runs = mode & 0o100 != 0;
+    others_read && (others_run || !owner_runs)
 }

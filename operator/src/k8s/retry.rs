@@ -27,9 +27,11 @@ pub(crate) fn watch<K>(
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    // A watcher skips an event that it cannot parse, and the cache would lack it for good. A new one lists again.
-    let events = stream::unfold((None, api, config), |(current, api, config)| async move {
-        let mut events: BoxStream<'static, _> = current.unwrap_or_else(|| watcher(api.clone(), config.clone()).boxed());
+    // kube's watcher skips an event that it cannot parse, and the cache would lack that change for good. So the watcher
+    // is dropped after such an error, and a new watcher lists everything again.
+    let events = stream::unfold((None, api, config), |(last_watcher, api, config)| async move {
+        let mut events: BoxStream<'static, _> =
+            last_watcher.unwrap_or_else(|| watcher(api.clone(), config.clone()).boxed());
         let event = events.next().await?;
         let is_intact = !matches!(event, Err(watcher::Error::WatchFailed(kube::Error::SerdeError(_))));
         Some((event, (is_intact.then_some(events), api, config)))
@@ -37,7 +39,9 @@ where
     with_pauses(events.boxed())
 }
 
-/// Pauses after each error. kube's own backoff starts again at every event, and each attempt to list begins with one.
+/// Pauses after each error.
+///
+/// kube's own backoff would never grow: every event resets it, and even a list that fails begins with `Init`.
 fn with_pauses<K: Send, E: Send>(
     events: BoxStream<'static, Result<Event<K>, E>>,
 ) -> impl Stream<Item = Result<Event<K>, E>> + Send {
@@ -47,10 +51,13 @@ fn with_pauses<K: Send, E: Send>(
         }
         let event = events.next().await?;
         match &event {
+            // An unfinished list is no success yet.
             Ok(Event::Init | Event::InitApply(_)) => {}
             Ok(_) => failures = 0,
             Err(_) => {
-                failures = if retry_at.elapsed() < RESET_AFTER { failures } else { 0 };
+                if retry_at.elapsed() >= RESET_AFTER {
+                    failures = 0;
+                }
                 retry_at = Instant::now() + doubled(FIRST_RETRY, failures, LONGEST_RETRY);
                 failures = failures.saturating_add(1);
             }

@@ -1,4 +1,4 @@
-//! The namespaces that an installation manages, and watches that cover them.
+//! The namespaces that this operator manages, and watches that cover them.
 //!
 //! Kubernetes can watch one namespace or all, and an operator that is limited to `a` and `b` may not watch all. So it starts
 //! a watch for each namespace, and joins them into one stream for one cache. When the watch of `a` lists again, the objects
@@ -18,7 +18,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use super::retry::LONGEST_RETRY;
 use crate::log_target;
 
-/// Some namespaces, or all.
+/// The managed namespaces. An empty list stands for all namespaces.
 #[derive(Clone, Debug)]
 pub(crate) struct Scope(Arc<[String]>);
 
@@ -32,7 +32,7 @@ impl Scope {
         Self(namespaces.into())
     }
 
-    /// Whether the installation manages `namespace`.
+    /// Whether the operator manages `namespace`.
     #[must_use]
     pub(crate) fn contains(&self, namespace: &str) -> bool {
         self.0.is_empty() || self.0.iter().any(|own| own == namespace)
@@ -56,8 +56,9 @@ impl Scope {
         }
         let watches = self.0.iter().cloned().map(|namespace| {
             let events = watch(Api::namespaced(client.clone(), &namespace)).boxed();
-            let events = empty_while_deleted(client.clone(), namespace.clone(), events);
-            events.map(move |event| (namespace.clone(), event)).boxed()
+            let watch =
+                NamespaceWatch { client: client.clone(), namespace: namespace.clone(), events, is_deleted: false };
+            watch.into_stream().map(move |event| (namespace.clone(), event)).boxed()
         });
         let mut lists = Lists::new(self.0.len(), store);
         stream::select_all(watches)
@@ -71,55 +72,79 @@ pub(crate) async fn is_deleted(client: &Client, namespace: &str) -> bool {
     super::namespace::is_deleted(client, namespace).await.unwrap_or(false)
 }
 
-/// Replaces the 403 of a deleted namespace with an empty list, and pauses the watch until the namespace exists again.
-///
-/// That 403 is expected, because the operator's Role is deleted with its namespace.
-fn empty_while_deleted<K: Send + 'static>(
+/// The watch of one namespace. It reports a deleted namespace as empty, and pauses until the namespace exists again.
+struct NamespaceWatch<K> {
     client: Client,
     namespace: String,
     events: BoxStream<'static, watcher::Result<Event<K>>>,
-) -> impl Stream<Item = watcher::Result<Event<K>>> + Send {
-    let batches = stream::unfold(
-        (events, client, namespace, false),
-        |(mut events, client, namespace, was_gone)| async move {
-            if was_gone {
-                while super::namespace::is_deleted(&client, &namespace).await.unwrap_or(true) {
-                    tokio::time::sleep(LONGEST_RETRY).await;
-                }
+    /// Whether the last event has shown that the namespace is deleted.
+    is_deleted: bool,
+}
+
+impl<K: Send + 'static> NamespaceWatch<K> {
+    fn into_stream(self) -> impl Stream<Item = watcher::Result<Event<K>>> + Send {
+        let batches = stream::unfold(self, |mut watch| async move {
+            let events = watch.next_events().await?;
+            Some((stream::iter(events), watch))
+        });
+        batches.flatten()
+    }
+
+    /// The next event of the watch, or the events of an empty list if the namespace is deleted.
+    async fn next_events(&mut self) -> Option<Vec<watcher::Result<Event<K>>>> {
+        if self.is_deleted {
+            while super::namespace::is_deleted(&self.client, &self.namespace).await.unwrap_or(true) {
+                tokio::time::sleep(LONGEST_RETRY).await;
             }
-            let event = events.next().await?;
-            let is_gone = event.as_ref().is_err_and(is_forbidden) && is_deleted(&client, &namespace).await;
-            if is_gone {
-                tracing::info!(target: log_target::SCOPE, namespace, "the namespace is deleted: take it off the chart's value namespaces");
-            }
-            let batch = if is_gone { vec![Ok(Event::Init), Ok(Event::InitDone)] } else { vec![event] };
-            Some((stream::iter(batch), (events, client, namespace, is_gone)))
-        },
-    );
-    batches.flatten()
+        }
+        let event = self.events.next().await?;
+        // A deleted namespace shows as a 403, because the operator's Role is deleted with it.
+        self.is_deleted = event.as_ref().is_err_and(is_forbidden) && is_deleted(&self.client, &self.namespace).await;
+        if !self.is_deleted {
+            return Some(vec![event]);
+        }
+        tracing::info!(
+            target: log_target::SCOPE,
+            namespace = self.namespace,
+            "the namespace is deleted: take it off the chart's value namespaces"
+        );
+        Some(vec![Ok(Event::Init), Ok(Event::InitDone)])
+    }
 }
 
 /// Joins the lists of several namespaces. A list replaces the whole cache, so it needs the objects of all of them.
+///
+/// A watch sends a *list* as `Init`, an `InitApply` for each object, and `InitDone`.
 struct Lists<K: Resource<DynamicType = ()> + 'static> {
     store: Store<K>,
     /// Lists that are being received, by namespace and name.
     partial: BTreeMap<String, BTreeMap<String, K>>,
     /// Lists that wait for those of other namespaces.
     complete: BTreeMap<String, BTreeMap<String, K>>,
-    /// How many lists the cache needs before it is filled for the first time. Then 0.
-    awaited: usize,
+    phase: Phase,
+}
+
+/// Decides when complete lists are passed on to the cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The cache counts as ready after its first list, so that list waits for all of the `namespaces`.
+    FirstFill { namespaces: usize },
+    /// The cache is ready. Each list is passed on at once.
+    Filled,
 }
 
 impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
     fn new(namespaces: usize, store: Store<K>) -> Self {
-        Self { store, partial: BTreeMap::new(), complete: BTreeMap::new(), awaited: namespaces }
+        Self { store, partial: BTreeMap::new(), complete: BTreeMap::new(), phase: Phase::FirstFill { namespaces } }
     }
 
     /// Takes an event of one namespace, and returns the events for the cache.
     fn handle(&mut self, namespace: String, event: watcher::Result<Event<K>>) -> Vec<watcher::Result<Event<K>>> {
         let mut events = Vec::new();
         match (event, self.complete.get_mut(&namespace)) {
-            (Ok(Event::Init), _) => drop(self.partial.remove(&namespace)),
+            (Ok(Event::Init), _) => {
+                self.partial.remove(&namespace);
+            }
             (Ok(Event::InitApply(object)), _) => {
                 self.partial.entry(namespace).or_default().insert(object.name_any(), object);
             }
@@ -128,18 +153,25 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
                 self.complete.insert(namespace, list);
             }
             // This namespace's list is not in the cache yet, so changes go into the waiting list.
-            (Ok(Event::Apply(object)), Some(list)) => drop(list.insert(object.name_any(), object)),
-            (Ok(Event::Delete(object)), Some(list)) => drop(list.remove(&object.name_any())),
+            (Ok(Event::Apply(object)), Some(list)) => {
+                list.insert(object.name_any(), object);
+            }
+            (Ok(Event::Delete(object)), Some(list)) => {
+                list.remove(&object.name_any());
+            }
             // A namespace without the operator's Role must not keep the others from being managed.
-            (Err(error), None) if self.awaited > 0 && is_forbidden(&error) => {
+            (Err(error), None) if self.phase != Phase::Filled && is_forbidden(&error) => {
                 self.complete.insert(namespace, BTreeMap::new());
                 events.push(Err(error));
             }
             (other, _) => events.push(other),
         }
-        // The first fill waits for every namespace. After that, each complete list is passed on at once.
-        if self.complete.len() >= self.awaited.max(1) {
-            self.awaited = 0;
+        let is_due = match self.phase {
+            Phase::FirstFill { namespaces } => self.complete.len() >= namespaces,
+            Phase::Filled => !self.complete.is_empty(),
+        };
+        if is_due {
+            self.phase = Phase::Filled;
             events.extend(self.take_joined_list().into_iter().map(Ok));
         }
         events

@@ -4,15 +4,19 @@ use futures::FutureExt;
 use kube::runtime::reflector::{Lookup, Store};
 use tokio_util::sync::CancellationToken;
 
-/// Ends when `stop` is triggered before all objects of `store` were listed. A controller's graceful shutdown stops the
-/// watch and would then wait for the list for ever, although nothing has begun that it could finish.
+/// Completes only if `stop` is triggered before `store` has its first list. Run it in a `select!` with the controller.
+///
+/// kube's graceful shutdown stops the watch, and would then wait for that list for ever. No reconciliation has begun,
+/// so the controller can be dropped.
 pub(crate) async fn stopped_before_sync<K>(store: Store<K>, stop: CancellationToken)
 where
     K: Lookup + Clone + 'static,
     K::DynamicType: Eq + std::hash::Hash + Clone,
 {
     stop.cancelled().await;
-    if store.wait_until_ready().now_or_never().is_some() {
+    let is_synced = store.wait_until_ready().now_or_never().is_some();
+    if is_synced {
+        // The controller ends by itself.
         std::future::pending().await
     }
 }

@@ -1,7 +1,7 @@
 //! Wires up the three control loops of a leading operator: meshes, files and the signer.
 //!
-//! The loops share the caches and the installation's keys. Only the mesh loop writes the status of an OverlayNode, so
-//! news about files and keys reaches it through channels.
+//! The loops share the caches and the keys that sign certificates and tokens. Only the mesh loop writes the status of
+//! an OverlayNode, so news about files and keys reaches it through channels.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::telemetry::metrics::Metrics;
 /// The controller's clients of the API server. Each has its own connections.
 pub(super) struct Clients {
     pub general: Client,
-    /// Carries the contents of the ConfigMaps that meshes name.
+    /// Carries users' ConfigMaps, up to 1 MiB each, so that these delay no other request.
     pub contents: Client,
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn run(
         metrics: metrics.clone(),
     };
 
-    // The files controller runs a link for each mesh with ConfigMaps or files. The mesh loop starts these links.
+    // A *link* is the files controller's task for one mesh with ConfigMaps or files. The mesh loop starts the links.
     let (files_changed, file_changes) = mpsc::channel(0);
     let links = Arc::new(Links::new(
         client.clone(),

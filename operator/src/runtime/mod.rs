@@ -71,12 +71,12 @@ pub enum RunError {
     /// Another operator may be the leader now.
     #[error("lost the lease: {0}")]
     LeaseLost(#[from] LeaseLost),
-    /// An older installation runs, in this namespace.
+    /// An older installation of the operator runs. Contains its namespace.
     #[error(
         "another installation of overlay-operator runs in namespace {0}, where it holds a Lease. One installation manages all namespaces: remove this one, or that one after you have copied its keys"
     )]
     SecondInstallation(String),
-    /// A task ended that runs until the shutdown.
+    /// A task ended that should run until the shutdown.
     #[error("{0} ended unexpectedly")]
     TaskEnded(&'static str),
 }
@@ -131,7 +131,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
 /// A started operator.
 struct Operator {
     signals: Signals,
-    /// The HTTP server and, in a leader, the controller.
+    /// The HTTP server and, in a leader, the controller. Each returns its name, for [`RunError::TaskEnded`].
     tasks: JoinSet<&'static str>,
     health: Arc<Health>,
     metrics: Arc<Metrics>,
@@ -181,6 +181,8 @@ impl Operator {
             error = &mut lease_lost => return Err(error.into()),
             Some(task) = self.tasks.join_next() => return Err(RunError::TaskEnded(task.unwrap_or("a task"))),
         }
+
+        // Running reconciliations still write, so the lease is renewed until they have finished.
         tracing::info!(target: log_target::RUNTIME, "stopping: finishing what has begun");
         self.health.handle_stopping();
         stop.cancel();
@@ -215,8 +217,16 @@ async fn server(
     let listen_error = |source| RunError::Listen { address: args.admin_addr, source };
     let listener = listen::tcp(args.admin_addr).map_err(listen_error)?;
     let address = listener.local_addr().map_err(listen_error)?;
-    tracing::info!(target: log_target::RUNTIME, version = env!("CARGO_PKG_VERSION"), admin = %address, namespace = args.namespace, "started");
-    let on_accept_error = |error: &std::io::Error| tracing::warn!(target: log_target::RUNTIME, %error, "the HTTP server cannot accept a connection");
+    tracing::info!(
+        target: log_target::RUNTIME,
+        version = env!("CARGO_PKG_VERSION"),
+        admin = %address,
+        namespace = args.namespace,
+        "started"
+    );
+    let on_accept_error = |error: &std::io::Error| {
+        tracing::warn!(target: log_target::RUNTIME, %error, "the HTTP server cannot accept a connection");
+    };
     let router = server::router(health.clone(), metrics.clone());
     Ok(http::serve(listener, router, Limits::default(), on_accept_error, stop))
 }

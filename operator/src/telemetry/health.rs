@@ -1,7 +1,7 @@
 //! Whether the operator is ready: a leader needs all its watches, a standby must be able to read
 //! the lease.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::time::Instant;
 
@@ -53,8 +53,9 @@ impl Role {
 /// The state behind `/readyz`, updated by the parts of the operator.
 pub(crate) struct Health {
     started: Instant,
+    /// Indexed by `Watch as usize`.
     watches: [WatchState; Watch::ALL.len()],
-    role: AtomicU8,
+    is_leader: AtomicBool,
     /// Whether a standby's last attempt to read the lease succeeded.
     lease_read: AtomicBool,
     stopping: AtomicBool,
@@ -62,9 +63,10 @@ pub(crate) struct Health {
 
 #[derive(Default)]
 struct WatchState {
+    /// Whether the first list is complete.
     synced: AtomicBool,
-    /// Milliseconds since the operator started; 0 after an object arrived.
-    failed_until: AtomicU64,
+    /// Until when the watch counts as failed, in milliseconds after [`Health::started`]. 0 after an object arrived.
+    failed_until_ms: AtomicU64,
 }
 
 impl Health {
@@ -74,7 +76,7 @@ impl Health {
         Self {
             started: now,
             watches: Default::default(),
-            role: AtomicU8::new(Role::Standby as u8),
+            is_leader: AtomicBool::new(false),
             lease_read: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         }
@@ -82,18 +84,18 @@ impl Health {
 
     /// The operator holds the lease. It stays the leader until the process ends.
     pub(crate) fn handle_leading(&self) {
-        self.role.store(Role::Leader as u8, Ordering::Release);
+        self.is_leader.store(true, Ordering::Release);
     }
 
     /// A standby tried to read the lease.
-    pub(crate) fn handle_lease(&self, read: bool) {
-        self.lease_read.store(read, Ordering::Release);
+    pub(crate) fn handle_lease(&self, succeeded: bool) {
+        self.lease_read.store(succeeded, Ordering::Release);
     }
 
     /// The current role.
     #[must_use]
     pub(crate) fn role(&self) -> Role {
-        if self.role.load(Ordering::Acquire) == Role::Leader as u8 { Role::Leader } else { Role::Standby }
+        if self.is_leader.load(Ordering::Acquire) { Role::Leader } else { Role::Standby }
     }
 
     /// The cache of `watch` is complete.
@@ -103,12 +105,12 @@ impl Health {
 
     /// `watch` received an object.
     pub(crate) fn handle_event(&self, watch: Watch) {
-        self.watches[watch as usize].failed_until.store(0, Ordering::Release);
+        self.watches[watch as usize].failed_until_ms.store(0, Ordering::Release);
     }
 
     /// `watch` failed. It counts as failed until the next object, or until `until`.
     pub(crate) fn handle_error(&self, watch: Watch, until: Instant) {
-        self.watches[watch as usize].failed_until.store(self.millis(until), Ordering::Release);
+        self.watches[watch as usize].failed_until_ms.store(self.millis_since_start(until), Ordering::Release);
     }
 
     /// The operator received a termination signal.
@@ -135,7 +137,7 @@ impl Health {
             let state = &self.watches[watch as usize];
             if !state.synced.load(Ordering::Acquire) {
                 Some(format!("watch {watch:?}: not synced yet"))
-            } else if self.millis(now) < state.failed_until.load(Ordering::Acquire) {
+            } else if self.millis_since_start(now) < state.failed_until_ms.load(Ordering::Acquire) {
                 Some(format!("watch {watch:?}: failed"))
             } else {
                 None
@@ -144,7 +146,7 @@ impl Health {
         missing.collect()
     }
 
-    fn millis(&self, now: Instant) -> u64 {
+    fn millis_since_start(&self, now: Instant) -> u64 {
         u64::try_from(now.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
     }
 }

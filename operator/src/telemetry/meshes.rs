@@ -1,4 +1,7 @@
 //! The status of each OverlayNode as metrics.
+//!
+//! Each gauge has a series for each OverlayNode, which is the "it" of the help texts. An *upgrade* moves its daemons to
+//! the operator's new default image. A *rollout* tries a new version of a ConfigMap on a few pods first.
 
 use std::sync::Arc;
 
@@ -24,11 +27,19 @@ const GAUGES: [Gauge; 18] = [
     ("sidecars_missing", "Running pods with the label but no sidecar.", |status| {
         Some(status.sidecar.as_ref()?.missing_pods.into())
     }),
-    ("upgrade_waiting", "1 while it waits for a new default image.", |status| in_phase(status, UpgradePhase::Waiting)),
-    ("upgrade_queued", "1 while it waits for a new default image, and is neither paused nor stalled.", |status| {
-        if is_paused(status) || status.is("Stalled") { Some(0) } else { in_phase(status, UpgradePhase::Waiting) }
+    ("upgrade_waiting", "1 while it waits for a new default image.", |status| {
+        in_upgrade_phase(status, UpgradePhase::Waiting)
     }),
-    ("upgrade_rolling", "1 while it changes to a new default image.", |status| in_phase(status, UpgradePhase::Rolling)),
+    ("upgrade_queued", "1 while it waits for a new default image, and is neither paused nor stalled.", |status| {
+        if is_paused(status) || status.is("Stalled") {
+            Some(0)
+        } else {
+            in_upgrade_phase(status, UpgradePhase::Waiting)
+        }
+    }),
+    ("upgrade_rolling", "1 while it changes to a new default image.", |status| {
+        in_upgrade_phase(status, UpgradePhase::Rolling)
+    }),
     ("values_lost_timestamp_seconds", "When it last lost values without a source; 0 if it never has.", |status| {
         let lost_at = status.values.as_ref().and_then(|values| values.lost_at.as_ref());
         Some(lost_at.map_or(0, |time| time.0.as_second()))
@@ -38,6 +49,7 @@ const GAUGES: [Gauge; 18] = [
         "Entries of spec.values.configMaps that the operator can't write to the mesh.",
         |status| {
             let unwritten = status.config_maps.iter().filter(|config_map| config_map.state != ConfigMapState::Written);
+            // A rollout holds its version back on purpose, and has gauges of its own.
             let unwritten = unwritten.filter(|config_map| config_map.trial().is_none());
             // A mesh that is scaled to zero is not meant to have anything.
             if status.replicas == 0 { Some(0) } else { i64::try_from(unwritten.count()).ok() }
@@ -53,17 +65,17 @@ const GAUGES: [Gauge; 18] = [
         Some(status.files.iter().map(|file| i64::from(file.refused)).sum())
     }),
     ("rollouts_observing", "ConfigMaps whose new content some pods are trying.", |status| {
-        rollouts(status, RolloutState::Observing)
+        count_rollouts(status, RolloutState::Observing)
     }),
     ("rollouts_waiting", "ConfigMaps whose rollout waits for pods or for the mesh.", |status| {
-        rollouts(status, RolloutState::Waiting)
+        count_rollouts(status, RolloutState::Waiting)
     }),
     ("rollouts_failed", "ConfigMaps whose content was rolled back.", |status| {
-        rollouts(status, RolloutState::RolledBack)
+        count_rollouts(status, RolloutState::RolledBack)
     }),
 ];
 
-fn rollouts(status: &OverlayNodeStatus, state: RolloutState) -> Option<i64> {
+fn count_rollouts(status: &OverlayNodeStatus, state: RolloutState) -> Option<i64> {
     status.config_maps.iter().filter(|config_map| config_map.trial_state() == Some(state)).count().try_into().ok()
 }
 
@@ -71,19 +83,19 @@ fn is_paused(status: &OverlayNodeStatus) -> bool {
     status.condition("Reconciling").is_some_and(|condition| condition.reason == "Paused")
 }
 
-fn in_phase(status: &OverlayNodeStatus, phase: UpgradePhase) -> Option<i64> {
+fn in_upgrade_phase(status: &OverlayNodeStatus, phase: UpgradePhase) -> Option<i64> {
     Some(status.upgrade.as_ref().is_some_and(|upgrade| upgrade.phase == phase).into())
 }
 
-/// Makes the gauges for one scrape, so that those of a deleted OverlayNode end.
+/// Makes the gauges for one scrape, so that the series of a deleted OverlayNode disappear.
 pub(crate) fn gauges(nodes: &[Arc<OverlayNode>]) -> Result<Registry, prometheus::Error> {
     let registry = Registry::new();
-    let unobserved = OverlayNodeStatus::default();
+    let empty_status = OverlayNodeStatus::default();
     for (name, help, value) in GAUGES {
         let options = Opts::new(format!("overlay_operator_overlaynode_{name}"), help);
         let gauges = IntGaugeVec::new(options, &["namespace", "name"])?;
         for node in nodes {
-            if let Some(value) = value(node.status.as_ref().unwrap_or(&unobserved)) {
+            if let Some(value) = value(node.status.as_ref().unwrap_or(&empty_status)) {
                 gauges.with_label_values(&[names::namespace(node), names::name(node)]).set(value);
             }
         }

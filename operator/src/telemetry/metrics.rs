@@ -100,27 +100,35 @@ const WRITES_REFUSED: &str = "overlay_operator_writes_refused_total";
 /// All metrics. Every series but those of single OverlayNodes exists from the start, with value 0.
 pub(crate) struct Metrics {
     registry: Registry,
-    writes: Vec<(WriteKind, IntCounter)>,
-    reconciles: [(ReconcileResult, IntCounter); ReconcileResult::ALL.len()],
-    requests: [(RequestResult, IntCounter); RequestResult::ALL.len()],
-    duration: Histogram,
-    /// Leaf certificates issued.
-    pub certificates: IntCounter,
-    /// Pairs of tokens issued.
-    pub tokens: IntCounter,
-    /// How often daemons were stopped although they may have had the only copy of an object.
-    pub object_losses: IntCounter,
-    /// Failed watches.
-    pub watch_errors: IntCounter,
-    /// When the CA that signs expires, in seconds since 1970. 0 until the leader has read it.
-    pub ca_expiry: IntGauge,
-    node_count: IntGauge,
-    /// The OverlayNodes, once this operator leads.
-    nodes: OnceLock<Store<OverlayNode>>,
+
+    // Leader election.
     /// 1 while this operator leads.
     pub leader: IntGauge,
     /// Writes that were not sent because the lease may have expired.
     pub writes_blocked: IntCounter,
+
+    // Requests to the API server.
+    writes: Vec<(WriteKind, IntCounter)>,
+    /// Failed watches.
+    pub watch_errors: IntCounter,
+
+    // Meshes.
+    /// The OverlayNodes, once this operator leads.
+    nodes: OnceLock<Store<OverlayNode>>,
+    node_count: IntGauge,
+    reconciles: [(ReconcileResult, IntCounter); ReconcileResult::ALL.len()],
+    reconcile_duration: Histogram,
+    /// How often daemons were stopped although they may have had the only copy of an object in the mesh's store.
+    pub object_losses: IntCounter,
+
+    // Credentials.
+    certificate_requests: [(RequestResult, IntCounter); RequestResult::ALL.len()],
+    /// Leaf certificates issued.
+    pub certificates: IntCounter,
+    /// Pairs of tokens issued.
+    pub tokens: IntCounter,
+    /// When the CA that signs expires, in seconds since 1970. 0 until the leader has read it.
+    pub ca_expiry: IntGauge,
 }
 
 impl Metrics {
@@ -150,8 +158,9 @@ impl Metrics {
         Ok(Self {
             writes: kinds.map(|kind| (kind, writes.with_label_values(&[kind.as_str()]))).collect(),
             reconciles: ReconcileResult::ALL.map(|result| (result, reconciles.with_label_values(&[result.as_str()]))),
-            requests: RequestResult::ALL.map(|result| (result, requests.with_label_values(&[result.as_str()]))),
-            duration: register(&registry, Histogram::with_opts(duration())?)?,
+            certificate_requests: RequestResult::ALL
+                .map(|result| (result, requests.with_label_values(&[result.as_str()]))),
+            reconcile_duration: register(&registry, Histogram::with_opts(reconcile_duration_options())?)?,
             certificates: counter("overlay_operator_certificates_issued_total", "Issued certificates.")?,
             tokens: counter("overlay_operator_tokens_issued_total", "Issued pairs of capability tokens.")?,
             object_losses: counter(
@@ -180,12 +189,12 @@ impl Metrics {
 
     /// Counts a handled certificate request.
     pub(crate) fn count_certificate_request(&self, result: RequestResult) {
-        increment(&self.requests, result);
+        increment(&self.certificate_requests, result);
     }
 
     /// Counts a reconciliation.
     pub(crate) fn count_reconcile(&self, result: ReconcileResult, duration: Duration) {
-        self.duration.observe(duration.as_secs_f64());
+        self.reconcile_duration.observe(duration.as_secs_f64());
         increment(&self.reconciles, result);
     }
 
@@ -199,11 +208,11 @@ impl Metrics {
         self.node_count.set(i64::try_from(nodes.len()).unwrap_or(i64::MAX));
         let mut families = self.registry.gather();
         families.extend(meshes::gauges(&nodes)?.gather());
-        let renamed = families.iter().find(|family| family.name() == WRITES_BLOCKED).cloned();
-        families.extend(renamed.map(|mut family| {
-            family.set_name(WRITES_REFUSED.to_owned());
-            family
-        }));
+        // Serve this metric under its former name too.
+        if let Some(mut alias) = families.iter().find(|family| family.name() == WRITES_BLOCKED).cloned() {
+            alias.set_name(WRITES_REFUSED.to_owned());
+            families.push(alias);
+        }
         TextEncoder::new().encode(&families, &mut text)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
@@ -220,7 +229,7 @@ fn register<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> R
     Ok(metric)
 }
 
-fn duration() -> HistogramOpts {
+fn reconcile_duration_options() -> HistogramOpts {
     HistogramOpts::new("overlay_operator_reconcile_duration_seconds", "Duration of reconciliations.")
         .buckets(vec![0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0])
 }

@@ -65,10 +65,13 @@ impl DesiredObject {
 
     /// Adds the digest to `manifest`.
     fn from_manifest(kind: ObjectKind, name: String, mut manifest: Value) -> Self {
-        // Without the partition: reverting an edit moves it, and must still count as applying the same manifest.
-        let mut lasting = manifest.clone();
-        lasting.pointer_mut("/spec/updateStrategy/rollingUpdate/partition").map(Value::take);
-        let digest = digest(&lasting);
+        // The digest leaves out a StatefulSet's partition, which the operator moves to update pods one at a time.
+        // Reverting an edit moves it too, and must still count as applying the same manifest.
+        let mut without_partition = manifest.clone();
+        if let Some(partition) = without_partition.pointer_mut("/spec/updateStrategy/rollingUpdate/partition") {
+            *partition = Value::Null;
+        }
+        let digest = digest(&without_partition);
         let metadata = object_entry(&mut manifest, "metadata");
         if let Value::Object(annotations) = object_entry(metadata, "annotations") {
             annotations.insert(DIGEST.to_owned(), Value::String(digest));
@@ -128,7 +131,7 @@ pub(crate) struct Change<'a> {
     /// The path of a field that somebody else has changed since the operator applied the same manifest.
     pub reverted_field: Option<String>,
     /// The existing object, if it has [fields of others](foreign_fields) to remove.
-    pub edited: Option<&'a Value>,
+    pub with_foreign_fields: Option<&'a Value>,
 }
 
 /// Returns the objects that have to be applied. `existing` has an entry for each desired object, in
@@ -146,7 +149,7 @@ pub(crate) fn diff<'a>(
     let mut conflicts = Vec::new();
     for (desired, existing) in desired.iter().zip(existing) {
         match existing {
-            None => changed.push(Change { object: desired, reverted_field: None, edited: None }),
+            None => changed.push(Change { object: desired, reverted_field: None, with_foreign_fields: None }),
             Some(existing) => match check_owner(desired, existing, owner) {
                 Err(conflict) => conflicts.push(conflict),
                 Ok(()) => changed.extend(change(desired, existing)),
@@ -156,20 +159,23 @@ pub(crate) fn diff<'a>(
     if conflicts.is_empty() { Ok(changed) } else { Err(conflicts) }
 }
 
+/// Compares one object that belongs to the OverlayNode. None if it needs no write.
 fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
     let path = difference(&object.manifest, existing, "", "");
     if let Some(path) = path {
         // The operator moves the partition itself, without a new digest.
         let is_reverted = !path.ends_with(".partition") && was_applied(object, existing);
         let reverted_field = is_reverted.then(|| path.trim_start_matches('.').to_owned());
-        return Some(Change { object, reverted_field, edited: None });
+        return Some(Change { object, reverted_field, with_foreign_fields: None });
     }
     // Foreign fields are removed in a write of their own, so that its effect shows which field somebody had set.
     let has_foreign_fields = foreign_fields::taken_over(object.kind, existing).is_some();
-    has_foreign_fields.then_some(Change { object, reverted_field: None, edited: Some(existing) })
+    has_foreign_fields.then_some(Change { object, reverted_field: None, with_foreign_fields: Some(existing) })
 }
 
-/// The objects that the existing ConfigMap names in `annotation`, and the desired one does not.
+/// Finds objects that the spec no longer has. The mesh's ConfigMap lists its optional objects in annotations.
+///
+/// Returns the names that the existing ConfigMap has in `annotation`, and the desired one does not.
 #[must_use]
 pub(crate) fn removed(annotation: &str, desired: &[DesiredObject], existing: &[Option<Value>]) -> Vec<String> {
     let names = |object: &Value| -> Vec<String> {
@@ -224,16 +230,16 @@ fn creator(kind: ObjectKind, name: &str, existing: &Value) -> Option<String> {
 }
 
 /// Reports `conflicts` as one problem. Foreign objects need a person; leftovers disappear by
-/// themselves. Only objects that nobody is known to use may be deleted.
+/// themselves. The message suggests a deletion only if none of the objects has a known owner.
 #[must_use]
 pub(crate) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
     let mut foreign = Vec::new();
     let mut leftovers = Vec::new();
-    let mut is_owned = false;
+    let mut has_known_owner = false;
     for conflict in conflicts {
         match conflict {
             Conflict::Foreign { kind, name, owner: Some(owner) } => {
-                is_owned = true;
+                has_known_owner = true;
                 foreign.push(format!("{kind} {name} (of {owner})"));
             }
             Conflict::Foreign { kind, name, owner: None } => {
@@ -250,7 +256,7 @@ pub(crate) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
     let message = format!(
         "objects that belong to something else have names that this OverlayNode needs: {}; {}",
         foreign.join(", "),
-        if is_owned {
+        if has_known_owner {
             "give the OverlayNode another name"
         } else {
             "delete them if nothing uses them, or give the OverlayNode another name"
@@ -273,6 +279,8 @@ pub(crate) fn is_subset(desired: &Value, existing: &Value) -> bool {
 
 /// The path of a field of `desired` that `existing` lacks or that has another value there, such as
 /// `.spec.ports[0].port`. `field` is the key of the compared value, `parent` the key of the object around it.
+///
+/// The path is relative: it is empty if the compared values themselves differ. None means that nothing differs.
 fn difference(desired: &Value, existing: &Value, field: &str, parent: &str) -> Option<String> {
     let is_equal = match (desired, existing) {
         (Value::Object(desired), Value::Object(existing)) => return object_difference(desired, existing, field),
@@ -289,12 +297,12 @@ const OMITTED_IF_ZERO: [&str; 9] =
 
 fn object_difference(desired: &Map<String, Value>, existing: &Map<String, Value>, field: &str) -> Option<String> {
     desired.iter().find_map(|(key, desired)| {
-        let rest = match existing.get(key) {
+        let subpath = match existing.get(key) {
             Some(existing) => difference(desired, existing, key, field)?,
             None if is_omitted(key, desired) => return None,
             None => String::new(),
         };
-        Some(format!(".{key}{rest}"))
+        Some(format!(".{key}{subpath}"))
     })
 }
 
@@ -316,16 +324,17 @@ fn array_difference(desired: &[Value], existing: &[Value], field: &str, parent: 
     }
     desired.iter().enumerate().find_map(|(index, desired)| {
         let compare = |existing: &Value| difference(desired, existing, field, parent);
-        let rest = if is_merged(field) {
+        let subpath = if is_merged(field) {
             if existing.iter().any(|existing| compare(existing).is_none()) {
                 return None;
             }
+            // No element matches. An element with the same name gives a more precise path.
             let same_name = existing.iter().find(|existing| existing["name"] == desired["name"]);
             same_name.and_then(compare).unwrap_or_default()
         } else {
             compare(existing.get(index)?)?
         };
-        Some(format!("[{index}]{rest}"))
+        Some(format!("[{index}]{subpath}"))
     })
 }
 

@@ -137,6 +137,8 @@ pub(super) fn verify_pod(request: &PodCertificateRequest, pod: Option<&Pod>) -> 
         );
         return denied(DenialReason::PodMismatch, message);
     }
+
+    // The pod's name becomes a part of its identity, so it must be a replica's name, such as `mesh-2`.
     let set = controller(pod, "apps", "StatefulSet")?;
     let ordinal = requested.pod_name.strip_prefix(&set.name).and_then(|rest| rest.strip_prefix('-'));
     if !ordinal.is_some_and(|ordinal| !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit())) {

@@ -2,7 +2,7 @@
 //! for the pods of OverlayNodes.
 //!
 //! A pod does not start before its request is answered. This module watches the requests and writes the answers, and
-//! `approval` decides. It decides on live reads of the pod and its owners. Only the installation's keys are cached.
+//! `approval` decides. It decides on live reads of the pod and its owners. Only the CA is cached.
 
 mod approval;
 
@@ -105,7 +105,11 @@ impl Signer {
             .for_each(|result| {
                 if let Err(controller::Error::QueueError(error)) = result {
                     metrics.watch_errors.inc();
-                    tracing::warn!(target: log_target::TRUST_SIGNER, %error, "the watch of PodCertificateRequests failed, retrying");
+                    tracing::warn!(
+                        target: log_target::TRUST_SIGNER,
+                        %error,
+                        "the watch of PodCertificateRequests failed, retrying"
+                    );
                 }
                 std::future::ready(())
             });
@@ -123,11 +127,18 @@ impl Signer {
                 Ok(true) => return,
                 Ok(false) if !is_logged => {
                     is_logged = true;
-                    tracing::info!(target: log_target::TRUST_SIGNER, "pod certificates are not available: they need Kubernetes 1.37 or newer");
+                    tracing::info!(
+                        target: log_target::TRUST_SIGNER,
+                        "pod certificates are not available: they need Kubernetes 1.37 or newer"
+                    );
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(target: log_target::TRUST_SIGNER, "cannot check for PodCertificateRequests: {}", describe(&error));
+                    tracing::warn!(
+                        target: log_target::TRUST_SIGNER,
+                        "cannot check for PodCertificateRequests: {}",
+                        describe(&error)
+                    );
                 }
             }
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
@@ -154,6 +165,7 @@ impl Signer {
         object.map_err(|e| Rejection::Pending(format!("cannot get {} {name}: {}", K::kind(&()), describe(&e))))
     }
 
+    /// Signs the certificate, and writes it to the request.
     async fn issue(&self, request: &PodCertificateRequest, approved: &Approved) -> Result<(), String> {
         let keys = self.installation.keys_if_needed().await.map_err(|problem| problem.message)?;
         let Approved { key, id, lifetime } = approved;
@@ -166,9 +178,10 @@ impl Signer {
     }
 
     /// Publishes a warning about the request's pod, and about the OverlayNode that the pod is named after.
-    async fn warn(&self, request: &PodCertificateRequest, reason: &str, note: &str) {
+    async fn publish_warning(&self, request: &PodCertificateRequest, reason: &str, note: &str) {
         let namespace = request.namespace().unwrap_or_default();
         let pod = &request.spec.pod_name;
+        // The pod `mesh-2` is named after the OverlayNode `mesh`.
         let name = pod.rsplit_once('-').map_or(pod.as_str(), |(name, _)| name);
         let node = self.reader.caches.nodes.get(&ObjectRef::new(name).within(&namespace));
         let pod = ObjectReference {
@@ -185,6 +198,7 @@ impl Signer {
         }
     }
 
+    /// Writes `status` to the request, and counts `result`.
     async fn answer(
         &self,
         request: &PodCertificateRequest,
@@ -211,9 +225,19 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
     let answered = match signer.approve(&namespace, &request).await {
         Ok(approved) => signer.issue(&request, &approved).await,
         Err(Rejection::Denied { reason, message }) => {
-            tracing::warn!(target: log_target::TRUST_SIGNER, namespace, pod, reason = reason.as_str(), "denied a certificate: {message}");
+            tracing::warn!(
+                target: log_target::TRUST_SIGNER,
+                namespace,
+                pod,
+                reason = reason.as_str(),
+                "denied a certificate: {message}"
+            );
             signer
-                .warn(&request, "CertificateDenied", &format!("denied the certificate of Pod {pod}: {message}"))
+                .publish_warning(
+                    &request,
+                    "CertificateDenied",
+                    &format!("denied the certificate of Pod {pod}: {message}"),
+                )
                 .await;
             let condition = condition(&request, "Denied", reason.as_str(), message);
             signer.answer(&request, RequestResult::Denied, json!({ "conditions": [condition] })).await
@@ -223,9 +247,21 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
     let Err(cause) = answered else { return Ok(Action::await_change()) };
     signer.metrics.count_certificate_request(RequestResult::Failed);
     let delay = retry_delay(age(&request));
-    tracing::warn!(target: log_target::TRUST_SIGNER, namespace, pod, retry_ms = delay.as_millis(), "cannot issue a certificate yet: {cause}");
+    tracing::warn!(
+        target: log_target::TRUST_SIGNER,
+        namespace,
+        pod,
+        retry_ms = delay.as_millis(),
+        "cannot issue a certificate yet: {cause}"
+    );
     if age(&request) >= REPORT_AFTER {
-        signer.warn(&request, "CertificatePending", &format!("the certificate of Pod {pod} is pending: {cause}")).await;
+        signer
+            .publish_warning(
+                &request,
+                "CertificatePending",
+                &format!("the certificate of Pod {pod} is pending: {cause}"),
+            )
+            .await;
     }
     Ok(Action::requeue(delay))
 }

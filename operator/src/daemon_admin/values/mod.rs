@@ -1,4 +1,4 @@
-//! Judges the values of a mesh, for its status and for `overlay-operator check`. Performs no I/O.
+//! Judges a mesh's key-value store, for its status and for `overlay-operator check`. Performs no I/O.
 //!
 //! | Module | Content |
 //! | --- | --- |

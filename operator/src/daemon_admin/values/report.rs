@@ -1,40 +1,52 @@
-//! The metrics of one daemon's values.
+//! The state of one daemon's copy of the mesh's key-value store, read from its metrics.
+//!
+//! Values live in memory, so a mesh that loses all its daemons loses them. It then matters which values come back:
+//! - A *source* is a program that writes the keys under a prefix again after a loss. Until it has done so, the prefix
+//!   is *unknown*.
+//! - A *target* is a key in which the operator tells pods which version of a ConfigMap to use.
 
 use overlay_core::values::MAX_CONTENT_BYTES;
 
 use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 
-/// The room that the largest value takes which is not an object, with its key and content type.
+/// The memory that the largest inline value takes, with its key and content type. Larger values are stored apart.
 const LARGEST_ENTRY_BYTES: u64 = MAX_CONTENT_BYTES as u64 + 1_024;
 
 /// What a daemon says about its values. Options are None for daemons of version 0.3, which don't say that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ValueReport {
+    // Counts of keys.
     /// Keys that have a value.
     pub values: u64,
-    /// How many of these are under no source.
+    /// The part of `values` that no source covers.
     pub without_source: Option<u64>,
-    /// How many of those are targets, which the operator writes again. Daemons before version 0.6 don't say. They stay
-    /// in `without_source`, since an upgrade compares that count between daemons of different versions.
+    /// The part of `without_source` that are targets, which the operator writes again. 0 before version 0.6. Targets
+    /// stay in `without_source`, since an upgrade compares that count between daemons of different versions.
     pub targets: u64,
+    /// Deleted keys that the daemon still remembers.
     pub tombstones: u64,
+
+    // Memory and limits.
     /// The memory of values and tombstones.
     pub bytes: u64,
-    /// The part of that which tombstones take.
+    /// The part of `bytes` that tombstones take.
     pub tombstone_bytes: Option<u64>,
     pub max_keys: u64,
     pub max_bytes: u64,
-    /// The Unix time since which the mesh has lost no write. It is 0 while the daemon loads the values of its peers.
+
+    // Health.
+    /// The Unix time in seconds since which the mesh has lost no write. 0 while the daemon loads its peers' values.
     pub remembers_since: Option<u64>,
     /// Prefixes that wait for their source.
     pub unknown_sources: u64,
     /// Keys whose large content is lost.
     pub lost_contents: u64,
-    /// It has every write that was accepted more than 10 s ago, unless it has dropped some.
+    /// The daemon has every write that was accepted more than 10 s ago, unless it has dropped some.
     pub is_current: bool,
-    /// It has dropped values of its peers for lack of room.
+    /// The daemon has dropped values of its peers for lack of capacity.
     pub has_dropped: bool,
+    /// The daemon's clock is far from its peers' clocks.
     pub has_wrong_clock: bool,
 }
 
@@ -43,11 +55,12 @@ pub(crate) struct ValueReport {
 pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
     let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
     let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.all_sources()).collect();
+    // The field `target` is the key or prefix to which a ConfigMap is written, not a target as defined above.
     let keys = config_maps.filter(|config_map| is_in_mesh(config_map)).map(|config_map| &config_map.target);
     keys.filter(|key| key.prefix().is_none() && !sources.iter().any(|source| source.covers(key))).count() as u64
 }
 
-/// While a new version is rolled out, and after its rollback, the key has the stable version.
+/// Whether the mesh has some version of the ConfigMap. In a rollout and after a rollback, it has the last good one.
 fn is_in_mesh(config_map: &ConfigMapStatus) -> bool {
     config_map.state == ConfigMapState::Written || config_map.trial().is_some()
 }
@@ -74,7 +87,7 @@ impl ValueReport {
         })
     }
 
-    /// Whether it has values that no source brings back. Any value of a daemon of version 0.3 may be one.
+    /// Whether the daemon has values that no source brings back. Any value of a daemon of version 0.3 may be one.
     pub(crate) fn has_values_without_source(&self) -> bool {
         self.without_source.unwrap_or(self.values) > self.targets
     }
@@ -89,24 +102,26 @@ impl ValueReport {
         self.values.saturating_add(self.tombstones)
     }
 
-    /// Whether it has got the values of its peers since it started.
+    /// Whether the daemon has got the values of its peers since it started.
     pub(crate) fn has_loaded(&self) -> bool {
+        // Version 0.3 does not report this, so it is inferred.
         self.remembers_since.map_or(self.is_current || self.has_dropped, |since| since > 0)
     }
 
-    /// Whether it has all values of the mesh, as far as it can tell.
+    /// Whether the daemon has all values of the mesh, as far as it can tell.
     pub(crate) fn is_complete(&self) -> bool {
         self.has_loaded() && self.is_current && !self.has_dropped
     }
 
-    /// Whether a new key can be refused for lack of room. Each of the `sources` takes a key.
+    /// Whether a new key can be refused for lack of capacity. `sources` is the number of sources in the spec.
     pub(super) fn is_full(&self, sources: u64) -> bool {
         // Tombstones can be evicted, except in daemons of version 0.3.
         let keys = if self.tombstone_bytes.is_some() { self.values } else { self.entries() };
         let bytes = self.bytes.saturating_sub(self.tombstone_bytes.unwrap_or(0));
-        let marks = sources.saturating_sub(self.unknown_sources);
+        // Each source that has filled its prefix takes one more key.
+        let known_sources = sources.saturating_sub(self.unknown_sources);
         self.has_dropped
-            || keys.saturating_add(marks) >= self.max_keys
+            || keys.saturating_add(known_sources) >= self.max_keys
             || bytes.saturating_add(LARGEST_ENTRY_BYTES) > self.max_bytes
     }
 }

@@ -1,4 +1,7 @@
-//! What can be wrong with the values of a mesh, and what to do about it.
+//! What can be wrong with a mesh's key-value store, and what to do about it.
+//!
+//! The condition `ValuesReady` lists the troubles in its message, as `effect: remedy; effect: remedy`. The status has
+//! them nowhere else, so the operator parses that message to learn which troubles it has reported before.
 
 use std::fmt;
 
@@ -23,7 +26,7 @@ pub(crate) enum Trouble {
     WrongClock,
     /// A prefix of keys waits for its source: the program that writes those keys again after a loss.
     SourceUnknown,
-    /// A key names an object that no daemon has.
+    /// No daemon has the content of a large value, which is stored apart from its key.
     ContentLost,
     /// The mesh has lost values at this time.
     Lost(Timestamp),
@@ -50,7 +53,7 @@ pub(crate) fn troubles(
 }
 
 impl Trouble {
-    /// The message of the condition. The status stores the list of troubles nowhere else.
+    /// The message of the condition.
     pub(crate) fn message(troubles: &[Self]) -> String {
         let texts: Vec<String> = troubles.iter().map(Self::to_string).collect();
         texts.join(SEPARATOR)
@@ -61,6 +64,7 @@ impl Trouble {
         message.split(SEPARATOR).filter_map(Self::parse).collect()
     }
 
+    /// Recognises a trouble by its effect. A new variant must be added here.
     fn parse(text: &str) -> Option<Self> {
         let (effect, _remedy) = text.split_once(": ")?;
         let lost_at = effect.split(' ').find_map(|word| word.parse::<Timestamp>().ok());
@@ -80,6 +84,9 @@ impl Trouble {
     }
 
     /// What applications notice.
+    ///
+    /// [`Self::parse`] recognises a stored trouble by this text. So it must be unique, must contain neither `": "`
+    /// nor [`SEPARATOR`], and must have spaces around a time. Rewording it makes stored messages unrecognisable.
     pub(crate) fn effect(self) -> String {
         match self {
             Self::Full => "the room for values is full, so writes are refused".to_owned(),
@@ -113,6 +120,20 @@ impl fmt::Display for Trouble {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_trouble_is_read_back_from_the_message() {
+        // The match is exhaustive, so a new variant does not compile without an arm. Link it into the chain.
+        let next = |trouble: &Trouble| match trouble {
+            Trouble::Full => Some(Trouble::WrongClock),
+            Trouble::WrongClock => Some(Trouble::SourceUnknown),
+            Trouble::SourceUnknown => Some(Trouble::ContentLost),
+            Trouble::ContentLost => Some(Trouble::Lost(Timestamp::from_second(1_800_000_000).unwrap())),
+            Trouble::Lost(_) => None,
+        };
+        let all: Vec<Trouble> = std::iter::successors(Some(Trouble::Full), next).collect();
+        assert_eq!(Trouble::from_message(&Trouble::message(&all)), all);
+    }
 
     #[test]
     fn each_trouble_is_found_and_nothing_else() {

@@ -28,9 +28,16 @@ pub(super) enum Step {
     Wait,
 }
 
-/// The lease of another operator, and when it was first seen in this state.
+/// Remembers the lease of another operator between steps, to notice when it expires.
 #[derive(Default)]
-pub(super) struct Election(Option<(LeaseSpec, Instant)>);
+pub(super) struct Election {
+    observed: Option<ObservedLease>,
+}
+
+struct ObservedLease {
+    spec: LeaseSpec,
+    unchanged_since: Instant,
+}
 
 impl Election {
     /// Decides what the operator `identity` does about `current`.
@@ -42,12 +49,12 @@ impl Election {
             None | Some("") => return Step::Take,
             Some(_) => {}
         }
-        let since = match &self.0 {
-            Some((seen, since)) if *seen == spec => *since,
+        let since = match &self.observed {
+            Some(observed) if observed.spec == spec => observed.unchanged_since,
             _ => now,
         };
         let duration = spec.lease_duration_seconds.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs);
-        self.0 = Some((spec, since));
+        self.observed = Some(ObservedLease { spec, unchanged_since: since });
         // Another version of the operator may use a longer duration.
         let duration = duration.unwrap_or(DURATION).max(DURATION);
         if now.saturating_duration_since(since) >= duration { Step::Take } else { Step::Wait }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tower::BoxError;
 use tower::filter::{FilterLayer, Predicate};
 
-/// The end of a gate that never closes.
+/// The `open_until` of a gate that never closes.
 const FOREVER: u64 = u64::MAX;
 
 /// Lets writes pass until the lease may have expired.
@@ -35,7 +35,7 @@ impl WriteGate {
 
     /// Lets writes pass until `until`.
     pub(super) fn open_until(&self, until: Instant) {
-        self.open_until.store(self.millis(until), Ordering::Release);
+        self.open_until.store(self.millis_since_start(until), Ordering::Release);
     }
 
     /// Lets all writes pass, for an operator without a lease.
@@ -49,10 +49,10 @@ impl WriteGate {
     }
 
     fn is_open(&self, now: Instant) -> bool {
-        self.millis(now) < self.open_until.load(Ordering::Acquire)
+        self.millis_since_start(now) < self.open_until.load(Ordering::Acquire)
     }
 
-    fn millis(&self, at: Instant) -> u64 {
+    fn millis_since_start(&self, at: Instant) -> u64 {
         u64::try_from(at.saturating_duration_since(self.started).as_millis()).unwrap_or(FOREVER - 1)
     }
 

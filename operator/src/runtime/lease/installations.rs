@@ -1,7 +1,8 @@
-//! Notices a second installation. Two operators with different CAs would overwrite each other's objects, so the one
-//! whose Lease is younger doesn't run. The chart refuses it too, but only `helm install` can see the cluster.
+//! Notices a second *installation*: another deployment of the operator, with its own namespace, Lease and CA.
+//!
+//! Two installations would overwrite each other's objects, so the installation with the younger Lease doesn't run. The
+//! chart refuses a second installation too, but can see the cluster only during `helm install`.
 
-use crate::log_target;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -9,6 +10,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 use tokio::time::{sleep, timeout};
+
+use crate::log_target;
 
 /// How often the Leases are read, and how long that may take.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -19,11 +22,11 @@ const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
 pub(crate) struct Installations {
     /// The API server.
     pub client: Client,
-    /// The namespace of this one.
+    /// The namespace of this installation.
     pub namespace: String,
     /// The name of its Lease.
     pub lease: String,
-    /// Whether this one manages all namespaces. Otherwise it may not look at others.
+    /// Whether this installation manages all namespaces. Otherwise it may not list the Leases of other namespaces.
     pub is_cluster_wide: bool,
 }
 
@@ -36,7 +39,13 @@ impl Installations {
         }
         let params = ListParams::default().fields(&format!("metadata.name={}", self.lease)).match_any();
         let leases = timeout(INTERVAL, Api::<Lease>::all(self.client.clone()).list(&params)).await.ok()?;
-        let leases = leases.inspect_err(|error| tracing::debug!(target: log_target::LEASE_INSTALLATIONS, %error, "cannot look for other installations")).ok()?;
+        let leases = match leases {
+            Ok(leases) => leases,
+            Err(error) => {
+                tracing::debug!(target: log_target::LEASE_INSTALLATIONS, %error, "cannot look for other installations");
+                return None;
+            }
+        };
         let is_own = |lease: &Lease| lease.metadata.namespace.as_ref() == Some(&self.namespace);
         let running = leases.into_iter().filter(|lease| is_own(lease) || is_held(lease));
         let oldest = running.min_by_key(|lease| (lease.creation_timestamp(), lease.namespace()))?;
@@ -54,6 +63,7 @@ impl Installations {
     }
 }
 
+/// Whether `lease` has a holder, and was renewed within [`MAX_AGE`].
 fn is_held(lease: &Lease) -> bool {
     lease.spec.as_ref().is_some_and(|spec| {
         spec.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty())

@@ -2,7 +2,7 @@
 //!
 //! Others may take the lease [`election::DURATION`] after they saw its last renewal. The leader
 //! itself relies on it only for the shorter [`TRUSTED`], counted from before it sent the renewal.
-//! The difference is for writes that are still in transit when the gate closes.
+//! The difference is for writes that are still in transit when the [`WriteGate`] closes.
 //!
 //! A leader that loses the lease exits. This discards its caches and unfinished work, and Kubernetes
 //! restarts it as a standby.
@@ -49,6 +49,14 @@ pub enum LeaseLost {
     NotRenewed(String),
 }
 
+/// The result of an attempt to acquire or renew the lease.
+enum Attempt {
+    /// This operator holds the lease, and the gate is open.
+    Holding,
+    /// Another operator holds the lease, or the Lease has changed since it was read.
+    Contended,
+}
+
 /// An operator that waits for the lease or holds it.
 pub(crate) struct Candidate {
     api: Api<Lease>,
@@ -58,12 +66,12 @@ pub(crate) struct Candidate {
     election: Election,
     /// The Lease as this operator last wrote it.
     written: Option<Lease>,
-    /// Until when the operator may write.
+    /// Until when the operator may write. None if it has never held the lease.
     trusted_until: Option<Instant>,
 }
 
 impl Candidate {
-    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must not pass `gate`.
+    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must bypass `gate`.
     #[must_use]
     pub(crate) fn new(client: Client, namespace: &str, name: String, pod: &str, gate: Arc<WriteGate>) -> Self {
         // A restarted container has the same pod name, but must not continue the previous lease.
@@ -90,15 +98,19 @@ impl Candidate {
         let mut last_error = None;
         loop {
             match self.attempt().await {
-                Ok(true) => return,
-                Ok(false) => {
+                Ok(Attempt::Holding) => return,
+                Ok(Attempt::Contended) => {
                     health.handle_lease(true);
                     last_error = None;
                 }
                 Err(error) => {
                     health.handle_lease(false);
                     if last_error.as_ref() != Some(&error) {
-                        tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot read or acquire the lease, retrying: {error}");
+                        tracing::warn!(
+                            target: log_target::LEASE,
+                            lease = self.name,
+                            "cannot read or acquire the lease, retrying: {error}"
+                        );
                     }
                     last_error = Some(error);
                 }
@@ -114,18 +126,22 @@ impl Candidate {
             let trusted_until = self.trusted_until.unwrap_or_else(Instant::now);
             sleep(RENEW_INTERVAL).await;
             match timeout_at(trusted_until, self.attempt()).await {
-                Ok(Ok(true)) => continue,
-                Ok(Ok(false)) => {
+                Ok(Ok(Attempt::Holding)) => continue,
+                Ok(Ok(Attempt::Contended)) => {
                     if let Some(holder) = self.other_holder().await {
                         self.gate.close();
                         return LeaseLost::Taken(holder);
                     }
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot renew the lease, retrying: {error}");
+                    tracing::warn!(
+                        target: log_target::LEASE,
+                        lease = self.name,
+                        "cannot renew the lease, retrying: {error}"
+                    );
                     last_error = error;
                 }
-                Err(_) => {}
+                Err(_timeout) => {}
             }
             if Instant::now() >= trusted_until {
                 self.gate.close();
@@ -143,18 +159,29 @@ impl Candidate {
         }
         match timeout(ATTEMPT_TIMEOUT, self.try_release()).await {
             Ok(Ok(true)) => {
-                tracing::info!(target: log_target::LEASE, lease = self.name, identity = self.identity, "released the lease")
+                tracing::info!(
+                    target: log_target::LEASE,
+                    lease = self.name,
+                    identity = self.identity,
+                    "released the lease"
+                )
             }
             Ok(Ok(false)) => {}
             Ok(Err(error)) => {
-                tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot release the lease: {}", describe(&error))
+                tracing::warn!(
+                    target: log_target::LEASE,
+                    lease = self.name,
+                    "cannot release the lease: {}",
+                    describe(&error)
+                )
             }
-            Err(_) => {
+            Err(_timeout) => {
                 tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot release the lease: no response")
             }
         }
     }
 
+    /// Returns false if this operator is not the holder, and so has nothing to release.
     async fn try_release(&self) -> Result<bool, kube::Error> {
         // `written` may be stale: an unfinished renewal may have succeeded.
         let Some(live) = self.api.get_opt(&self.name).await? else { return Ok(false) };
@@ -166,16 +193,16 @@ impl Candidate {
         self.api.replace(&self.name, &params(), &lease).await.map(|_| true)
     }
 
-    /// Tries to acquire or renew the lease. Returns whether this operator holds it.
-    async fn attempt(&mut self) -> Result<bool, String> {
+    /// Tries to acquire or renew the lease, within [`ATTEMPT_TIMEOUT`].
+    async fn attempt(&mut self) -> Result<Attempt, String> {
         match timeout(ATTEMPT_TIMEOUT, self.try_acquire()).await {
-            Ok(Ok(is_holder)) => Ok(is_holder),
+            Ok(Ok(attempt)) => Ok(attempt),
             Ok(Err(error)) => Err(describe(&error)),
-            Err(_) => Err(format!("no response within {} s", ATTEMPT_TIMEOUT.as_secs())),
+            Err(_timeout) => Err(format!("no response within {} s", ATTEMPT_TIMEOUT.as_secs())),
         }
     }
 
-    async fn try_acquire(&mut self) -> Result<bool, kube::Error> {
+    async fn try_acquire(&mut self) -> Result<Attempt, kube::Error> {
         let started = Instant::now();
         // A renewal needs no read: the API server rejects it if the Lease has changed since.
         let current = match self.written.take() {
@@ -184,7 +211,7 @@ impl Candidate {
         };
         let lease = election::with_holder(current.as_ref(), &self.name, &self.identity, Timestamp::now());
         let result = match self.election.step(current.as_ref(), &self.identity, started) {
-            Step::Wait => return Ok(false),
+            Step::Wait => return Ok(Attempt::Contended),
             Step::Create => self.api.create(&params(), &lease).await,
             Step::Take | Step::Renew => self.api.replace(&self.name, &params(), &lease).await,
         };
@@ -194,10 +221,12 @@ impl Candidate {
                 let trusted_until = started + TRUSTED;
                 self.trusted_until = Some(trusted_until);
                 self.gate.open_until(trusted_until);
-                Ok(true)
+                Ok(Attempt::Holding)
             }
             // Another operator was faster.
-            Err(kube::Error::Api(status)) if status.is_conflict() || status.is_already_exists() => Ok(false),
+            Err(kube::Error::Api(status)) if status.is_conflict() || status.is_already_exists() => {
+                Ok(Attempt::Contended)
+            }
             Err(error) => Err(error),
         }
     }

@@ -4,7 +4,7 @@
 //! files again whenever it needs them. So the credentials are files on a tmpfs, and a renewal only replaces those
 //! files.
 //!
-//! All clients of a mesh share one certificate. Each client has its own token, which names only the keys that it needs.
+//! All clients of a mesh share one certificate. Each client has its own token, which grants only the values it needs.
 
 use std::borrow::Cow;
 use std::fs;
@@ -44,7 +44,7 @@ fn folder_prefix() -> String {
     format!("overlay-operator-{}-", std::process::id())
 }
 
-/// Removes the keys that an earlier run of this container has left when it was killed.
+/// Removes the credentials that an earlier run of this container has left when it was killed.
 pub(super) fn remove_leftovers() {
     for entry in fs::read_dir(SHARED_MEMORY).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(&folder_prefix()) {
@@ -97,7 +97,8 @@ impl Credentials {
         Client::new(Endpoint::Mesh(endpoint), token).with_tenant(self.tenant)
     }
 
-    /// Replaces all files after a third of their lifetime, and when the keys of the installation have changed.
+    /// Writes all files if a client was added, if a third of their lifetime has passed, or if the installation's
+    /// signing `keys` have changed.
     pub(super) fn renew_if_due(&mut self, keys: &InstallationKeys, now: SystemTime) -> Result<(), CredentialsError> {
         if self.issued.as_ref().is_some_and(|issued| issued.keys == keys.status && now < issued.renew_at) {
             return Ok(());

@@ -5,8 +5,8 @@
 //! | Part | One for each | Does |
 //! | --- | --- | --- |
 //! | source | ConfigMap, and two with a rollout | writes the ConfigMap to the mesh |
-//! | director | ConfigMap with one key | runs its rollout, if it has one |
-//! | target writer | ConfigMap with one key | tells the pods which version to have |
+//! | director | ConfigMap written to a single key | runs its rollout, if it has one |
+//! | target writer | ConfigMap written to a single key | writes the *target*: the version that pods should have |
 //! | survey | group of keys | reads the reports in which pods say which version they have |
 //! | watch of pods | application | lists the pods that should report |
 //! | publisher | link | computes the [`FilesStatus`], and asks for a reconciliation to write it |
@@ -93,7 +93,7 @@ impl Link {
         // The client of a ConfigMap may access only its key or prefix, and the keys of its target and new version.
         let mut source_clients = Vec::new();
         for config_map in &plan.config_maps {
-            let mut own_keys = vec![config_map.target.clone()];
+            let mut own_keys = vec![config_map.destination.clone()];
             if let Some(keys) = config_map.target_keys() {
                 own_keys.push(keys.both);
             }
@@ -114,6 +114,7 @@ impl Link {
         let initial_status = outlet.status.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(source_clients) {
+            // One source writes the key that all pods follow. With a rollout, a second writes the key for canaries.
             let feed = Feed::of_key(&plan, config_map);
             parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
             if let Some(feed) = Feed::of_new_version(&plan, config_map) {
@@ -121,8 +122,9 @@ impl Link {
             }
 
             // A ConfigMap that is written to a prefix has neither a rollout nor a target.
-            let Some(keys) = config_map.target_keys() else { continue };
-            // The director starts even without `rollout`, because pods may still mount an earlier stable copy.
+            let Some(target_keys) = config_map.target_keys() else { continue };
+            // The director starts even without `rollout`: pods may still mount the operator's copy of the ConfigMap
+            // from an earlier rollout, and that copy must stay current.
             let context = RolloutContext {
                 cluster: &cluster,
                 config_maps: &config_maps,
@@ -137,7 +139,7 @@ impl Link {
                 api,
                 config_map: config_map.name.clone(),
                 feed: Feed::of_key(&plan, config_map),
-                key: keys.target,
+                target_key: target_keys.target,
                 values,
             };
             parts.push(targets.run(observed.subscribe()).boxed());
@@ -158,7 +160,12 @@ async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Se
     loop {
         let Err(error) = survey(&surveyed, observed).await;
         if !has_logged {
-            tracing::info!(target: log_target::FILES_LINK, namespace = plan.namespace(), name = plan.node.name, "cannot read the reports yet: {error}");
+            tracing::info!(
+                target: log_target::FILES_LINK,
+                namespace = plan.namespace(),
+                name = plan.node.name,
+                "cannot read the reports yet: {error}"
+            );
             has_logged = true;
         }
         sleep(REFUSED_PAUSE).await;
@@ -190,7 +197,7 @@ async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outle
     let mut pacing = Pacing::new(status.clone(), Instant::now());
     loop {
         status = FilesStatus::compute(plan, &observed.borrow_and_update(), &status, Timestamp::now());
-        if pacing.should_publish(&status, Instant::now()) {
+        if pacing.try_publish(&status, Instant::now()) {
             outlet.send(plan, status.clone()).await;
         }
 
@@ -212,7 +219,7 @@ async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outle
 /// Whether each source, survey and watch of pods has delivered its first result.
 fn has_all_first_results(plan: &Plan, observed: &Observed) -> bool {
     let has_tried = |source: &SourceState| source.written.is_some() || source.failure.is_some();
-    plan.config_maps.iter().all(|config_map| observed.sources.get(&config_map.target).is_some_and(has_tried))
+    plan.config_maps.iter().all(|config_map| observed.sources.get(&config_map.destination).is_some_and(has_tried))
         && plan.followed_keys().into_iter().all(|key| observed.keys.contains_key(key))
         && observed.pods.len() == plan.applications.len()
 }

@@ -50,6 +50,7 @@ struct RunningLink {
     status: watch::Receiver<FilesStatus>,
     observed: watch::Receiver<Observed>,
     started: Instant,
+    /// Has one task. Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
     task: JoinSet<Infallible>,
     credentials: Credentials,
 }
@@ -75,7 +76,7 @@ impl Links {
 
     /// Makes the link of `node` follow `plan`, and returns its latest status.
     ///
-    /// Without `keys`, no link starts, and a running link keeps its present credentials.
+    /// `keys` sign the link's credentials. Without them, no link starts, and a running link renews nothing.
     pub(crate) fn update(
         &self,
         node: &OverlayNode,
@@ -120,7 +121,12 @@ impl Links {
         if let Some(keys) = keys
             && let Err(error) = link.credentials.renew_if_due(keys, SystemTime::now())
         {
-            tracing::warn!(target: log_target::FILES_LINKS, namespace = plan.namespace(), name = plan.node.name, "{error}");
+            tracing::warn!(
+                target: log_target::FILES_LINKS,
+                namespace = plan.namespace(),
+                name = plan.node.name,
+                "{error}"
+            );
         }
         link.status.borrow().clone()
     }
@@ -131,13 +137,13 @@ impl Links {
         let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
             // Until the link has looked, assume that the copy exists if the status names a stable version.
             let has_stable_version = status.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
-            observed.has_copy.get(&config_map.target).copied().unwrap_or(has_stable_version)
+            observed.has_copy.get(&config_map.destination).copied().unwrap_or(has_stable_version)
         };
         let missing = |observed: &Observed| -> BTreeSet<TopicFilter> {
             let with_rollout = plan.config_maps.iter().filter(|config_map| config_map.rollout.is_some());
             with_rollout
                 .filter(|config_map| !has_copy(config_map, observed))
-                .map(|config_map| config_map.target.clone())
+                .map(|config_map| config_map.destination.clone())
                 .collect()
         };
         let link = self.lock().get(&plan.node).map(|link| (link.observed.clone(), link.started));

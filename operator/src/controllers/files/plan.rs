@@ -3,6 +3,9 @@
 //! A plan says, for example: write ConfigMap `settings` to the key `conf`, and count the pods of application `web`,
 //! which *follows* that key, so that its pods get the value as files. A link is replaced whenever its plan changes. So
 //! a plan must not depend on the link's own results.
+//!
+//! With a rollout, that key has only the last version that was rolled out successfully. The operator keeps this version
+//! in a ConfigMap of its own, the *stable copy*.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +17,8 @@ use overlay_files::target::TargetKeys;
 use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover};
 use crate::build::{self, names};
 
-/// The most followed keys of one survey. A key with a rollout adds a second key, for its new version.
+/// The most followed keys in one group of [`Plan::surveys`]. A key with a rollout adds a second key, for its new
+/// version.
 const MAX_SURVEYED_KEYS: usize = 31;
 /// The most bytes that the keys of a survey take in its token, whose size is limited.
 const MAX_SURVEYED_BYTES: usize = 600;
@@ -37,7 +41,7 @@ pub(crate) struct Plan {
 pub(crate) struct PlannedConfigMap {
     pub(super) name: String,
     /// The key that gets the whole ConfigMap, or the prefix under which each of its files gets a key.
-    pub(super) target: TopicFilter,
+    pub(super) destination: TopicFilter,
     pub(super) rollout: Option<Rollout>,
 }
 
@@ -105,10 +109,12 @@ impl Plan {
     }
 
     fn has_capacity(&self, survey: &[TopicFilter], next: &TopicFilter) -> bool {
-        // In a JSON array, each key takes two quotes and a comma. Only the user's key may need escapes.
+        // The token has the keys as a JSON array. Only the user's key may need escapes.
+        const QUOTES: usize = 2;
+        const COMMA: usize = 1;
         let json_bytes = |key: &TopicFilter| {
-            let new_version_bytes = self.new_version_key(key).map_or(0, |key| key.as_str().len() + 3);
-            serde_json::json!(key).to_string().len() + 1 + new_version_bytes
+            let new_version_bytes = self.new_version_key(key).map_or(0, |key| key.as_str().len() + QUOTES + COMMA);
+            serde_json::json!(key).to_string().len() + COMMA + new_version_bytes
         };
         let bytes: usize = survey.iter().chain([next]).map(json_bytes).sum();
         survey.len() < MAX_SURVEYED_KEYS && bytes <= MAX_SURVEYED_BYTES
@@ -136,12 +142,12 @@ impl Plan {
 
     /// The name of the *stable copy*: the operator's ConfigMap with the last version that was rolled out successfully.
     pub(super) fn stable_copy(&self, config_map: &PlannedConfigMap) -> String {
-        names::stable_copy(&self.node.name, &config_map.name, config_map.target.as_str())
+        names::stable_copy(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
 
     /// The name of the ConfigMap with the templates that start with the stable version.
     pub(super) fn template_list(&self, config_map: &PlannedConfigMap) -> String {
-        names::template_list(&self.node.name, &config_map.name, config_map.target.as_str())
+        names::template_list(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
 
     /// Makes new pods mount the user's ConfigMap for the keys in `missing`, and the stable copy for other rollouts.
@@ -174,16 +180,17 @@ fn choose_mounted_config_maps(
 
 impl PlannedConfigMap {
     fn of(source: &ConfigMapSource) -> Option<Self> {
-        Some(Self { name: source.name.clone(), target: source.target()?.clone(), rollout: source.rollout.clone() })
+        Some(Self { name: source.name.clone(), destination: source.target()?.clone(), rollout: source.rollout.clone() })
     }
 
     fn rolls_out(&self, key: &TopicFilter) -> bool {
-        self.target == *key && self.rollout.is_some()
+        self.destination == *key && self.rollout.is_some()
     }
 
-    /// The operator's own keys that accompany the key of this ConfigMap. None if it is written to a prefix.
+    /// The operator's two keys that accompany the key of this ConfigMap: one tells pods which version to have, and one
+    /// has a rollout's new version. None if the ConfigMap is written to a prefix.
     pub(super) fn target_keys(&self) -> Option<TargetKeys> {
-        TargetKeys::of(self.target.topic()?.as_str())
+        TargetKeys::of(self.destination.topic()?.as_str())
     }
 }
 

@@ -1,8 +1,19 @@
-//! The time constants of a link that depend on each other, or on those of `overlay_files`.
+//! The time constants for files and rollouts that depend on each other, or on those of `overlay_files`.
 //!
-//! For example, a follower falls back to the kubelet's volume when the operator has not confirmed its version for
-//! [`LAPSE`]. If the operator retried too slowly, one lost request would cause that in every pod. The assertions at the
-//! end fail the build when a change breaks such a relation.
+//! For example, a pod falls back to the kubelet's volume when the operator has not confirmed its version for [`LAPSE`].
+//! If the operator retried too slowly, one lost request would cause that in every pod. The assertions at the end fail
+//! the build when a change breaks such a relation.
+//!
+//! Terms:
+//!
+//! - A *link* is the task that syncs the ConfigMaps of one mesh.
+//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
+//! - A *survey* reads keys, and the reports about them, from the mesh.
+//! - A *target* is a small value in the mesh that tells followers which version to have.
+//! - A *director* runs the rollout of one ConfigMap.
+//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
+//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
+//!   `newTemplates: Latest` needs it.
 
 use std::time::Duration;
 
@@ -43,8 +54,10 @@ pub(super) const REREAD_INTERVAL: Duration = RENEWAL_INTERVAL;
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 /// This many errors in a row neither reach the status nor restart the time of a step.
 pub(super) const TOLERATED_FAILURES: u64 = 2;
-/// How long a new stable version waits for the director's confirmation before it is written to its key. The watch may
-/// report the version before the director has the response to its own write.
+/// How long an attempt to write the stable copy to its key waits for the director to confirm the copy's version.
+/// Without that confirmation, the attempt fails and is retried.
+///
+/// The wait is needed because the watch may report a new version before the director has the response to its own write.
 pub(super) const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a director that has lost its state waits for the reports of running pods.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(180);

@@ -55,7 +55,7 @@ impl Vitals {
         if healthy_time > ATTRIBUTION_WINDOW { Health::OtherwiseUnready } else { Health::TurnedUnready }
     }
 
-    /// Whether the program has run too briefly to clear a version on which other pods have failed.
+    /// Whether the program has run too briefly to prove that a version works on which other pods have failed.
     pub(crate) fn has_just_started(&self, now: Timestamp) -> bool {
         self.started.is_some_and(|started| now.duration_since(started) < self.min_recovery())
     }

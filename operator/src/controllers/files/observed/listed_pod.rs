@@ -1,4 +1,6 @@
 //! Reduces a pod to the facts that the status and rollouts need. Performs no I/O.
+//!
+//! The operator keeps these facts for every pod with files, and whole pods would take too much memory.
 
 use std::collections::BTreeMap;
 
@@ -21,25 +23,34 @@ pub(crate) type Pods = BTreeMap<String, ListedPod>;
 /// The facts that the operator keeps about an application's pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ListedPod {
+    // Identity.
     pub(crate) uid: String,
+    pub(crate) created: Timestamp,
+    /// The pod's workload and pod template.
+    pub(crate) revision: Revision,
+    /// Whether the containers are meant to end, as those of a Job are.
+    pub(crate) runs_to_completion: bool,
+
+    // Files.
     /// The annotation that records which sidecar and which items of `files` were injected. Empty if it is missing.
     pub(crate) annotation: String,
+    /// How the containers mount the files of each key that was injected.
+    pub(crate) uses: BTreeMap<TopicFilter, VolumeUse>,
+    /// The ConfigMaps in the pod's volumes that may be the operator's, such as a rollout's copy of the stable version.
+    pub(crate) rollout_volumes: Vec<String>,
+
+    // Health.
     /// Whether the phase is `Running`.
     pub(crate) is_running: bool,
     /// Whether the phase is `Failed`. Only a rollout looks at such a pod.
     pub(crate) has_failed: bool,
-    /// How the containers mount the files of each key that was injected.
-    pub(crate) uses: BTreeMap<TopicFilter, VolumeUse>,
-    pub(crate) created: Timestamp,
-    pub(crate) revision: Revision,
-    /// Whether the containers are meant to end, as those of a Job are.
-    pub(crate) runs_to_completion: bool,
-    /// The names of the stable copies and lists of templates that the pod mounts.
-    pub(crate) rollout_volumes: Vec<String>,
+    /// When the application's containers have started, crashed and turned unready.
     pub(crate) vitals: Vitals,
+    /// Since when the pod is down, and whether its node is to blame.
     pub(crate) availability: Availability,
     /// Whether a liveness probe has failed. This is looked up only before a step of a rollout passes.
     pub(crate) is_hanging: bool,
+    /// Whether the *follower*, the injected container that writes the files, last ended for lack of memory.
     pub(crate) follower_was_oom_killed: bool,
 }
 
@@ -85,6 +96,7 @@ fn volume_uses(
     for (index, entry) in application.entries.iter().enumerate() {
         // A pod from an earlier spec may lack the item, or have it at another position.
         let Some(index_in_pod) = entry.index_in(annotation) else { continue };
+        // An item has a takeover if its files replace a ConfigMap volume of the pod.
         let takeover = application.takeovers.iter().find(|takeover| takeover.entry == index);
         let safeguards = Safeguards { has_rollout: plan.has_rollout(&entry.key), can_refuse: entry.notify };
         let mut volume = VolumeUse::of(&json, index_in_pod, takeover, safeguards);

@@ -1,8 +1,9 @@
 //! Watches and lists the pods of one application.
 //!
-//! Reports alone cannot show that all pods have a version, because a broken pod sends none. The operator's general
-//! cache of pods does not help: it has only metadata, without the ServiceAccount or the phase. So each application with
-//! files has its own watch, which selects pods by the mesh's label and the ServiceAccount.
+//! Each pod reports to the mesh which version of its files it has. Those reports cannot show that all pods have a
+//! version, because a broken pod sends none. The operator's general cache of pods does not help: it has only metadata,
+//! without the ServiceAccount or the phase. So each application with files has its own watch, which selects pods by the
+//! mesh's label and the ServiceAccount.
 
 use std::convert::Infallible;
 
@@ -36,7 +37,7 @@ pub(crate) async fn keep_listed(
 ) -> Infallible {
     let api = Api::namespaced(cluster.clone(), &application.namespace);
     let mut events = retry::watch(api, selection(plan, application)).boxed();
-    let change = |apply: &mut dyn FnMut(&mut Pods)| {
+    let modify_pods = |apply: &mut dyn FnMut(&mut Pods)| {
         observed.send_modify(|observed| apply(observed.pods.entry(application.name.clone()).or_default()));
     };
     // A new list replaces the known pods only when it is complete, so that readers never see a part of it.
@@ -45,11 +46,18 @@ pub(crate) async fn keep_listed(
         match event {
             Ok(Event::Init) => listed.clear(),
             Ok(Event::InitApply(pod)) => update(&mut listed, &pod, plan, application),
-            Ok(Event::InitDone) => change(&mut |pods| *pods = std::mem::take(&mut listed)),
-            Ok(Event::Apply(pod)) => change(&mut |pods| update(pods, &pod, plan, application)),
-            Ok(Event::Delete(pod)) => change(&mut |pods| drop(pods.remove(&pod.name_any()))),
+            Ok(Event::InitDone) => modify_pods(&mut |pods| *pods = std::mem::take(&mut listed)),
+            Ok(Event::Apply(pod)) => modify_pods(&mut |pods| update(pods, &pod, plan, application)),
+            Ok(Event::Delete(pod)) => modify_pods(&mut |pods| {
+                pods.remove(&pod.name_any());
+            }),
             Err(error) => {
-                tracing::warn!(target: log_target::FILES_PODS, application = application.name, %error, "watch of pods failed, retrying")
+                tracing::warn!(
+                    target: log_target::FILES_PODS,
+                    application = application.name,
+                    %error,
+                    "watch of pods failed, retrying"
+                )
             }
         }
     }
@@ -73,15 +81,15 @@ pub(crate) async fn list(cluster: &kube::Client, plan: &Plan, application: &Plan
 
 /// Selects the application's pods that ask for this mesh and have not succeeded.
 fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
-    let mut references = vec![format!("{}.{}", plan.node.name, plan.namespace())];
+    let mut label_values = vec![format!("{}.{}", plan.node.name, plan.namespace())];
     // Pods in the namespace of the mesh may name it with or without that namespace.
     if application.namespace == plan.namespace() {
-        references.retain(|reference| reference.len() <= MAX_LABEL_VALUE);
-        references.push(plan.node.name.clone());
+        label_values.retain(|value| value.len() <= MAX_LABEL_VALUE);
+        label_values.push(plan.node.name.clone());
     }
     let account = &application.service_account;
     watcher::Config::default()
-        .labels(&format!("{} in ({})", labels::SIDECAR, references.join(",")))
+        .labels(&format!("{} in ({})", labels::SIDECAR, label_values.join(",")))
         .fields(&format!("spec.serviceAccountName={account},status.phase!=Succeeded"))
         .page_size(PODS_PER_PAGE)
 }

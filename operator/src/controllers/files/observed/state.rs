@@ -3,6 +3,16 @@
 //! Each part writes its own items, at its own pace. For example, `sources` may already have a new version of a
 //! ConfigMap while `keys` still has the pods' reports about the previous version. A reader that combines both must
 //! check that they match: see [`Written::is_ahead_of`].
+//!
+//! Terms:
+//!
+//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
+//! - A *survey* reads keys, and the reports about them, from the mesh.
+//! - A *target* is a small value in the mesh that tells followers which version to have.
+//! - A *director* runs the rollout of one ConfigMap.
+//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
+//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
+//!   `newTemplates: Latest` needs it.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +27,16 @@ use super::listed_pod::{ListedPod, Pods};
 pub(crate) struct Observed {
     /// The results of writing ConfigMaps to the mesh, by key or prefix.
     pub(crate) sources: BTreeMap<TopicFilter, SourceState>,
-    /// The value and the pods' reports, as a *survey* has read them from the mesh. Has each key that pods follow, and
+    /// The value and the pods' reports, as a survey has read them from the mesh. Has each key that pods follow, and
     /// the key of its new version if there is a rollout.
     pub(crate) keys: BTreeMap<TopicFilter, KeyStatus>,
     /// The pods of each application, by its name.
     pub(crate) pods: BTreeMap<String, Pods>,
-    /// The rollouts, by the key of each ConfigMap that has a stable copy.
+    /// The rollouts, by the key of each ConfigMap that has `rollout`, even if its stable copy is missing. A ConfigMap
+    /// without `rollout` appears while an earlier copy remains, or while its director keeps failing.
     pub(crate) rollouts: BTreeMap<TopicFilter, ObservedRollout>,
-    /// Whether the stable copy exists, by the same keys.
+    /// Whether the stable copy exists, by key. False for a key that has `rollout` but no copy, once its director has
+    /// failed repeatedly.
     pub(crate) has_copy: BTreeMap<TopicFilter, bool>,
 }
 
@@ -50,7 +62,7 @@ impl Observed {
 pub(crate) struct ObservedRollout {
     /// The decision that is saved in the stable copy. None while the copy cannot be read or written.
     pub(crate) decision: Option<Decision>,
-    /// The version of the user's ConfigMap that the decision is about.
+    /// The `resourceVersion` of the user's ConfigMap that the decision is about.
     pub(crate) resource_version: Option<String>,
     /// Says why there is no decision, or that the user's ConfigMap is missing.
     pub(crate) failure: Option<String>,
@@ -77,12 +89,13 @@ pub(crate) struct SourceState {
 /// One version of a ConfigMap in the mesh.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Written {
-    /// The ConfigMap's `resourceVersion`, or the [`State::stamp`] of a stable copy.
+    /// Identifies the input of the write: the ConfigMap's `resourceVersion`, or the [`State::stamp`] of a stable copy.
     pub(crate) stamp: String,
     pub(crate) is_immutable: bool,
     /// The hash of each written value, by its key.
     pub(crate) contents: BTreeMap<String, ObjectName>,
-    /// The mesh's version of each followed key just before this write.
+    /// The [`Version`] that the survey showed for each key just before this write. A `Version` identifies a write to
+    /// the mesh, so it changes even if the files stay the same.
     pub(crate) replaced: BTreeMap<TopicFilter, Version>,
 }
 

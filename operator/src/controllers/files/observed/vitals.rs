@@ -9,7 +9,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use crate::build::names;
 use crate::k8s::pods::condition;
 
-/// The state of a pod's own containers. The sidecar, the follower and readiness gates are left out.
+/// The state of a pod's own containers. This leaves out readiness gates, the sidecar, and the *follower*: the injected
+/// container that writes the files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Vitals {
     /// When the last of the running containers started.
@@ -70,7 +71,9 @@ impl Vitals {
 
     /// Whether the program has neither become ready nor crashed yet.
     pub(crate) fn is_starting(&self) -> bool {
-        self.last_crash.is_none() && self.ready_since.is_none() && self.unready_since <= self.started
+        // None sorts before any time, so this also holds while only the injected containers are unready.
+        let has_not_turned_unready = self.unready_since <= self.started;
+        self.last_crash.is_none() && self.ready_since.is_none() && has_not_turned_unready
     }
 }
 

@@ -9,18 +9,21 @@ use crate::controllers::files::sync::config_maps::ConfigMaps;
 
 pub(crate) struct RolloutContext<'a> {
     pub cluster: &'a kube::Client,
+    /// Reads and writes the ConfigMaps in the mesh's namespace.
     pub config_maps: &'a ConfigMaps,
+    /// All ConfigMaps and applications of the mesh.
     pub plan: &'a Plan,
     /// The user's ConfigMap.
     pub config_map: &'a PlannedConfigMap,
     /// A client that may read the key of that ConfigMap.
     pub values: Values,
+    /// The latest knowledge about the mesh's keys and pods. The rollout publishes its decisions here.
     pub observed: &'a watch::Sender<Observed>,
 }
 
 impl RolloutContext<'_> {
-    /// The key that has the stable version.
+    /// The key in the mesh that has the stable version: the last version that was rolled out successfully.
     pub(crate) fn key(&self) -> &TopicFilter {
-        &self.config_map.target
+        &self.config_map.destination
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A rollout can take hours, and a mesh can have many. So [`Desired`] keeps only the hash of the files. When a version
 //! becomes stable, [`read_files`] reads the ConfigMap again, and checks that the hash is still the same.
+//!
+//! A *permit* limits how many whole ConfigMaps the operator has in memory at once.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,12 @@
 //! `keep_deciding` decides while they stay the same.
 //!
 //! If `rollout` has been turned off, the copy simply follows the user's ConfigMap, because pods may still mount it.
+//!
+//! Terms:
+//!
+//! - A *step* gives the new version to more pods, the canaries, and passes if they stay healthy for some time.
+//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
+//!   `newTemplates: Latest` needs it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -60,8 +66,8 @@ pub(crate) struct Director<'a> {
     list: TemplateListWriter,
     recovery: Recovery,
     judge: Judge,
-    /// The origin of the judge's clock.
-    began: Instant,
+    /// When the director was created. The judge gets each time as a `Duration` since this instant.
+    clock_origin: Instant,
     /// The number of errors since the last successful decision.
     failures: u64,
 }
@@ -73,7 +79,7 @@ impl<'a> Director<'a> {
             list: TemplateListWriter::new(context.plan.template_list(context.config_map)),
             recovery: Recovery::new(status.map(KnownVersions::of_status).unwrap_or_default()),
             judge: Judge::default(),
-            began: Instant::now(),
+            clock_origin: Instant::now(),
             failures: 0,
             context,
         }
@@ -90,7 +96,7 @@ impl<'a> Director<'a> {
                 // The pods' health was unknown meanwhile, so the step's time begins again.
                 self.judge = Judge::default();
                 if self.copy.is_read {
-                    self.publish_copy();
+                    self.publish_whether_copy_exists();
                 }
                 self.publish(ObservedRollout {
                     failure: Some(quote(&error.to_string())),
@@ -101,7 +107,9 @@ impl<'a> Director<'a> {
         }
 
         // There is nothing to direct. Turning `rollout` on starts a new director.
-        self.context.observed.send_modify(|observed| drop(observed.rollouts.remove(self.context.key())));
+        self.context.observed.send_modify(|observed| {
+            observed.rollouts.remove(self.context.key());
+        });
         pending().await
     }
 
@@ -123,7 +131,7 @@ impl<'a> Director<'a> {
             // A missing copy is not published here, because it is usually restored at once. New pods then wait for the
             // copy, instead of mounting the user's ConfigMap, which may have a failed version.
             if self.copy.stored.is_some() {
-                self.publish_copy();
+                self.publish_whether_copy_exists();
             }
             let desired = Desired::read(&self.context).await?;
             let resource_version = desired.as_ref().map(|desired| desired.resource_version.as_str());
@@ -144,14 +152,14 @@ impl<'a> Director<'a> {
 
     /// Creates or restores the stable copy if needed, reads the list of templates, and returns the saved state.
     async fn prepare(&mut self, desired: Option<&Desired>, cause: ReadCause) -> Result<State, RolloutError> {
-        self.copy.set_owners(&self.context, desired);
+        self.copy.plan_owners(&self.context, desired);
         let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
         self.recovery.remember(&state);
-        self.publish_copy();
-        self.copy.adopt(&self.context).await?;
+        self.publish_whether_copy_exists();
+        self.copy.correct_owners(&self.context).await?;
 
         // A list that is neither wanted nor present needs no polling: the watch reports it if it appears.
-        let has_list = self.keeps_list() || self.list.resource_version().is_some();
+        let has_list = self.needs_list() || self.list.resource_version().is_some();
         if has_list || self.list.failure().is_some() || cause == ReadCause::Change {
             self.list.read(&self.context, desired).await?;
         }
@@ -166,7 +174,7 @@ impl<'a> Director<'a> {
         watches: &mut Watches,
     ) -> Result<ReadCause, RolloutError> {
         let read_at = Instant::now();
-        let keeps_list = self.keeps_list();
+        let needs_list = self.needs_list();
         let resource_version = desired.map(|desired| desired.resource_version.as_str());
         loop {
             state = self.advance(&state, desired).await?;
@@ -181,8 +189,8 @@ impl<'a> Director<'a> {
 
             // Wake only for inputs that can change the decision. After a rollback without a list of templates, for
             // example, only the message can change, and only when pods do.
-            let depends_on_time = is_in_step || (keeps_list && has_new_version) || must_retry_list;
-            let depends_on_pods = keeps_list || has_new_version;
+            let depends_on_time = is_in_step || (needs_list && has_new_version) || must_retry_list;
+            let depends_on_pods = needs_list || has_new_version;
             let next_decision = async {
                 sleep(if is_in_step { DECISION_INTERVAL } else { IDLE_INTERVAL }).await;
                 if !depends_on_time {
@@ -211,7 +219,7 @@ impl<'a> Director<'a> {
         }
         // A new or restored state may not know the templates yet. The stored list must not be emptied meanwhile.
         let list = next.template_list();
-        let awaits_list = self.keeps_list() && list.is_none();
+        let awaits_list = self.needs_list() && list.is_none();
         if !awaits_list {
             self.list.update(&self.context, list).await;
         }
@@ -233,11 +241,12 @@ impl<'a> Director<'a> {
         // Deleting the ConfigMap withdraws its new version. With a list of templates it does not, because new pods may
         // depend on that version, and the user may only be replacing the ConfigMap.
         let if_missing = match state.new_version() {
-            Some(new_version) if self.keeps_list() => new_version,
+            Some(new_version) if self.needs_list() => new_version,
             _ => state.stable(),
         };
         let requested = request(desired, if_missing);
         let resource_version = desired.map(|desired| desired.resource_version.as_str());
+        // Deciding advances the judge's timers, so keep a copy from which to decide again.
         let judge_before = self.judge.clone();
         let decision = self.decide(state, &requested, resource_version, None);
         if !decision.has_passed {
@@ -268,14 +277,14 @@ impl<'a> Director<'a> {
             let state = State::new(request.content, request);
             return Decision { state, outcome: Outcome::Stable, has_passed: false };
         };
-        let key = &config_map.target;
+        let key = &config_map.destination;
         let observed = self.context.observed.borrow();
 
         // The judge must know when its facts are incomplete, so that it waits.
         let reports = evidence::reports_about_latest(plan, key, resource_version, &observed);
-        let doubt = match &reports {
+        let reason_to_wait = match &reports {
             Err(no_reports) => Some(no_reports.to_string()),
-            Ok(_) => partners::doubt(plan, key, &observed),
+            Ok(_) => partners::reason_to_wait(plan, key, &observed),
         };
         let evidence = evidence::RolloutEvidence {
             plan,
@@ -290,8 +299,8 @@ impl<'a> Director<'a> {
         // Other rollouts matter only for a new version, and finding them scans all pods.
         let is_new_version = request.content != state.stable();
         let others = if is_new_version { partners::other_rollouts(plan, key, &observed) } else { Vec::new() };
-        let now = self.began.elapsed();
-        let facts = Facts { policy: &policy, request, pods: pods.as_deref(), doubt: doubt.as_deref(), now };
+        let now = self.clock_origin.elapsed();
+        let facts = Facts { policy: &policy, request, pods: pods.as_deref(), doubt: reason_to_wait.as_deref(), now };
         self.judge.decide(state, &facts, &others)
     }
 
@@ -308,21 +317,25 @@ impl<'a> Director<'a> {
     }
 
     /// Whether the rollout has `newTemplates: Latest`, and so needs a list of templates.
-    fn keeps_list(&self) -> bool {
+    fn needs_list(&self) -> bool {
         self.context.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }
 
     fn publish(&self, rollout: ObservedRollout) {
         let key = self.context.key().clone();
-        self.context
-            .observed
-            .send_if_modified(|observed| observed.rollouts.insert(key, rollout.clone()) != Some(rollout));
+        self.context.observed.send_if_modified(|observed| {
+            let previous = observed.rollouts.insert(key, rollout.clone());
+            previous != Some(rollout)
+        });
     }
 
     /// Publishes whether the stable copy exists, which decides the ConfigMap that new pods mount.
-    fn publish_copy(&self) {
+    fn publish_whether_copy_exists(&self) {
         let key = self.context.key().clone();
         let exists = self.copy.stored.is_some();
-        self.context.observed.send_if_modified(|observed| observed.has_copy.insert(key, exists) != Some(exists));
+        self.context.observed.send_if_modified(|observed| {
+            let previous = observed.has_copy.insert(key, exists);
+            previous != Some(exists)
+        });
     }
 }

@@ -15,7 +15,9 @@ use crate::controllers::problem::describe;
 /// Which of the operator's two ConfigMaps for a rollout is meant.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
+    /// Has the last version that was rolled out successfully, and the state of the rollout.
     StableCopy,
+    /// Names the pod templates that start with that version.
     TemplateList,
 }
 

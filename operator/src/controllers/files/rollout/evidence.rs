@@ -3,6 +3,14 @@
 //! The *latest* version is the version in the user's ConfigMap. Reports lag behind it. For example, just after the user
 //! has corrected a bad version, the canaries still report a refusal, which must not roll back the correction. So
 //! reports count only once the operator has written the latest version to the mesh, and has read it back.
+//!
+//! Terms:
+//!
+//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
+//!   report's `guidance` has the version at the pod's start (`initial`), and any version that the pod keeps instead of
+//!   the stable version (`pinned`).
+//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
+//!   `newTemplates: Latest` needs it. A pod that mounts this list also mounts the latest version.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,16 +49,16 @@ pub(super) fn reports_about_latest<'a>(
     }
     let new_version_key = TopicFilter::from(&plan.new_version_key(key).ok_or(NoReports::NotWritten)?);
     let source = observed.sources.get(&new_version_key).ok_or(NoReports::NotWritten)?;
-    let surveyed = observed.keys.get(&new_version_key).ok_or(NoReports::NotWritten)?;
-    if let Some(trouble) = source.failure.as_ref().or(surveyed.doubt.as_ref()) {
+    let read_back = observed.keys.get(&new_version_key).ok_or(NoReports::NotWritten)?;
+    if let Some(trouble) = source.failure.as_ref().or(read_back.doubt.as_ref()) {
         return Err(NoReports::MeshTrouble(trouble.clone()));
     }
 
     let written = source.written.as_ref().ok_or(NoReports::NotWritten)?;
     let is_latest = resource_version == Some(written.stamp.as_str());
-    let is_read_back = !written.is_ahead_of(&new_version_key, surveyed)
-        && written.contents.get(new_version_key.as_str()) == surveyed.content.as_ref();
-    if is_latest && is_read_back { Ok(&surveyed.followers) } else { Err(NoReports::NotWritten) }
+    let is_read_back = !written.is_ahead_of(&new_version_key, read_back)
+        && written.contents.get(new_version_key.as_str()) == read_back.content.as_ref();
+    if is_latest && is_read_back { Ok(&read_back.followers) } else { Err(NoReports::NotWritten) }
 }
 
 /// The inputs from which the facts about pods are computed.
@@ -69,7 +77,7 @@ impl RolloutEvidence<'_> {
     /// Describes the pods whose programs would get a change. None until the pods of all applications are listed.
     pub(super) fn pods(&self, listed: &BTreeMap<String, Pods>) -> Option<Vec<Pod>> {
         let mut pods = Vec::new();
-        for application in self.plan.applications_with(&self.config_map.target) {
+        for application in self.plan.applications_with(&self.config_map.destination) {
             pods.extend(self.pods_of(application, listed.get(&application.name)?));
         }
         Some(pods)
@@ -81,7 +89,7 @@ impl RolloutEvidence<'_> {
         let live = listed.values().filter(|pod| !pod.has_failed);
         let superseded = superseded(live.map(|pod| (&pod.revision, pod.created)), |_| false);
         let qualified = |name: &str| names::application(self.plan.namespace(), &application.namespace, name);
-        let since = |time| Duration::try_from(self.now.duration_since(time)).unwrap_or_default();
+        let time_since = |time| Duration::try_from(self.now.duration_since(time)).unwrap_or_default();
         let template_list = self.plan.template_list(self.config_map);
 
         let mut pods = Vec::new();
@@ -101,11 +109,11 @@ impl RolloutEvidence<'_> {
                 template: Template::new(&revision.kind, &workload, &revision.template),
                 workload,
                 mounts_latest: pod.rollout_volumes.contains(&template_list),
-                age: since(pod.created),
+                age: time_since(pod.created),
                 is_being_replaced: superseded.contains(revision),
                 phase: phase(pod, stable_report),
                 ready_since: pod.vitals.ready_since.map(|time| time.as_second()),
-                downtime: pod.availability.down_since.map(since).unwrap_or_default(),
+                downtime: pod.availability.down_since.map(time_since).unwrap_or_default(),
                 was_ready: pod.availability.was_ready,
                 is_hanging: pod.is_hanging,
                 restarts: pod.vitals.restarts,
@@ -123,7 +131,7 @@ impl RolloutEvidence<'_> {
     fn adjust_for_mounts(&self, facts: Pod, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Pod> {
         let started_with_latest =
             facts.mounts_latest && report.is_some_and(|report| report.guidance.initial == Some(self.latest));
-        match pod.uses.get(&self.config_map.target) {
+        match pod.uses.get(&self.config_map.destination) {
             // The pod is older than its item of `files`. If it reports anyway, an earlier item has the same key.
             None => report.is_some().then_some(facts),
             Some(volume) if !volume.is_unmounted => Some(facts),
@@ -136,8 +144,8 @@ impl RolloutEvidence<'_> {
     }
 }
 
-/// The pod's phase for the judge. A pod whose init container keeps crashing on the stable version counts as running, so
-/// that it can get the corrected version.
+/// The pod's phase for the decision. A pod whose init container keeps crashing on the stable version counts as running,
+/// so that it can get the corrected version.
 fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     if pod.availability.has_lost_node {
         Phase::Lost

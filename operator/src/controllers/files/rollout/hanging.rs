@@ -31,8 +31,10 @@ pub(super) async fn mark(cluster: &kube::Client, namespace: &str, pods: &mut Pod
                 && subject.uid.as_ref() == Some(&pod.uid)
             {
                 // An event from before the last start is about a run that has ended. Both times come from the node's
-                // clock.
-                pod.is_hanging |= failed_liveness_at(event) > pod.vitals.started;
+                // clock. None sorts before any time.
+                if failed_liveness_at(event) > pod.vitals.started {
+                    pod.is_hanging = true;
+                }
             }
         }
     }

@@ -3,6 +3,9 @@
 //! The status of the OverlayNode usually has the answer. But if the user deletes the copy and creates the OverlayNode
 //! again, for example, only the running pods remember. Each pod reports the stable and the failed version that the
 //! operator has last announced, and the version with the most reports wins.
+//!
+//! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. [`Guidance`]
+//! is the part of a pod's report that has the two announced versions.
 
 use std::collections::BTreeMap;
 

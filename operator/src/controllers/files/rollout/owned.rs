@@ -6,6 +6,13 @@
 //! OverlayNode and the user's ConfigMap, and Kubernetes deletes it once both are gone.
 //!
 //! The user's labels are not copied, so that Argo CD and Flux don't prune the operator's ConfigMaps.
+//!
+//! Terms:
+//!
+//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
+//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
+//!   `newTemplates: Latest` needs it.
+//! - A *permit* limits how many whole ConfigMaps the operator has in memory at once.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +69,7 @@ pub(super) enum NewFiles<'a> {
     /// The files of the user's ConfigMap, which must still have this hash.
     OfUser(ObjectName),
     /// Files from the mesh, with the share of the operator's memory that they take.
-    OfKey {
+    OfMesh {
         files: Files,
         _reservation: Permit<'a>,
     },
@@ -101,8 +108,8 @@ impl OwnedConfigMap {
         Ok(())
     }
 
-    /// Notes the owners for the next [`Self::save`] that creates the ConfigMap, and for [`Self::adopt`].
-    pub(super) fn set_owners(&mut self, context: &RolloutContext<'_>, desired: Option<&Desired>) {
+    /// Notes the owners for the next [`Self::save`] that creates the ConfigMap, and for [`Self::correct_owners`].
+    pub(super) fn plan_owners(&mut self, context: &RolloutContext<'_>, desired: Option<&Desired>) {
         let plan = context.plan;
         self.owners = vec![json!({ "apiVersion": API_VERSION, "kind": KIND, "name": plan.node.name, "uid": plan.uid })];
         if let Some(Desired { uid, .. }) = desired {
@@ -121,8 +128,8 @@ impl OwnedConfigMap {
         let _permit = context.config_maps.permit().await;
         let mut body = match files {
             NewFiles::Unchanged => json!({}),
-            NewFiles::OfUser(content) => self.replacement(&read_files(context, content).await?),
-            NewFiles::OfKey { files, .. } | NewFiles::Generated(files) => self.replacement(&files),
+            NewFiles::OfUser(content) => self.files_patch(&read_files(context, content).await?),
+            NewFiles::OfMesh { files, .. } | NewFiles::Generated(files) => self.files_patch(&files),
         };
         body["metadata"] = json!({
             "name": self.name,
@@ -139,7 +146,7 @@ impl OwnedConfigMap {
 
     /// Corrects the owner references, which is needed after an upgrade, or after an owner was deleted and created
     /// again.
-    pub(super) async fn adopt(&mut self, context: &RolloutContext<'_>) -> Result<(), RolloutError> {
+    pub(super) async fn correct_owners(&mut self, context: &RolloutContext<'_>) -> Result<(), RolloutError> {
         let Some(stored) = &self.stored else { return Ok(()) };
         let has_all = self.owners.iter().all(|owner| stored.owner_uids.iter().any(|uid| owner["uid"] == *uid));
         if has_all || self.has_fixed_owners {
@@ -151,7 +158,12 @@ impl OwnedConfigMap {
             // With the admission plugin OwnerReferencesPermissionEnforcement, changing owners needs the permission to
             // delete. The rollout works with the old owners too.
             Err(kube::Error::Api(status)) if status.code == 403 => {
-                tracing::warn!(target: log_target::FILES_ROLLOUT_OWNED, config_map = self.name, "it keeps its owners: {}", status.message);
+                tracing::warn!(
+                    target: log_target::FILES_ROLLOUT_OWNED,
+                    config_map = self.name,
+                    "it keeps its owners: {}",
+                    status.message
+                );
                 self.has_fixed_owners = true;
             }
             Err(error) => return Err(self.write_error(error)),
@@ -160,7 +172,7 @@ impl OwnedConfigMap {
     }
 
     /// A merge patch that leaves only these files.
-    fn replacement(&self, files: &Files) -> Value {
+    fn files_patch(&self, files: &Files) -> Value {
         // In a merge patch, null removes a key. A file may move between `data` and `binaryData`, so clear it in both.
         let present = self.stored.iter().flat_map(|stored| &stored.file_names);
         let removed: BTreeMap<_, _> = present.map(|name| (name, Value::Null)).collect();

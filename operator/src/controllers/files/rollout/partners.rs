@@ -1,8 +1,8 @@
 //! Finds the *partners* of a rollout: the other rollouts that change files in the same pods. Performs no I/O.
 //!
 //! A commit may change two ConfigMaps whose new versions work only together. If the first became stable while the
-//! second was still on its canaries, most pods would get a combination that nobody has tried. So the judge keeps
-//! partners in step, and waits while the state of a possible partner is unknown.
+//! second was still on its canaries, most pods would get a combination that nobody has tried. So partners advance
+//! together, and a rollout waits while the state of a possible partner is unknown.
 
 use std::collections::BTreeSet;
 
@@ -18,12 +18,12 @@ pub(super) fn other_rollouts<'a>(plan: &Plan, key: &TopicFilter, observed: &'a O
     let describe = |other: &PlannedConfigMap| {
         Some(OtherRollout {
             policy: other.rollout.as_ref()?.policy(),
-            state: observed.rollout_state(&other.target)?,
-            reports: observed.followers(&other.target),
-            shares_pods: partners.contains(&other.target),
+            state: observed.rollout_state(&other.destination)?,
+            reports: observed.followers(&other.destination),
+            shares_pods: partners.contains(&other.destination),
         })
     };
-    plan.config_maps.iter().filter(|other| other.target != *key).filter_map(describe).collect()
+    plan.config_maps.iter().filter(|other| other.destination != *key).filter_map(describe).collect()
 }
 
 /// Returns `key`, and the keys with a new version that share pods with it, directly or through each other.
@@ -49,11 +49,13 @@ fn partner_keys<'a>(key: &'a TopicFilter, observed: &'a Observed) -> BTreeSet<&'
 
 /// Returns a reason to wait if `key` shares a pod with a rollout whose state is unknown. Canaries may still have that
 /// rollout's new version.
-pub(super) fn doubt(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Option<String> {
-    for other in plan.config_maps.iter().filter(|other| other.rollout.is_some() && other.target != *key) {
-        let has_no_copy = observed.has_copy.get(&other.target) == Some(&false);
-        let is_unknown = observed.rollout_state(&other.target).is_none() && !has_no_copy;
-        let has_both = |pod: &ListedPod| pod.uses.contains_key(key) && pod.uses.contains_key(&other.target);
+pub(super) fn reason_to_wait(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Option<String> {
+    for other in plan.config_maps.iter().filter(|other| other.rollout.is_some() && other.destination != *key) {
+        // A rollout's state is saved in the operator's copy of its stable version. Without a copy, there is no state to
+        // wait for.
+        let has_no_copy = observed.has_copy.get(&other.destination) == Some(&false);
+        let is_unknown = observed.rollout_state(&other.destination).is_none() && !has_no_copy;
+        let has_both = |pod: &ListedPod| pod.uses.contains_key(key) && pod.uses.contains_key(&other.destination);
         if is_unknown && observed.all_pods().any(has_both) {
             return Some(format!(
                 "the same pods have ConfigMap {}, and the state of its rollout is unknown",

@@ -7,10 +7,11 @@
 //! So the stable version comes from the first of these sources that knows it:
 //!
 //! 1. the memory of this process, or the status;
-//! 2. the reports of running pods;
+//! 2. the running pods, which report the stable version that the operator has last announced;
 //! 3. the copy;
 //! 4. the user's ConfigMap.
 //!
+//! The copy also has the saved [`State`] of the rollout. It is *intact* if its files are that state's stable version.
 //! An intact copy that agrees with the user's ConfigMap is right in any case.
 
 use futures::TryStreamExt;
@@ -78,7 +79,7 @@ impl Recovery {
             (expected, NewFiles::Unchanged)
         } else if latest == Some(expected) {
             (expected, NewFiles::OfUser(expected))
-        } else if let Some(files) = read_key(context, expected).await? {
+        } else if let Some(files) = download_stable(context, expected).await? {
             (expected, files)
         } else {
             self.substitute(context, expected, stored, desired).await?
@@ -96,6 +97,8 @@ impl Recovery {
     }
 
     /// Returns the version that should be stable. None if no source knows it and the user's ConfigMap is missing.
+    ///
+    /// If `self.known` lacks that version, this may wait for the pods' reports, and stores their answer there.
     async fn find_stable(
         &mut self,
         context: &RolloutContext<'_>,
@@ -120,7 +123,7 @@ impl Recovery {
         Some(self.known.stable.or(of_backup).unwrap_or(request.content))
     }
 
-    /// Whether `skip-rollout` has a new value.
+    /// Whether the user has given the annotation `skip-rollout` a new value. The first call sets `first_request`.
     fn is_skipped(&mut self, saved: Option<&State>, request: &Request) -> bool {
         let first = self.first_request.get_or_insert_with(|| request.clone());
         // The state in an old export lacks the later values of `skip-rollout`, so it is ignored.
@@ -131,7 +134,7 @@ impl Recovery {
         }
     }
 
-    /// Chooses a replacement for a stable version whose files are lost.
+    /// Chooses a replacement for a stable version whose files are lost. Sets `warning` if that is the user's ConfigMap.
     async fn substitute(
         &mut self,
         context: &RolloutContext<'_>,
@@ -159,21 +162,24 @@ impl Recovery {
 }
 
 /// Downloads the files of the stable version from the mesh. None if the mesh does not have this version.
-async fn read_key<'a>(context: &RolloutContext<'a>, stable: ObjectName) -> Result<Option<NewFiles<'a>>, ValueError> {
+async fn download_stable<'a>(
+    context: &RolloutContext<'a>,
+    stable: ObjectName,
+) -> Result<Option<NewFiles<'a>>, ValueError> {
     let Some(key) = context.key().topic() else { return Ok(None) };
-    let (value, state) = match context.values.get(&key).await {
+    let (value, daemon_state) = match context.values.get(&key).await {
         Err(ValueError::Unknown(_)) => return Ok(None),
         read => read?,
     };
     let stable_value = value.filter(|value| value.content_type() == Some(FOLDER_TYPE) && content_name(value) == stable);
     let Some(value) = stable_value else {
         // A daemon that is not current may yet receive the version, so the caller must retry.
-        return match state.doubt() {
+        return match daemon_state.doubt() {
             Some(doubt) => Err(ValueError::Unavailable(doubt.to_string())),
             None => Ok(None),
         };
     };
     let reservation = context.config_maps.reserve_upload().await;
     let pieces: Vec<Bytes> = context.values.content(&value).await?.try_collect().await?;
-    Ok(folder_files(&pieces.concat()).ok().map(|files| NewFiles::OfKey { files, _reservation: reservation }))
+    Ok(folder_files(&pieces.concat()).ok().map(|files| NewFiles::OfMesh { files, _reservation: reservation }))
 }

@@ -60,9 +60,9 @@ impl TemplateListWriter {
         desired: Option<&Desired>,
     ) -> Result<(), RolloutError> {
         self.state = ListState::Unchecked;
-        self.config_map.set_owners(context, desired);
+        self.config_map.plan_owners(context, desired);
         self.config_map.read(context).await?;
-        self.config_map.adopt(context).await
+        self.config_map.correct_owners(context).await
     }
 
     /// Makes the ConfigMap have `list`. With None, an existing ConfigMap is emptied, because pods may still mount it.

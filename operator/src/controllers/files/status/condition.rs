@@ -2,6 +2,8 @@
 //!
 //! A condition has only one reason. If one key is pending and a pod has refused another key, for example, the user must
 //! see the refusal. So failures come before states that end by themselves.
+//!
+//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back.
 
 use super::summary::FilesStatus;
 use crate::api::{ConfigMapState, FileState, RolloutState, ways_on};

@@ -3,6 +3,8 @@
 //! If fifty pods refuse a version one after the other, the message changes fifty times, but the user needs one event.
 //! So events come from comparing states, versions and steps with the stored status. For the same reason, a new leader
 //! repeats no event.
+//!
+//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back.
 
 use kube::runtime::events::EventType;
 
@@ -32,17 +34,19 @@ impl FilesStatus {
     /// newly fail.
     pub(crate) fn events_since(&self, previous: &Self) -> Vec<Event> {
         let mut events = Vec::new();
-        for now in &self.config_maps {
-            let before = previous.config_maps.iter().find(|before| before.target == now.target);
-            if is_unwritable(now) && !before.is_some_and(is_unwritable) {
-                events.push(Event::warning("ConfigMapNotWritten", now.problem()));
+        for current in &self.config_maps {
+            let before = previous.config_maps.iter().find(|before| before.target == current.target);
+            if is_unwritable(current) && !before.is_some_and(is_unwritable) {
+                events.push(Event::warning("ConfigMapNotWritten", current.problem()));
             }
-            events.extend(before.and_then(|before| rollout_event(now, before)));
+            events.extend(before.and_then(|before| rollout_event(current, before)));
         }
-        for now in self.files.iter().filter(|now| !previous.has_same_verdict(now)) {
-            match now.state {
-                FileState::Refused => events.push(Event::warning("FilesRefused", now.summary())),
-                FileState::Pending if now.unhealthy > 0 => events.push(Event::warning("FilesUnhealthy", now.summary())),
+        for current in self.files.iter().filter(|current| !previous.has_same_verdict(current)) {
+            match current.state {
+                FileState::Refused => events.push(Event::warning("FilesRefused", current.summary())),
+                FileState::Pending if current.unhealthy > 0 => {
+                    events.push(Event::warning("FilesUnhealthy", current.summary()))
+                }
                 FileState::Pending | FileState::Applied => {}
             }
         }
@@ -56,21 +60,23 @@ fn is_unwritable(config_map: &ConfigMapStatus) -> bool {
 }
 
 fn rollout_event(config_map: &ConfigMapStatus, before: &ConfigMapStatus) -> Option<Event> {
-    let now = config_map.rollout.as_ref()?;
+    let current = config_map.rollout.as_ref()?;
     let before = before.rollout.as_ref()?;
     let note = |text: &str| format!("ConfigMap {}: {text}", config_map.name);
-    let is_new_stage = now.state != before.state || now.candidate != before.candidate || now.step != before.step;
-    let is_new_stable = before.stable.is_some() && now.stable != before.stable;
-    match (now.state, &now.message) {
+    let is_new_stage =
+        current.state != before.state || current.candidate != before.candidate || current.step != before.step;
+    let is_new_stable = before.stable.is_some() && current.stable != before.stable;
+    match (current.state, &current.message) {
         (RolloutState::Observing, Some(text)) if is_new_stage => Some(Event::normal("RolloutStep", note(text))),
         (RolloutState::RolledBack, Some(text)) if is_new_stage => {
             Some(Event::warning("RolledBack", format!("{}. To go on, {}", note(text), ways_on())))
         }
         // A stable rollout has a message only if the previous stable version was lost.
         (RolloutState::Stable, Some(text)) if is_new_stable => Some(Event::warning("StableContentLost", note(text))),
-        (RolloutState::Stable, None) if is_new_stable => {
-            Some(Event::normal("RolledOut", note(&format!("{} is stable, and all pods get it", now.short_stable()))))
-        }
+        (RolloutState::Stable, None) if is_new_stable => Some(Event::normal(
+            "RolledOut",
+            note(&format!("{} is stable, and all pods get it", current.short_stable())),
+        )),
         _ => None,
     }
 }

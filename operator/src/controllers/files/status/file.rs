@@ -6,6 +6,9 @@
 //! The *survey*, which reads the key and the pods' reports from the mesh, sees a write a little late. Just after an
 //! edit, for example, it still shows that all pods have applied the key, but that is about the old version. So no
 //! report counts until the survey shows the written version.
+//!
+//! A *doubt* is a reason why the key may not be applied, whatever the counts say: for example, the pods could not be
+//! listed. A doubt keeps the key pending, and becomes its message.
 
 use std::cmp::Reverse;
 
@@ -38,8 +41,8 @@ fn key_value<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> KeyV
     let Some(surveyed) = observed.keys.get(key) else { return KeyValue::Unsure(NO_ANSWER.to_owned()) };
 
     // If the operator has written the key from a ConfigMap, the survey must show exactly that write.
-    let config_map = plan.config_maps.iter().find(|config_map| config_map.target.covers(key));
-    let written = config_map.and_then(|config_map| observed.sources.get(&config_map.target)?.written.as_ref());
+    let config_map = plan.config_maps.iter().find(|config_map| config_map.destination.covers(key));
+    let written = config_map.and_then(|config_map| observed.sources.get(&config_map.destination)?.written.as_ref());
     if let (Some(PlannedConfigMap { name, .. }), Some(written)) = (config_map, written) {
         let Some(expected) = written.contents.get(key.as_str()) else {
             return KeyValue::Absent(format!("ConfigMap {name} has no entry for this key"));
@@ -68,7 +71,7 @@ pub(super) fn file_status(
     previous: Option<&FileChange>,
     now: Timestamp,
 ) -> FileStatus {
-    // `doubt` keeps the first reason why the key may not be applied, whatever the counts say.
+    // Only the first doubt is kept.
     let value = key_value(plan, key, observed);
     let is_absent = matches!(value, KeyValue::Absent(_));
     let (present, mut doubt) = match value {
@@ -97,7 +100,7 @@ pub(super) fn file_status(
             continue;
         };
         let counted = Evidence { plan, application, entry, pods: listed, reports, change, rollout, now }.count_pods();
-        if let Some(failure) = history::failure(&application.name, known_failure, &counted) {
+        if let Some(failure) = history::failure_to_remember(&application.name, known_failure, &counted) {
             doubt = doubt.or_else(|| explain_past_failure(&failure, &counted));
             failures.push(failure);
         }
@@ -115,7 +118,7 @@ pub(super) fn file_status(
     status
 }
 
-/// Explains a remembered failure that the counts would hide, because no present pod is behind.
+/// Explains a remembered failure that the counts would hide, because all present pods have applied the version.
 fn explain_past_failure(failure: &FileFailure, pods: &[CountedPod]) -> Option<String> {
     if pods.iter().any(|pod| pod.state != PodFileState::Applied) {
         return None;
@@ -133,6 +136,7 @@ fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option<String>) -
     };
     let total = count(|_| true);
     let applied = count(|pod| pod.state == PodFileState::Applied);
+    // These programs are not notified of a version, so they could not have refused it.
     let unasked = count(|pod| pod.state == PodFileState::Applied && !pod.can_refuse);
     let refused = count(|pod| pod.state == PodFileState::Refused);
     // A release may bring files that only its new pods understand. So a pod that is being replaced fails no version.

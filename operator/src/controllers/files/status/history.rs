@@ -3,40 +3,59 @@
 //! Counting the present pods is not enough. For example, if the only pod crashes on a version and is then deleted, "0
 //! of 0 pods" would look like success. So a failure is remembered until another pod disproves it, or the version
 //! changes. `lastChange` is a part of the status, so it outlasts the pods, the mesh and the operator.
+//!
+//! A pod *fails* on a version in one of two ways: it refuses the files, or its program becomes unhealthy with them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use overlay_files::status::KeyStatus;
 
 use super::pod_state::{CountedPod, PodFileState};
-use crate::api::{FileChange, FileFailure};
+use crate::api::{FileChange, FileFailure, PodBehind};
 
-/// The change that has led to the `present` value. Writing the same files again is no change.
+/// Returns the key's new `lastChange`, given the `previous` one and the key's `present` value in the mesh.
+///
+/// The previous change stays, with its failures, while the value is absent or unknown, or has the same files.
 pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeyStatus>) -> Option<FileChange> {
-    let is_new = |write: &FileChange| previous.is_none_or(|previous| previous.content != write.content);
-    present.and_then(latest_write).filter(is_new).or_else(|| previous.cloned())
+    let Some(write) = present.and_then(latest_write) else { return previous.cloned() };
+    let has_same_files = previous.is_some_and(|previous| previous.content == write.content);
+    if has_same_files { previous.cloned() } else { Some(write) }
 }
 
 /// Describes the last write of `value`. Its time is cut to whole seconds, like the times in a pod's status.
 fn latest_write(value: &KeyStatus) -> Option<FileChange> {
-    let seconds = i64::try_from(value.version?.unix_ms() / 1_000).ok()?;
+    // `version` is the timestamp of the write, and `content` is the hash of the files.
+    let written_at = value.version?;
+    let seconds = i64::try_from(written_at.unix_ms() / 1_000).ok()?;
     let time = Time(Timestamp::from_second(seconds).ok()?);
     Some(FileChange { content: value.content?.to_string(), time, failures: Vec::new() })
 }
 
-/// The failure to remember for an application. The `known` failure is forgotten only once a pod has applied the version
-/// and no pod fails.
-pub(super) fn failure(application: &str, known: Option<&FileFailure>, pods: &[CountedPod]) -> Option<FileFailure> {
-    let failing = pods.iter().filter(|pod| pod.state.is_failure());
-    // Prefer an unhealthy pod to a refusal, because a crash also casts doubt on the pod's successors.
-    let Some(failed) = failing.min_by_key(|pod| pod.state) else {
-        return known.filter(|known| !pods.iter().any(|pod| disproves(pod, known))).cloned();
-    };
-    let behind = failed.behind.as_ref()?;
+/// Returns the failure to remember for an application with these `pods`.
+///
+/// A pod that fails now replaces the `remembered` failure. Otherwise, that failure stays until a pod disproves it.
+pub(super) fn failure_to_remember(
+    application: &str,
+    remembered: Option<&FileFailure>,
+    pods: &[CountedPod],
+) -> Option<FileFailure> {
+    // Prefer an unhealthy pod to a refusal: after a crash, new pods must run for a while to count as healthy.
+    let first_in = |state| pods.iter().find(|pod| pod.state == state);
+    if let Some(failed) = first_in(PodFileState::Unhealthy).or_else(|| first_in(PodFileState::Refused)) {
+        return describe_failure(application, failed);
+    }
+    let remembered = remembered?;
+    let is_disproved = pods.iter().any(|pod| disproves(pod, remembered));
+    if is_disproved { None } else { Some(remembered.clone()) }
+}
+
+fn describe_failure(application: &str, failed: &CountedPod) -> Option<FileFailure> {
+    // `behind` is set for every pod that has not applied the version.
+    let PodBehind { pod, reason } = failed.behind.as_ref()?;
     Some(FileFailure {
         application: application.to_owned(),
         refused: failed.state == PodFileState::Refused,
-        message: format!("{} {}", behind.pod, behind.reason),
+        message: format!("{pod} {reason}"),
     })
 }
 

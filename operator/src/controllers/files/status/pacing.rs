@@ -8,6 +8,9 @@
 //! When the same files are written again, as by a new leader, the pods are pending until they have seen that write.
 //! Such a *relapse* holds back the whole status for a moment, so that the condition doesn't flap and the status stays
 //! consistent.
+//!
+//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back. The trial's
+//! *stage* is its state, its step and the ConfigMap's `resourceVersion`.
 
 use std::time::Duration;
 
@@ -26,26 +29,26 @@ pub(crate) struct Pacing {
     /// When the changes that are not published yet are due.
     due: Option<Instant>,
     /// Until when the present relapse holds back the status.
-    held_until: Option<Instant>,
+    grace_ends_at: Option<Instant>,
 }
 
 impl Pacing {
     pub(crate) fn new(published: FilesStatus, now: Instant) -> Self {
-        Self { published, published_at: now, delay: FIRST_DELAY, due: None, held_until: None }
+        Self { published, published_at: now, delay: FIRST_DELAY, due: None, grace_ends_at: None }
     }
 
-    /// When to call [`Self::should_publish`] again, even if nothing changes.
+    /// When to call [`Self::try_publish`] again, even if nothing changes.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.due.max(self.held_until)
+        self.due.max(self.grace_ends_at)
     }
 
-    /// Whether to publish `status` now. If so, it counts as published.
-    pub(crate) fn should_publish(&mut self, status: &FilesStatus, now: Instant) -> bool {
+    /// Records `status` as published and returns true if the caller must send it now. Otherwise, updates [`Self::due`].
+    pub(crate) fn try_publish(&mut self, status: &FilesStatus, now: Instant) -> bool {
         // The grace counts from the start of a relapse.
         if !self.is_relapse(status) {
-            self.held_until = None;
-        } else if self.held_until.is_none() {
-            self.held_until = Some(now + RELAPSE_GRACE);
+            self.grace_ends_at = None;
+        } else if self.grace_ends_at.is_none() {
+            self.grace_ends_at = Some(now + RELAPSE_GRACE);
         }
         if *status == self.published {
             self.due = None;
@@ -57,9 +60,9 @@ impl Pacing {
             self.delay = FIRST_DELAY;
         }
         let due = *self.due.get_or_insert(now + self.delay);
-        let is_held = self.held_until.is_some_and(|until| now < until);
+        let is_in_grace = self.grace_ends_at.is_some_and(|until| now < until);
         let can_wait = now < due && !self.has_new_verdict(status);
-        if is_held || can_wait {
+        if is_in_grace || can_wait {
             return false;
         }
 
@@ -68,7 +71,7 @@ impl Pacing {
         self.published = status.clone();
         self.published_at = now;
         self.due = None;
-        self.held_until = None;
+        self.grace_ends_at = None;
         true
     }
 
@@ -76,10 +79,10 @@ impl Pacing {
     fn is_relapse(&self, status: &FilesStatus) -> bool {
         let files = || status.files.iter().zip(&self.published.files);
         let mut config_maps = status.config_maps.iter().zip(&self.published.config_maps);
-        let has_new_stage = config_maps.any(|(now, before)| is_new_stage(now, before));
-        let has_new_change = files().any(|(now, before)| now.last_change != before.last_change);
+        let has_new_stage = config_maps.any(|(current, before)| is_new_stage(current, before));
+        let has_new_change = files().any(|(current, before)| current.last_change != before.last_change);
         let is_pending_again =
-            files().any(|(now, before)| before.state == FileState::Applied && now.state == FileState::Pending);
+            files().any(|(current, before)| before.state == FileState::Applied && current.state == FileState::Pending);
         is_pending_again && !has_new_stage && !has_new_change
     }
 
@@ -95,15 +98,15 @@ impl Pacing {
 
     fn has_new_version(&self, status: &FilesStatus) -> bool {
         let mut files = status.files.iter().zip(&self.published.files);
-        self.has_new_config_map(status) || files.any(|(now, before)| now.content != before.content)
+        self.has_new_config_map(status) || files.any(|(current, before)| current.content != before.content)
     }
 
     /// Whether a ConfigMap is newly written or has newly failed, or its rollout has reached a new stage.
     fn has_new_config_map(&self, status: &FilesStatus) -> bool {
-        let differ = |(now, before): (&ConfigMapStatus, &ConfigMapStatus)| {
-            let is_decided = now.state != ConfigMapState::Pending;
-            let is_new_write = now.state != before.state || now.resource_version != before.resource_version;
-            (is_decided && is_new_write) || is_new_stage(now, before)
+        let differ = |(current, before): (&ConfigMapStatus, &ConfigMapStatus)| {
+            let is_decided = current.state != ConfigMapState::Pending;
+            let is_new_write = current.state != before.state || current.resource_version != before.resource_version;
+            (is_decided && is_new_write) || is_new_stage(current, before)
         };
         status.config_maps.iter().zip(&self.published.config_maps).any(differ)
     }
@@ -111,13 +114,13 @@ impl Pacing {
 
 /// Whether a rollout has begun to observe a step, or has entered or left a rollback. A mere reason for waiting is
 /// delayed like a count.
-fn is_new_stage(now: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
+fn is_new_stage(current: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
     let stage = |status: &ConfigMapStatus| {
         status.trial().map(|trial| (trial.state, trial.step, trial.resource_version.clone()))
     };
     let was_rolled_back = before.trial_state() == Some(RolloutState::RolledBack);
-    let is_verdict = now.trial_state().is_some_and(|state| state != RolloutState::Waiting);
-    (is_verdict || was_rolled_back) && stage(now) != stage(before)
+    let is_verdict = current.trial_state().is_some_and(|state| state != RolloutState::Waiting);
+    (is_verdict || was_rolled_back) && stage(current) != stage(before)
 }
 
 #[cfg(test)]
@@ -155,7 +158,7 @@ mod tests {
         let mut published = Vec::new();
         for status in statuses {
             now += interval;
-            if pacing.should_publish(&status, now) {
+            if pacing.try_publish(&status, now) {
                 published.push(status);
             }
         }
@@ -210,7 +213,7 @@ mod tests {
             let mut published = Vec::new();
             for applied in counts {
                 now += Duration::from_secs(1);
-                if pacing.should_publish(&written(version, content, applied), now) {
+                if pacing.try_publish(&written(version, content, applied), now) {
                     published.push(applied);
                 }
             }

@@ -6,6 +6,9 @@
 //!
 //! So the pod's health, its report and its mounts can each raise an [`Objection`]. The worst objection decides, and a
 //! pod without any has applied the version.
+//!
+//! A *revision* is one pod template of one workload. A report's `guidance` has the versions with which the pod has
+//! started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +34,7 @@ type HealthyRevisions<'a> = BTreeMap<&'a Revision, Option<Timestamp>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PodFileState {
     Applied,
-    /// The program does not have the version yet, or its health is still open.
+    /// The program does not have the version yet, or its health is not known yet.
     Pending,
     /// The program has crashed or turned unready, probably because of the version.
     Unhealthy,
@@ -241,7 +244,7 @@ impl Evidence<'_> {
     fn judge_health(&self, pod: &ListedPod, healthy: &HealthyRevisions<'_>) -> Option<Objection> {
         let has_healthy_replica = healthy.contains_key(&pod.revision);
         let proven_at = healthy.get(&pod.revision).copied().flatten();
-        // A replica had started with this version and run well before this pod was created, so the version is cleared.
+        // A replica had started with this version and run well before this pod was created, so it is not to blame.
         if proven_at.is_some_and(|proven_at| proven_at <= pod.created) {
             return None;
         }

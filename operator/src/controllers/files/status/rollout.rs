@@ -2,6 +2,8 @@
 //!
 //! A pipeline may know nothing of rollouts, and only wait until its ConfigMap is `Written`. It must not go on while
 //! only the canaries have the new version. So a version counts as written only once it is stable and the key has it.
+//!
+//! The status calls the new version `candidate`.
 
 use overlay_files::rollout::{Decision, Outcome};
 use overlay_files::short_name;
@@ -12,7 +14,8 @@ use crate::controllers::files::observed::ObservedRollout;
 /// Returns the status of a ConfigMap with a rollout.
 ///
 /// The key is written from the *stable copy*, the operator's ConfigMap with the stable version. `of_copy` is the status
-/// of that write, so its `resource_version` is the stamp of the copy's state.
+/// of that write, so its `resource_version` is not Kubernetes', but the `State::stamp` that identifies the written
+/// stable version.
 pub(super) fn with_rollout(
     of_copy: ConfigMapStatus,
     settings: &Rollout,

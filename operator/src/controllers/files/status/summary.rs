@@ -26,7 +26,12 @@ impl FilesStatus {
         let config_maps = plan.config_maps.iter().map(|config_map| {
             let status = config_map_status(config_map, observed);
             let Some(settings) = &config_map.rollout else { return status };
-            with_rollout(status, settings, observed.rollouts.get(&config_map.target), previous.config_map(config_map))
+            with_rollout(
+                status,
+                settings,
+                observed.rollouts.get(&config_map.destination),
+                previous.config_map(config_map),
+            )
         });
         let files = plan.followed_keys().into_iter().map(|key| {
             let last_change = previous.file(key).and_then(|file| file.last_change.as_ref());
@@ -40,7 +45,7 @@ impl FilesStatus {
     }
 
     fn config_map(&self, planned: &PlannedConfigMap) -> Option<&ConfigMapStatus> {
-        self.config_maps.iter().find(|status| status.name == planned.name && status.target == planned.target)
+        self.config_maps.iter().find(|status| status.name == planned.name && status.target == planned.destination)
     }
 
     pub(crate) fn rollout(&self, planned: &PlannedConfigMap) -> Option<&RolloutStatus> {
@@ -94,7 +99,8 @@ impl Verdict {
 
 /// The status of the write to the ConfigMap's key or prefix, without regard to a rollout.
 fn config_map_status(config_map: &PlannedConfigMap, observed: &Observed) -> ConfigMapStatus {
-    let source = observed.sources.get(&config_map.target).cloned().unwrap_or_default();
+    let source = observed.sources.get(&config_map.destination).cloned().unwrap_or_default();
+    // A doubt is a reason why the mesh may no longer have the written version.
     let (state, message) = match (source.failure, source.doubt) {
         (Some(failure), _) => (ConfigMapState::Failed, Some(failure)),
         (None, Some(doubt)) => (ConfigMapState::Pending, Some(doubt)),
@@ -103,7 +109,7 @@ fn config_map_status(config_map: &PlannedConfigMap, observed: &Observed) -> Conf
     };
     ConfigMapStatus {
         name: config_map.name.clone(),
-        target: config_map.target.clone(),
+        target: config_map.destination.clone(),
         state,
         resource_version: source.written.map(|written| written.stamp),
         message,

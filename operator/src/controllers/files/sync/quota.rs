@@ -13,7 +13,7 @@ pub(super) struct Quota {
     total: Arc<Semaphore>,
 }
 
-/// Units of a [`Quota`]. Dropping it returns them.
+/// Units of a [`Quota`], taken from both the share and the total. Dropping the permit returns them.
 #[must_use]
 pub(crate) struct Permit<'a>(Vec<SemaphorePermit<'a>>);
 
@@ -35,7 +35,8 @@ impl Permit<'_> {
     /// Returns all but `units` to the quota.
     pub(super) fn shrink_to(&mut self, units: usize) {
         for permit in &mut self.0 {
-            drop(permit.split(permit.num_permits().saturating_sub(units)));
+            let surplus = permit.num_permits().saturating_sub(units);
+            drop(permit.split(surplus));
         }
     }
 }

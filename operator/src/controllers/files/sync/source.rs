@@ -5,7 +5,7 @@
 //!
 //! With a rollout, the ConfigMap is the *stable copy*, in which the operator keeps the stable version. Everything in
 //! that copy reaches all pods, and somebody could edit it or overwrite it with an old export. So a copy is written only
-//! if its files match its saved state, and the rollout's director confirms that version.
+//! if its files match its saved state, and the *director*, which runs the rollout, confirms that version.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -37,7 +37,7 @@ pub(crate) const MISSING: &str =
 /// A ConfigMap, and the key or prefix to which it is written.
 pub(crate) struct Feed {
     pub(crate) name: String,
-    pub(crate) target: TopicFilter,
+    pub(crate) destination: TopicFilter,
     pub(crate) is_stable_copy: bool,
 }
 
@@ -47,13 +47,13 @@ impl Feed {
     pub(crate) fn of_key(plan: &Plan, config_map: &PlannedConfigMap) -> Self {
         let is_stable_copy = config_map.rollout.is_some();
         let name = if is_stable_copy { plan.stable_copy(config_map) } else { config_map.name.clone() };
-        Self { name, target: config_map.target.clone(), is_stable_copy }
+        Self { name, destination: config_map.destination.clone(), is_stable_copy }
     }
 
     /// The feed from the user's ConfigMap to the key that canaries read. None without a rollout.
     pub(crate) fn of_new_version(plan: &Plan, config_map: &PlannedConfigMap) -> Option<Self> {
-        let key = plan.new_version_key(&config_map.target)?;
-        Some(Self { name: config_map.name.clone(), target: (&key).into(), is_stable_copy: false })
+        let key = plan.new_version_key(&config_map.destination)?;
+        Some(Self { name: config_map.name.clone(), destination: (&key).into(), is_stable_copy: false })
     }
 
     /// Returns a *stamp*: a text that changes whenever the key must be written again.
@@ -77,9 +77,9 @@ pub(crate) async fn keep_written(
 ) -> Infallible {
     if feed.is_stable_copy {
         // The copy may not exist before the director's first decision. The sender outlives this future.
-        observed.subscribe().wait_for(|observed| observed.rollout_state(&feed.target).is_some()).await.ok();
+        observed.subscribe().wait_for(|observed| observed.rollout_state(&feed.destination).is_some()).await.ok();
     }
-    let source = Source { values, keys: feed.target.clone(), ttl: None, log: log(plan, &feed, observed.clone()) };
+    let source = Source { values, keys: feed.destination.clone(), ttl: None, log: log(plan, &feed, observed.clone()) };
     let changes = config_maps.subscribe(&feed.name);
     let mut input = ConfigMapInput { config_maps, changes, feed: &feed, observed, last_read: None, upload: None };
     loop {
@@ -89,11 +89,12 @@ pub(crate) async fn keep_written(
     }
 }
 
-/// Passes the notices of a [`Source`] on to the operator's log, and its doubts about the mesh to `observed`.
+/// Passes the notices of a [`Source`] on to the operator's log. A *doubt*, the reason why the mesh may no longer have
+/// the written version, goes to `observed` instead.
 fn log(plan: &Plan, feed: &Feed, observed: watch::Sender<Observed>) -> Log {
     let namespace = plan.namespace().to_owned();
     let name = plan.node.name.clone();
-    let target = feed.target.clone();
+    let destination = feed.destination.clone();
     let config_map = feed.name.clone();
     Log::new(move |notice| match notice {
         Notice::Info(text) => tracing::info!(target: log_target::FILES_SOURCE, namespace, name, config_map, "{text}"),
@@ -101,7 +102,7 @@ fn log(plan: &Plan, feed: &Feed, observed: watch::Sender<Observed>) -> Log {
             tracing::warn!(target: log_target::FILES_SOURCE, namespace, name, config_map, "{text}")
         }
         Notice::Doubt(doubt) => {
-            observed.send_modify(|observed| observed.sources.entry(target.clone()).or_default().doubt = doubt);
+            observed.send_modify(|observed| observed.sources.entry(destination.clone()).or_default().doubt = doubt);
         }
         Notice::Uploaded { .. } => {}
     })
@@ -119,19 +120,19 @@ struct ConfigMapInput<'a> {
 }
 
 impl ConfigMapInput<'_> {
-    /// Waits for the director to confirm this stable version. An old export of the copy is consistent in itself, so
-    /// only the director can tell that it is outdated.
-    async fn is_accepted(&self, stable: Option<ObjectName>) -> bool {
-        let key = &self.feed.target;
+    /// Waits for the director to confirm this stable version, and returns false after a timeout. An old export of the
+    /// copy is consistent in itself, so only the director can tell that it is outdated.
+    async fn wait_for_confirmation(&self, stable: Option<ObjectName>) -> bool {
+        let key = &self.feed.destination;
         let agrees = |observed: &Observed| observed.rollout_state(key).map(State::stable) == stable;
         let mut observed = self.observed.subscribe();
         timeout(ACCEPTANCE_TIMEOUT, observed.wait_for(agrees).map(drop)).await.is_ok()
     }
 
-    /// The versions that the operator has last read from the mesh for the keys of this ConfigMap.
+    /// Identifies the last write that the operator has read back from the mesh, for each key of this ConfigMap.
     fn surveyed_versions(&self) -> BTreeMap<TopicFilter, Version> {
         let observed = self.observed.borrow();
-        let own = observed.keys.iter().filter(|(key, _)| self.feed.target.covers(key));
+        let own = observed.keys.iter().filter(|(key, _)| self.feed.destination.covers(key));
         own.filter_map(|(key, status)| Some((key.clone(), status.version?))).collect()
     }
 }
@@ -160,13 +161,13 @@ impl Input for ConfigMapInput<'_> {
         if self.feed.is_stable_copy && stable != Some(config_map::content(&files)?) {
             return Err(SyncError::Invalid("somebody has edited its stable copy, which is being restored".to_owned()));
         }
-        if self.feed.is_stable_copy && !self.is_accepted(stable).await {
+        if self.feed.is_stable_copy && !self.wait_for_confirmation(stable).await {
             return Err(SyncError::Invalid("the operator has not verified its stable copy yet".to_owned()));
         }
 
         // Under a prefix, each file is a value with its own hash. The hash for a single key comes with the result.
         let mut contents = BTreeMap::new();
-        if let Some(prefix) = self.feed.target.prefix() {
+        if let Some(prefix) = self.feed.destination.prefix() {
             contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
         }
         self.last_read = Some(Written { stamp, is_immutable, contents, replaced: self.surveyed_versions() });
@@ -185,14 +186,14 @@ impl Input for ConfigMapInput<'_> {
 
     fn handle_result(&mut self, result: Result<Option<ObjectName>, &SyncError>) {
         self.upload = None;
-        let target = &self.feed.target;
+        let destination = &self.feed.destination;
         self.observed.send_modify(|observed| {
-            let state = observed.sources.entry(target.clone()).or_default();
+            let state = observed.sources.entry(destination.clone()).or_default();
             match result {
                 Ok(folder_hash) => {
                     let mut written = self.last_read.clone().unwrap_or_default();
                     if let Some(hash) = folder_hash {
-                        written.contents.insert(target.to_string(), hash);
+                        written.contents.insert(destination.to_string(), hash);
                     }
                     state.written = Some(written);
                     state.failure = None;

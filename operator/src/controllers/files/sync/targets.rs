@@ -6,6 +6,16 @@
 //!
 //! Each write first checks with the API server that the key is current. On any error, no target is written. The
 //! previous target then lapses, and the followers fall back to the kubelet's volume.
+//!
+//! Terms:
+//!
+//! - The *key* is where the mesh has the ConfigMap's files. The target has a separate key.
+//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
+//!   report's `guidance` says whether it has heard a target.
+//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. With a
+//!   rollout, the key is written from this copy.
+//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
+//!   `newTemplates: Latest` needs it.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -40,12 +50,12 @@ enum TargetError {
 struct Draft {
     /// The hash of the files that the key has.
     content: ObjectName,
-    /// The [`Feed::stamp`] of the ConfigMap from which the key was written.
+    /// Identifies the state of the ConfigMap from which the key was written: see [`Feed::stamp`].
     stamp: String,
     is_immutable: bool,
     rollout: Option<State>,
     /// The `resourceVersion` of the user's ConfigMap at the rollout's last decision.
-    decided_version: Option<String>,
+    decided_resource_version: Option<String>,
 }
 
 /// Keeps the target of one ConfigMap in force.
@@ -53,48 +63,52 @@ pub(crate) struct TargetWriter {
     pub(crate) api: Api<ConfigMap>,
     /// The name of the user's ConfigMap.
     pub(crate) config_map: String,
-    /// The feed whose key the target confirms.
+    /// The key that the target confirms, and the ConfigMap from which that key is written.
     pub(crate) feed: Feed,
     /// The key of the target itself.
-    pub(crate) key: Topic,
+    pub(crate) target_key: Topic,
     pub(crate) values: Values,
 }
 
 impl TargetWriter {
     pub(crate) async fn run(self, mut observed: watch::Receiver<Observed>) -> Infallible {
         let mut last_draft = None;
-        let mut written_at = Instant::now();
+        let mut attempted_at = Instant::now();
         let mut interval = RENEWAL_INTERVAL;
         let mut waiting_before = BTreeSet::new();
         let mut failures = 0_u64;
         loop {
             let draft = self.draft(&observed.borrow_and_update());
             // A follower that has just connected should not wait for the regular renewal.
-            let waiting = waiting_followers(&observed.borrow(), &self.feed.target);
+            let waiting = waiting_followers(&observed.borrow(), &self.feed.destination);
             if !waiting.is_subset(&waiting_before) {
                 interval = SHORTEST_RENEWAL;
             }
             waiting_before = waiting;
-            if draft != last_draft || written_at.elapsed() >= interval {
+            if draft != last_draft || attempted_at.elapsed() >= interval {
                 let result = self.write(draft.as_ref()).await;
                 failures = if result.is_ok() { 0 } else { failures + 1 };
                 if failures == WARN_AFTER_FAILURES
                     && let Err(error) = &result
                 {
-                    tracing::warn!(target: log_target::FILES_TARGETS, config_map = self.feed.name, "pods will get changes from the kubelet: {error}");
+                    tracing::warn!(
+                        target: log_target::FILES_TARGETS,
+                        config_map = self.feed.name,
+                        "pods will get changes from the kubelet: {error}"
+                    );
                 }
                 interval = if result.is_ok() { RENEWAL_INTERVAL } else { SHORTEST_RENEWAL };
-                written_at = Instant::now();
+                attempted_at = Instant::now();
                 last_draft = draft;
             }
             sleep(TARGET_BATCH_TIME).await;
-            timeout_at(written_at + interval, observed.changed()).await.ok();
+            timeout_at(attempted_at + interval, observed.changed()).await.ok();
         }
     }
 
     /// None if no follower needs a target, or if the operator cannot confirm a version.
     fn draft(&self, observed: &Observed) -> Option<Draft> {
-        let key = &self.feed.target;
+        let key = &self.feed.destination;
         let rollout = observed.rollouts.get(key);
         if rollout.is_none() && !observed.followers(key).iter().any(needs_target) {
             return None;
@@ -113,16 +127,16 @@ impl TargetWriter {
             stamp: written.stamp.clone(),
             is_immutable: written.is_immutable,
             rollout: state,
-            decided_version: rollout.and_then(|rollout| rollout.resource_version.clone()),
+            decided_resource_version: rollout.and_then(|rollout| rollout.resource_version.clone()),
         })
     }
 
     /// Writes a target, if the API server confirms that `draft` is current.
     async fn write(&self, draft: Option<&Draft>) -> Result<(), TargetError> {
         let Some(draft) = draft else { return Ok(()) };
-        // Get the write's version from the mesh before asking the API server, so that a delayed write loses to the next
-        // one. Daemons that offer no version have no followers that obey targets.
-        let Some(version) = self.values.begin_set(&self.key).await? else { return Ok(()) };
+        // The mesh orders writes by a version. Get that version before asking the API server, so that a delayed write
+        // loses to the next write. Daemons that offer no version have no followers that obey targets.
+        let Some(write_version) = self.values.begin_set(&self.target_key).await? else { return Ok(()) };
         let metadata = self.api.get_metadata(&self.feed.name).await?.metadata;
         if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {
             return Err(TargetError::Outdated);
@@ -131,7 +145,7 @@ impl TargetWriter {
         // from before that edit would take the new version away from the pod.
         if draft.rollout.as_ref().is_some_and(|state| state.template_list().is_some()) {
             let latest = self.api.get_metadata_opt(&self.config_map).await?;
-            if latest.and_then(|latest| latest.metadata.resource_version) != draft.decided_version {
+            if latest.and_then(|latest| latest.metadata.resource_version) != draft.decided_resource_version {
                 return Err(TargetError::Outdated);
             }
         }
@@ -140,8 +154,8 @@ impl TargetWriter {
             _ => Target::new(draft.content, &self.feed.name).with_immutable(draft.is_immutable),
         };
         let mut set = ValueSet::default();
-        set.insert(&self.key, "application/json", serde_json::json!(target).to_string().as_bytes())?;
-        Ok(self.values.finish_set(&self.key, version, &set, SetOptions::default()).await?)
+        set.insert(&self.target_key, "application/json", serde_json::json!(target).to_string().as_bytes())?;
+        Ok(self.values.finish_set(&self.target_key, write_version, &set, SetOptions::default()).await?)
     }
 }
 

@@ -90,7 +90,12 @@ async fn keep_watching(cluster: kube::Client, namespace: String, subscriptions: 
         match event {
             Ok(event) => lock(&subscriptions).handle_event(event),
             Err(error) => {
-                tracing::warn!(target: log_target::FILES_VERSIONS, namespace, %error, "watch of ConfigMaps failed, retrying")
+                tracing::warn!(
+                    target: log_target::FILES_VERSIONS,
+                    namespace,
+                    %error,
+                    "watch of ConfigMaps failed, retrying"
+                )
             }
         }
     }

@@ -33,7 +33,7 @@ fn plan() -> Plan {
         uid: String::new(),
         addresses: Vec::new(),
         tenant: TenantId(0),
-        config_maps: vec![PlannedConfigMap { name: "settings".to_owned(), target: key(), rollout: None }],
+        config_maps: vec![PlannedConfigMap { name: "settings".to_owned(), destination: key(), rollout: None }],
         applications: vec![application],
     }
 }

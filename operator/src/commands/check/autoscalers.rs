@@ -122,7 +122,7 @@ impl Ceiling {
     }
 
     /// Whether only the injected containers keep the utilization from exceeding `threshold`. Kubernetes rounds it down.
-    fn is_held_below(&self, threshold: f64) -> bool {
+    fn is_capped_by_injection(&self, threshold: f64) -> bool {
         self.with_injected.floor() <= threshold && threshold < self.without_injected.floor()
     }
 }
@@ -137,7 +137,8 @@ pub(super) fn judge(autoscaler: &Autoscaler, pods: &[&ScaledPod], report: &mut R
     for Target { resource, percent } in targets {
         let threshold = percent + percent * tolerance;
         let mut ceilings = pods.iter().filter(|pod| autoscaler.scales(pod)).flat_map(|pod| &pod.ceilings);
-        if let Some(ceiling) = ceilings.find(|ceiling| ceiling.resource == resource && ceiling.is_held_below(threshold))
+        if let Some(ceiling) =
+            ceilings.find(|ceiling| ceiling.resource == resource && ceiling.is_capped_by_injection(threshold))
         {
             report.warning(
                 format!(

@@ -16,7 +16,7 @@ const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
 
 /// Reports missing Secrets. The operator doesn't watch Secrets, so no status shows that a Secret was deleted.
 pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
-    let Some(existing) = report.known("list the Secrets of meshes", &workloads.secrets) else { return };
+    let Some(existing) = report.value_or_finding("list the Secrets of meshes", &workloads.secrets) else { return };
     for node in workloads.nodes() {
         let Some(tls) = node.status.as_ref().and_then(|status| status.tls.as_ref()) else { continue };
         // The spec lists the Secrets of clients. They need not exist yet while the mesh is paused or not ready.
@@ -38,7 +38,8 @@ pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
 pub(super) fn rotation(workloads: &Workloads, report: &mut Report) {
     let trusts = workloads.nodes().filter_map(|node| node.status.as_ref()?.trust.as_ref());
     let keys = trusts.flat_map(|trust| [("CA", trust.ca.phase), ("token root", trust.token_root.phase)]);
-    for (key, phase) in keys.filter(|(_, phase)| *phase != RotationPhase::Stable).collect::<BTreeMap<_, _>>() {
+    let rotating: BTreeMap<_, _> = keys.filter(|(_, phase)| *phase != RotationPhase::Stable).collect();
+    for (key, phase) in rotating {
         report.ok(format!("the {key} is in phase {phase:?} of a rotation: see `overlay-operator trust status`"));
     }
 }

@@ -19,11 +19,16 @@ use crate::daemon_admin::values::ValueReport;
 use crate::k8s::pods;
 
 pub(super) struct Facts {
+    // The cluster.
     pub now: Timestamp,
     /// The version of the API server.
     pub kubernetes: String,
     /// The schema of OverlayNode that the API server serves.
     pub schema: Known<Value>,
+    /// Whether the policy that adds sidecars exists, and has a binding.
+    pub has_injection_policy: Known<bool>,
+
+    // The operator.
     /// The operator's namespace.
     pub namespace: String,
     /// Whether `--operator-namespace` limited the search for operators to one namespace.
@@ -34,22 +39,24 @@ pub(super) struct Facts {
     pub missing_permissions: Option<Known<Vec<String>>>,
     /// The namespaces that the operator is to manage, but that do not exist.
     pub deleted_namespaces: Vec<String>,
-    /// Whether the policy that adds sidecars exists, and has a binding.
-    pub injects: Known<bool>,
+
+    // The signing keys.
     /// When the CA expires, or why it cannot be used.
     pub ca: Known<Result<Timestamp, String>>,
     /// Whether the key that signs tokens can be used, and if not, why.
     pub token_root: Known<Result<(), String>>,
+
+    // The meshes.
     /// None if only the installation is checked.
     pub workloads: Option<Workloads>,
     /// The meshes, if `workloads` is None. They only show which keys and features are in use, and are not checked.
-    pub dependents: Known<Vec<OverlayNode>>,
+    pub unchecked_meshes: Known<Vec<OverlayNode>>,
 }
 
 impl Facts {
     /// All readable OverlayNodes.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
-        self.workloads.iter().flat_map(Workloads::nodes).chain(self.dependents.iter().flatten())
+        self.workloads.iter().flat_map(Workloads::nodes).chain(self.unchecked_meshes.iter().flatten())
     }
 }
 
@@ -96,6 +103,7 @@ fn option<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     let variable = format!("OVERLAY_{}", name.to_uppercase().replace('-', "_"));
     let words = container.args.iter().flatten().flat_map(|argument| argument.splitn(2, '='));
     let of_environment = || container.env.iter().flatten().find(|entry| entry.name == variable)?.value.as_deref();
+    // The value is the word after the flag, in both `--flag value` and `--flag=value`.
     words.skip_while(|word| *word != flag).nth(1).or_else(of_environment)
 }
 
@@ -124,22 +132,27 @@ impl Workloads {
 /// A pod of a daemon or of an application, or the template of such pods.
 #[derive(Default)]
 pub(super) struct PodFacts {
+    // Identity. A template has only these fields.
     pub namespace: String,
     pub name: String,
     /// The OverlayNode in its label.
     pub mesh: String,
     /// Its ServiceAccount.
     pub account: String,
+
+    // Health.
     pub is_running: bool,
     pub is_ready: bool,
     /// The memory limit of the daemon's or sidecar's container, or else of the pod.
     pub memory_limit: Option<String>,
     /// Whether that container last ended for lack of memory.
     pub was_out_of_memory: bool,
-    /// The annotation [`labels::SIDECAR_STATUS`]: the hash of the injected sidecar, or why there is none.
-    pub sidecar: Option<String>,
     /// A daemon's response to `/metrics`, if it was asked and has answered.
     pub metrics: Option<String>,
+
+    // For the checks of applications.
+    /// The annotation [`labels::SIDECAR_STATUS`]: the hash of the injected sidecar, or why there is none.
+    pub sidecar: Option<String>,
     /// The pod as an autoscaler sees it. None without a controller.
     pub scaled: Option<ScaledPod>,
 }
@@ -224,5 +237,7 @@ pub(super) fn mesh_id(node: &OverlayNode) -> String {
 /// Major and minor number of a version such as `v1.37.2-eks`.
 pub(super) fn minor_version(text: &str) -> Option<(u32, u32)> {
     let mut numbers = text.trim_start_matches('v').split('.').map(|number| number.parse().ok());
-    numbers.next()?.zip(numbers.next()?)
+    let major = numbers.next().flatten()?;
+    let minor = numbers.next().flatten()?;
+    Some((major, minor))
 }

@@ -2,6 +2,8 @@
 //!
 //! A change takes two steps. The operator writes the ConfigMap into the mesh (`status.configMaps`), and then the pods
 //! apply it (`status.files`). A step that is under way is at most a warning. A failure that needs a person is an error.
+//!
+//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back.
 
 use super::facts::{Workloads, mesh_id};
 use super::report::Report;

@@ -37,16 +37,18 @@ const CONCURRENCY: usize = 32;
 const DAEMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of the command that select what is checked.
-pub(super) struct Target {
+pub(super) struct Scope {
     pub namespace: Option<String>,
     pub operator_namespace: Option<String>,
+    /// Set if the command runs with the operator's ServiceAccount, as in `helm test`. Has the managed namespaces, or is
+    /// empty for all. Meshes are then not checked.
     pub as_operator: Option<Vec<String>>,
 }
 
 /// Reads all facts. Fails only if the API server doesn't even return its version.
-pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
+pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
     let kubernetes = send(client.apiserver_version()).await?.git_version;
-    let given_namespace = target.operator_namespace.as_deref();
+    let given_namespace = scope.operator_namespace.as_deref();
     let operators = operators(client, given_namespace).await;
 
     // If there are several installations, examine the one with the most ready pods.
@@ -59,20 +61,22 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
     let now = Timestamp::now();
     let lease = send(leases.get(lease_name)).await;
 
-    let workloads = if target.as_operator.is_none() { Some(workloads(client, target.namespace).await) } else { None };
+    let workloads = if scope.as_operator.is_none() { Some(workloads(client, scope.namespace).await) } else { None };
 
     // With `--as-operator`, the caller's own permissions are checked instead of those of the operator's Deployment.
-    let (account, managed) = match (&target.as_operator, operator) {
+    let (account, managed) = match (&scope.as_operator, operator) {
         (Some(managed), _) => (Some(Account::Caller), managed.as_slice()),
         (None, Some(operator)) => (Some(Account::Named(&operator.account)), operator.managed.as_slice()),
         (None, None) => (None, [].as_slice()),
     };
     let deleted_namespaces = find_deleted(client, managed).await;
-    let dependents = match &target.as_operator {
-        Some(managed) => dependents(client, managed, &deleted_namespaces).await,
+    let unchecked_meshes = match &scope.as_operator {
+        Some(managed) => unchecked_meshes(client, managed, &deleted_namespaces).await,
         None => Ok(Vec::new()),
     };
-    let nodes = workloads.iter().flat_map(Workloads::nodes).chain(dependents.iter().flatten());
+
+    // The operator needs the permissions of a signer only if a mesh uses pod certificates.
+    let nodes = workloads.iter().flat_map(Workloads::nodes).chain(unchecked_meshes.iter().flatten());
     let sources = nodes.filter_map(|node| node.status.as_ref()?.tls.as_ref());
     let signs = sources.map(|tls| tls.source).any(|source| source == TlsSource::PodCertificate);
     let missing_permissions = match account {
@@ -93,11 +97,11 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
         lease: lease.map(|lease| lease.spec.unwrap_or_default()),
         missing_permissions,
         deleted_namespaces,
-        injects: injects(client).await,
+        has_injection_policy: has_injection_policy(client).await,
         ca: send(secrets.get(names::CA_SECRET)).await.map(|secret| ca_expiry(&secret).map_err(|e| e.to_string())),
         token_root: send(secrets.get(names::TOKEN_ROOT_SECRET)).await.map(token_root),
         workloads,
-        dependents,
+        unchecked_meshes,
     })
 }
 
@@ -129,7 +133,7 @@ async fn schema(client: &Client) -> Known<Value> {
 }
 
 /// Whether the chart's admission policies exist, and each has a binding.
-async fn injects(client: &Client) -> Known<bool> {
+async fn has_injection_policy(client: &Client) -> Known<bool> {
     let api = |kind| untyped(client, None, &GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
     let policies = list(api("MutatingAdmissionPolicy"), CHART_LABELS, |policy| policy.metadata.name).await?;
     let bindings = list(api("MutatingAdmissionPolicyBinding"), CHART_LABELS, Some).await?;
@@ -160,7 +164,7 @@ async fn find_deleted(client: &Client, namespaces: &[String]) -> Vec<String> {
 }
 
 /// The readable OverlayNodes of the `managed` namespaces. An empty `managed` means all namespaces.
-async fn dependents(client: &Client, managed: &[String], deleted: &[String]) -> Known<Vec<OverlayNode>> {
+async fn unchecked_meshes(client: &Client, managed: &[String], deleted: &[String]) -> Known<Vec<OverlayNode>> {
     let readable = |node: DeserializeGuard<OverlayNode>| node.0.ok();
     if managed.is_empty() {
         return list(api(client, None), "", readable).await;

@@ -37,7 +37,7 @@ pub(super) fn crd(facts: &Facts, report: &mut Report) {
     if let Err(Unknown::NotFound) = facts.schema {
         return report.error("the cluster does not know OverlayNodes", format!("{REINSTALL}; {APPLY}"));
     }
-    let Some(served) = report.known("read the schema of OverlayNode", &facts.schema) else { return };
+    let Some(served) = report.value_or_finding("read the schema of OverlayNode", &facts.schema) else { return };
     let expected = crd_json().unwrap_or_default();
     let version = env!("CARGO_PKG_VERSION");
     let missing = missing_fields(&expected["spec"]["versions"][0]["schema"]["openAPIV3Schema"], served);
@@ -72,7 +72,7 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
     let namespace = &facts.namespace;
     let pods = format!("-n {namespace} -l app.kubernetes.io/component=operator");
     let diagnose = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
-    match report.known("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
+    match report.value_or_finding("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
         None => {}
         Some([]) if facts.ignores_other_installations => report.error(
             format!("no operator is installed in namespace {namespace}"),
@@ -112,7 +112,7 @@ fn leader(facts: &Facts, report: &mut Report, diagnose: &str) {
     let holder = if let Err(Unknown::NotFound) = facts.lease {
         None
     } else {
-        let Some(lease) = report.known("read the Lease", &facts.lease) else { return };
+        let Some(lease) = report.value_or_finding("read the Lease", &facts.lease) else { return };
         leading_pod(lease, facts.now)
     };
     match holder {
@@ -124,7 +124,7 @@ fn leader(facts: &Facts, report: &mut Report, diagnose: &str) {
     }
 }
 
-/// The name of the pod that holds the Lease. The holder's identity is `POD_SUFFIX`, or empty after a release.
+/// The name of the pod that holds the Lease. The holder's identity is `<pod>_<suffix>`, or empty after a release.
 fn leading_pod(lease: &LeaseSpec, now: Timestamp) -> Option<&str> {
     let age = now.duration_since(lease.renew_time.as_ref()?.0);
     if age >= MAX_LEASE_AGE {
@@ -143,7 +143,7 @@ pub(super) fn permissions(facts: &Facts, report: &mut Report) {
     let Some(missing) = &facts.missing_permissions else {
         return report.skipped("the operator's service account is not known");
     };
-    match report.known("create SubjectAccessReviews", missing) {
+    match report.value_or_finding("create SubjectAccessReviews", missing) {
         None => {}
         Some(missing) if missing.is_empty() => report.ok("the operator has the permissions that it needs"),
         Some(missing) => report.error(
@@ -157,7 +157,7 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
     if minor_version(&facts.kubernetes) < Some(FIRST_WITH_INJECTION) {
         return report.ok("this version of Kubernetes adds no sidecars: `overlay-operator inject` does");
     }
-    match report.known("list MutatingAdmissionPolicies", &facts.injects) {
+    match report.value_or_finding("list MutatingAdmissionPolicies", &facts.has_injection_policy) {
         None => {}
         Some(true) => report.ok("the cluster adds sidecars to pods"),
         Some(false) if facts.nodes().all(|node| node.spec.sidecar.is_none()) => {
@@ -173,7 +173,8 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
 /// Checks the CA, and the root key that signs tokens.
 pub(super) fn keys(facts: &Facts, report: &mut Report) {
     const REPLACE: &str = "replace it: see charts/overlay-operator/docs/keys.md#rotate-the-keys";
-    report.known("list the OverlayNodes that need the keys", &facts.dependents);
+    // Without this list, a lost key would look like a key that no mesh needs yet. So report a failure to read it.
+    report.value_or_finding("list the OverlayNodes that need the keys", &facts.unchecked_meshes);
     match usable_key(facts, report, names::CA_SECRET, &facts.ca) {
         None => {}
         Some(expiry) if *expiry <= facts.now => report.error(format!("the CA expired at {expiry}"), REPLACE),
@@ -202,7 +203,7 @@ fn usable_key<'a, T>(
         Err(Unknown::NotFound) if is_used => report.error(format!("{secret} is missing"), RESTORE),
         Err(Unknown::NotFound) => report.skipped(format!("{secret} does not exist: it comes with the first mesh")),
         Ok(Err(why)) => report.error(format!("{secret} cannot be used: {why}"), RESTORE),
-        _ => return report.known(&format!("read {secret}"), key)?.as_ref().ok(),
+        _ => return report.value_or_finding(&format!("read {secret}"), key)?.as_ref().ok(),
     }
     None
 }

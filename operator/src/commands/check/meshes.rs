@@ -16,8 +16,10 @@ use crate::daemon_admin::values::{self, ValueReport};
 /// Checks every mesh, and reports the daemons that belong to none.
 pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {
     let scope = workloads.namespace.as_ref().map_or("all namespaces".to_owned(), |name| format!("namespace {name}"));
-    let Some(all) = report.known(&format!("list OverlayNodes in {scope}"), &workloads.meshes) else { return };
-    let daemons = report.known("list the pods of daemons", &workloads.daemons);
+    let Some(all) = report.value_or_finding(&format!("list OverlayNodes in {scope}"), &workloads.meshes) else {
+        return;
+    };
+    let daemons = report.value_or_finding("list the pods of daemons", &workloads.daemons);
     let mut healthy = 0;
     for node in all {
         let findings_before = report.findings().len();
@@ -97,7 +99,7 @@ fn confirm_readiness(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&Po
     }
 }
 
-/// Reports problems of the mesh's values, such as a full store.
+/// Reports problems of the mesh's key-value store, such as a lack of capacity.
 ///
 /// The daemons' metrics are more recent than the status, so they count if any daemon has loaded its values. But only
 /// the status has the time of a past loss.
@@ -125,6 +127,7 @@ fn value_troubles(
 fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], report: &mut Report) {
     let budget = status.effective.as_ref().and_then(|effective| u64::try_from(effective.limits.memory_bytes).ok());
     let spec_limit = node.spec.resources.as_ref().and_then(|resources| resources.limits.get("memory"));
+    // Gives the pod's name, its limit and an advice, if that limit is too low for the daemon's memory budget.
     let too_low = |pod: &&PodFacts| {
         let limit = pod.memory_limit.as_ref()?;
         // The status already has a warning if the spec's own limit is too low.

@@ -39,7 +39,7 @@ use overlay_service::stdout::write_text;
 use serde_json::json;
 
 use self::facts::Facts;
-use self::gather::Target;
+use self::gather::Scope;
 use self::report::Report;
 use crate::k8s::cluster::ClusterArgs;
 use crate::k8s::namespace;
@@ -77,7 +77,7 @@ enum Format {
 /// Runs the command to its end, and prints the report to standard output.
 pub async fn run(Args { namespace, operator_namespace, as_operator, output, cluster }: Args) -> ExitCode {
     let facts = match cluster.client().await {
-        Ok(client) => gather::gather(&client, Target { namespace, operator_namespace, as_operator }).await,
+        Ok(client) => gather::gather(&client, Scope { namespace, operator_namespace, as_operator }).await,
         Err(error) => Err(error.into()),
     };
     let mut report = Report::default();

@@ -57,7 +57,7 @@ impl Report {
 
     /// Returns the fact if it is known. Otherwise reports that `action`, such as "read the Lease", is forbidden or has
     /// failed.
-    pub(super) fn known<'a, T>(&mut self, action: &str, fact: &'a Known<T>) -> Option<&'a T> {
+    pub(super) fn value_or_finding<'a, T>(&mut self, action: &str, fact: &'a Known<T>) -> Option<&'a T> {
         match fact {
             Ok(_) => {}
             Err(Unknown::Forbidden) => self.skipped(format!("you may not {action}")),

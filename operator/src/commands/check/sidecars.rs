@@ -15,11 +15,12 @@ const ADD_APPLICATION: &str =
     "add their ServiceAccount to spec.sidecar.applications of the mesh, or remove their label";
 
 pub(super) fn pods(workloads: &Workloads, report: &mut Report) {
-    let Some(pods) = report.known("list the pods of applications", &workloads.applications) else { return };
+    let Some(pods) = report.value_or_finding("list the pods of applications", &workloads.applications) else { return };
     if workloads.meshes.is_err() {
         return report.skipped("their meshes are not known");
     }
-    if pods.is_empty() && !workloads.templates.as_ref().is_ok_and(|templates| !templates.is_empty()) {
+    let has_templates = workloads.templates.as_ref().is_ok_and(|templates| !templates.is_empty());
+    if pods.is_empty() && !has_templates {
         report.ok("no pod asks for a sidecar");
     }
     for (state, pods) in by_state(pods, workloads) {
@@ -55,7 +56,9 @@ pub(super) fn pods(workloads: &Workloads, report: &mut Report) {
 /// Reports the workloads whose new pods can't get a sidecar. The chart's policy refuses such pods, so [`pods`] never
 /// sees them.
 pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
-    let Some(templates) = report.known("list the workloads of applications", &workloads.templates) else { return };
+    let Some(templates) = report.value_or_finding("list the workloads of applications", &workloads.templates) else {
+        return;
+    };
     if workloads.meshes.is_err() {
         return;
     }
@@ -70,7 +73,7 @@ pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
 }
 
 pub(super) fn autoscalers(workloads: &Workloads, report: &mut Report) {
-    let Some(found) = report.known("list HorizontalPodAutoscalers", &workloads.autoscalers) else { return };
+    let Some(found) = report.value_or_finding("list HorizontalPodAutoscalers", &workloads.autoscalers) else { return };
     let pods: Vec<_> = workloads.applications.iter().flatten().filter_map(|pod| pod.scaled.as_ref()).collect();
     for autoscaler in found {
         autoscalers::judge(autoscaler, &pods, report);

@@ -39,8 +39,8 @@ fn healthy() -> Facts {
         missing_permissions: Some(Ok(Vec::new())),
         deleted_namespaces: Vec::new(),
         ignores_other_installations: false,
-        dependents: Ok(Vec::new()),
-        injects: Ok(true),
+        unchecked_meshes: Ok(Vec::new()),
+        has_injection_policy: Ok(true),
         ca: Ok(Ok(day(1_000))),
         token_root: Ok(Ok(())),
         workloads: Some(Workloads {
@@ -131,7 +131,7 @@ fn progress_since(facts: &mut Facts, time: Timestamp) {
 }
 
 fn as_operator(facts: &mut Facts) -> &mut Facts {
-    facts.dependents = Ok(vec![node(facts).clone()]);
+    facts.unchecked_meshes = Ok(vec![node(facts).clone()]);
     facts.workloads = None;
     facts
 }
@@ -162,7 +162,7 @@ fn each_fault_is_one_finding() {
         (|f| f.now = day(2), Error, "no operator is the leader"),
         (|f| f.lease = Err(Unknown::Forbidden), Skipped, "you may not"),
         (|f| f.lease = Err(Unknown::Failed("a\x1bb".into())), Error, "a b"),
-        (|f| f.injects = Ok(false), Warning, "adds no sidecars"),
+        (|f| f.has_injection_policy = Ok(false), Warning, "adds no sidecars"),
         (|f| f.ca = Ok(Ok(day(0))), Error, "the CA expired"),
         (|f| f.ca = Ok(Ok(day(9))), Warning, "the CA expires"),
         (|f| f.token_root = Err(Unknown::NotFound), Error, "system/overlay-token-root is missing"),

@@ -69,7 +69,8 @@ fn container_warnings(container: &Value, sidecar: &SidecarStatus, history: Histo
 
 /// Returns a warning if the pod gets the shared credentials, but was probably meant to be a listed application.
 ///
-/// The signs are a `workload` that has the application's name, or a ServiceAccount that differs from it by one typo.
+/// Pods get the *shared credentials* if `spec.sidecar.applications` does not list their ServiceAccount. The signs of a
+/// mistake are a `workload` that has the application's name, or a ServiceAccount that differs from it by one typo.
 pub(super) fn missed_application(pod: &Value, workload: &str, sidecar: &SidecarStatus) -> Option<String> {
     let account = service_account(pod);
     let applications: Vec<&str> = sidecar.applications.iter().map(|application| application.name.as_str()).collect();

@@ -5,6 +5,8 @@
 //! volumes read-only.
 //!
 //! `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
+//!
+//! In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
 
 use k8s_openapi::api::core::v1::VolumeMount;
 use overlay_core::identity::TopicFilter;
@@ -55,6 +57,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
             found.extend(rollout_warnings(pod, index, safeguards));
         }
         let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
+        // An obstacle is a reason why the program would not see the follower's updates.
         let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
         found.extend(obstacle.into_iter().chain(warnings));
         // The stable copy is the operator's ConfigMap with the last version that passed a rollout. The admission policy

@@ -2,6 +2,9 @@
 //!
 //! `charts/overlay-operator/templates/_takeover.tpl` writes the same text, so the order of the fields matters: change
 //! both.
+//!
+//! The *follower* is the injected container that writes an application's `files` from the mesh into volumes. In a
+//! *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
 
 use serde::Serialize;
 use serde_json::Value;

@@ -5,6 +5,12 @@
 //!
 //! Users may edit an injected container, for example to add a variable. Such an edit survives the next run unless the
 //! OverlayNode offers another sidecar by then. A hash in an annotation of the pod shows whether it does.
+//!
+//! Terms:
+//!
+//! - The *offer* is the sidecar and the other additions that an OverlayNode publishes in `status.sidecar`.
+//! - The *follower* is the injected container that writes an application's `files` from the mesh into volumes.
+//! - In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
 
 use overlay_service::stderr::print_line;
 use serde_json::Value;
@@ -135,6 +141,7 @@ struct PreviousInjection {
 }
 
 impl PreviousInjection {
+    /// Removes the injected containers from `pod`, and restores the fields that takeovers have changed.
     fn take_from(pod: &mut Value) -> Self {
         let hash = pod["metadata"]["annotations"][labels::SIDECAR_STATUS].clone();
         if !hash.is_null() {
@@ -183,6 +190,7 @@ fn injected_resources<'a>(
         load: Load::Any,
     };
     if let Some(files) = files {
+        // The offer has separate resources for a sidecar whose only client is the follower.
         let serves_only_small_files = files.sidecar_resources.is_some();
         if serves_only_small_files {
             injected.load = if plans.is_empty() { Load::SmallFilesFromMesh } else { Load::SmallFilesFromVolume };

@@ -61,7 +61,7 @@ impl Offer {
         Some(sidecar)
     }
 
-    /// The follower and the volumes of one application, if it has `files`.
+    /// The container that writes an application's `files`, and its volumes. None if the application has no files.
     pub(super) fn files_of(&self, name: &str) -> Option<ApplicationFiles> {
         let application = self.sidecar.applications.iter().find(|application| application.name == name)?;
         application.files.clone()

@@ -1,5 +1,7 @@
 //! Chooses the cpu and memory of the injected containers, so that the pod stays valid and in its QoS class.
 //!
+//! These containers are the sidecar and, for an application with `files`, the *follower* that writes them.
+//!
 //! Fixed amounts would not suit every pod. For example, a sidecar without limits turns a Guaranteed pod into a
 //! Burstable pod, and a LimitRange may refuse the sidecar's small request. So each amount goes through three steps:
 //!
@@ -64,8 +66,8 @@ impl Load {
     /// The limit of a container that needs a limit and has none.
     ///
     /// A Guaranteed pod requests its limits, and an autoscaler counts these requests, so limits should be low. But the
-    /// container runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these amounts, that
-    /// delays the pod by more than a second: see `docs/sizing.md`.
+    /// container runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these
+    /// amounts, that delays the pod by more than a second: see `docs/sizing.md`.
     fn default_limit(self, resource: Resource, class: PodClass) -> &'static str {
         match (resource.name, class, self) {
             ("cpu", PodClass::Guaranteed, Self::SmallFilesFromVolume) => "70m",
@@ -237,9 +239,9 @@ impl Amounts {
 impl Resource {
     /// `amount / ratio`, rounded up to thousandths of a cpu or to bytes.
     fn divide(self, amount: &str, ratio: &str) -> Option<String> {
-        let (units, suffix) = if self.name == "cpu" { (1_000, "m") } else { (1, "") };
+        let (units_per_whole, suffix) = if self.name == "cpu" { (1_000, "m") } else { (1, "") };
         let divisor = u128::try_from(nanos(ratio)).ok().filter(|divisor| *divisor > 0)?;
-        Some(format!("{}{suffix}", nanos(amount).unsigned_abs().saturating_mul(units).div_ceil(divisor)))
+        Some(format!("{}{suffix}", nanos(amount).unsigned_abs().saturating_mul(units_per_whole).div_ceil(divisor)))
     }
 }
 

@@ -22,7 +22,7 @@ use crate::api::{ApplicationFiles, SignalSender, Takeover};
 use crate::build::{LIVE, SIDECAR_VOLUMES, TAKEOVERS, files_volume, kubelet_volume, labels, latest_volume};
 use crate::k8s::pod_json::{ConfigMapVolume, containers, folder, has_sub_path, list, mounts, sources, text};
 
-/// JSON pointers to the injected containers.
+/// JSON pointers to the injected containers, which are always the first two init containers.
 const SIDECAR: &str = "/spec/initContainers/0";
 const FOLLOWER: &str = "/spec/initContainers/1";
 /// The name of the volume with the ServiceAccount's token begins with this.
@@ -30,6 +30,8 @@ const SERVICE_ACCOUNT_VOLUME: &str = "kube-api-access";
 
 /// How the takeover of one ConfigMap applies to one pod.
 pub(super) struct TakeoverPlan<'a> {
+    /// From the OverlayNode's status. Its `entry` is the index in the application's `files`, and its `original` is the
+    /// ConfigMap of the kubelet volume: the user's, or the stable copy.
     takeover: &'a Takeover,
     /// The user's volume that the follower's volume replaces, in all mounts without `subPath`.
     replaced: Option<ConfigMapVolume<'a>>,
@@ -237,7 +239,8 @@ fn allow_signals(pod: &mut Value, sender: &SignalSender) {
     }
 }
 
-/// The user that the program runs as. None if only its image says so.
+/// The user that the program runs as: `signal.user`, or else the `runAsUser` of the first container or of the pod. None
+/// if only the image has the user.
 pub(super) fn program_user(pod: &Value, sender: &SignalSender) -> Option<i64> {
     let stated = |owner: &Value| owner["securityContext"]["runAsUser"].as_i64();
     sender.user.or(stated(&pod["spec"]["containers"][0])).or(stated(&pod["spec"]))

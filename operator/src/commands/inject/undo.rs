@@ -3,6 +3,12 @@
 //! Added containers and volumes are recognized by their names. But `takeover` also overwrites fields: a mount of the
 //! volume `config` becomes a mount of `overlay-files-0`, for example. The old values are saved as JSON in an annotation
 //! of the pod.
+//!
+//! Terms:
+//!
+//! - The *follower* is the injected container that writes an application's `files` from the mesh into volumes.
+//! - In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
+//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@ use crate::api::{API_VERSION, KIND};
 use crate::build::labels::{SIDECAR, SIDECAR_STATUS};
 use crate::manifest::Object;
 
-/// The Kubernetes object that a pod or pod template is part of.
+/// The manifest that a pod or pod template is part of, such as a Deployment. This is not an owner reference.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Owner {
     /// The object's file, line, kind and name. Messages begin with this.

@@ -162,7 +162,7 @@ impl PodReport {
     pub fn of(follower: Option<&FollowerStatus>) -> Self {
         let Some(follower) = follower else { return Self::Missing };
         match follower.state {
-            _ if follower.guidance.targets.is_none() => Self::Incapable,
+            _ if follower.selection.targets.is_none() => Self::Incapable,
             FollowerState::Pending => Self::Pending(follower.reason.clone()),
             FollowerState::Applied => Self::Applied,
             FollowerState::Refused => Self::Refused(follower.reason.clone().unwrap_or_default()),

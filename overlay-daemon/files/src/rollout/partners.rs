@@ -100,7 +100,7 @@ impl<'a> Partners<'a> {
     pub(super) fn discount_stuck<'p>(self, own: &Trial, pods: &'p [Pod]) -> Cow<'p, [Pod]> {
         let is_stuck = |report: &&FollowerStatus| {
             report.content.is_some_and(|content| own.withdrawn.contains(&content))
-                && report.content != report.guidance.pinned
+                && report.content != report.selection.pinned
         };
         let stuck = self.others.iter().flat_map(|other| other.reports).filter(is_stuck);
         let stuck: BTreeSet<_> = stuck.map(|report| FollowerId::of(&report.application, &report.name)).collect();

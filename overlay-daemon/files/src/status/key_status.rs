@@ -54,7 +54,7 @@ pub struct FollowerStatus {
     pub answer: Option<ConfirmationKind>,
     /// For the operator: the versions that the pod has started with, and that the follower knows as stable or failed.
     #[serde(skip)]
-    pub guidance: SelectionReport,
+    pub selection: SelectionReport,
 }
 
 /// Whether a follower has applied the key's present version.
@@ -250,7 +250,7 @@ mod tests {
             content: Some(if *state == Applied { NEW } else { OLD }),
             reason: (*state == Refused).then(|| "the check failed".to_owned()),
             answer: None,
-            guidance: SelectionReport::default(),
+            selection: SelectionReport::default(),
         };
         let followers = states.iter().enumerate().map(follower).collect();
         KeyStatus { key: "conf".to_owned(), content: Some(NEW), version: None, doubt: None, followers }

@@ -15,6 +15,6 @@ mod settling;
 pub(crate) mod tally;
 mod survey;
 
-pub use crate::report::{ConfirmationKind as Answer, SelectionReport as Guidance, Targets};
+pub use crate::report::{ConfirmationKind, SelectionReport, Targets};
 pub use key_status::{FollowerState, FollowerStatus, Goal, KeyStatus, Verdict};
 pub use survey::Survey;

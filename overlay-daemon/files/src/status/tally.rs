@@ -169,7 +169,7 @@ fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>)
         content: report.outcome.applied,
         reason,
         answer: if state == FollowerState::Applied { report.confirmation } else { None },
-        guidance: report.selection,
+        selection: report.selection,
     }
 }
 

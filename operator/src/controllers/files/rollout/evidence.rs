@@ -7,7 +7,7 @@
 //! Terms:
 //!
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
-//!   report's `guidance` has the version at the pod's start (`initial`), and any version that the pod keeps instead of
+//!   report's `selection` has the version at the pod's start (`initial`), and any version that the pod keeps instead of
 //!   the stable version (`pinned`).
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
 //!   `newTemplates: Latest` needs it. A pod that mounts this list also mounts the latest version.
@@ -120,7 +120,7 @@ impl RolloutEvidence<'_> {
                 probe_time: pod.vitals.probe_time.unsigned_abs(),
                 report: PodReport::of(latest_report),
                 applied: stable_report.and_then(|report| report.content),
-                pinned: stable_report.and_then(|report| report.guidance.pinned),
+                pinned: stable_report.and_then(|report| report.selection.pinned),
             };
             pods.extend(self.adjust_for_mounts(facts, pod, latest_report));
         }
@@ -130,7 +130,7 @@ impl RolloutEvidence<'_> {
     /// Adjusts `facts` to the way in which the pod mounts the files. None if its program cannot get the latest version.
     fn adjust_for_mounts(&self, facts: Pod, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Pod> {
         let started_with_latest =
-            facts.mounts_latest && report.is_some_and(|report| report.guidance.initial == Some(self.latest));
+            facts.mounts_latest && report.is_some_and(|report| report.selection.initial == Some(self.latest));
         match pod.uses.get(&self.config_map.destination) {
             // The pod is older than its item of `files`. If it reports anyway, an earlier item has the same key.
             None => report.is_some().then_some(facts),

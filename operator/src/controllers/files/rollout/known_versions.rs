@@ -4,7 +4,7 @@
 //! again, for example, only the running pods remember. Each pod reports the stable and the failed version that the
 //! operator has last announced, and the version with the most reports wins.
 //!
-//! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. [`Guidance`]
+//! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. [`SelectionReport`]
 //! is the part of a pod's report that has the two announced versions.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use futures::FutureExt;
 use overlay_client::{ObjectName, TopicFilter};
 use overlay_files::follower_name;
 use overlay_files::rollout::State;
-use overlay_files::status::Guidance;
+use overlay_files::status::SelectionReport;
 use tokio::time::timeout;
 
 use super::context::RolloutContext;
@@ -84,7 +84,11 @@ fn has_reached_mesh(context: &RolloutContext<'_>, observed: &Observed) -> bool {
 
 /// Returns one item for each pod that has run under this rollout: its report, or None if it has not reported. Returns
 /// None until the pods are listed.
-fn reports(context: &RolloutContext<'_>, copy: EarlierCopy, observed: &Observed) -> Option<Vec<Option<Guidance>>> {
+fn reports(
+    context: &RolloutContext<'_>,
+    copy: EarlierCopy,
+    observed: &Observed,
+) -> Option<Vec<Option<SelectionReport>>> {
     let copy_name = context.plan.stable_copy(context.config_map);
     let mut reports = Vec::new();
     for application in context.plan.applications_with(context.key()) {
@@ -93,7 +97,7 @@ fn reports(context: &RolloutContext<'_>, copy: EarlierCopy, observed: &Observed)
             // Without any trace of a copy, `rollout` has just been turned on.
             let has_had_rollout = copy == EarlierCopy::Existed || pod.rollout_volumes.contains(&copy_name);
             if pod.is_running && has_had_rollout && pod.uses.contains_key(context.key()) {
-                reports.push(by_name.get(follower_name(name).as_str()).map(|report| report.guidance));
+                reports.push(by_name.get(follower_name(name).as_str()).map(|report| report.selection));
             }
         }
     }
@@ -101,13 +105,13 @@ fn reports(context: &RolloutContext<'_>, copy: EarlierCopy, observed: &Observed)
 }
 
 /// Whether further reports cannot change which version wins.
-fn is_conclusive(reports: &[Option<Guidance>]) -> bool {
+fn is_conclusive(reports: &[Option<SelectionReport>]) -> bool {
     let has_majority = most_reported(reports).is_some_and(|(_, votes)| 2 * votes > reports.len());
     has_majority || reports.iter().all(Option::is_some)
 }
 
 /// The stable version with the most reports, and their number.
-fn most_reported(reports: &[Option<Guidance>]) -> Option<(ObjectName, usize)> {
+fn most_reported(reports: &[Option<SelectionReport>]) -> Option<(ObjectName, usize)> {
     let mut votes = BTreeMap::new();
     for stable in reports.iter().flatten().filter_map(|report| report.stable) {
         *votes.entry(stable).or_default() += 1;

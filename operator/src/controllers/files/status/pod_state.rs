@@ -7,7 +7,7 @@
 //! So the pod's health, its report and its mounts can each raise an [`Objection`]. The worst objection decides, and a
 //! pod without any has applied the version.
 //!
-//! A *revision* is one pod template of one workload. A report's `guidance` has the versions with which the pod has
+//! A *revision* is one pod template of one workload. A report's `selection` has the versions with which the pod has
 //! started.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,7 +158,7 @@ impl Evidence<'_> {
         let report = report?;
         let change = self.change?;
         let is_outdated = |version: ObjectName| version.to_string() != change.content;
-        if volume.has_sub_path && report.guidance.initial.is_some_and(is_outdated) {
+        if volume.has_sub_path && report.selection.initial.is_some_and(is_outdated) {
             return Some(Objection::pending("needs a restart, since it mounts a file of the ConfigMap with subPath"));
         }
         let has_read_once = volume.is_read_only_at_start && !pod.vitals.has_repeated_init;
@@ -181,7 +181,7 @@ impl Evidence<'_> {
 
         // With `newTemplates: Latest`, the pod of a new template starts with the new version, and stays pinned to it.
         let Some(report) = report else { return objection };
-        if let Some(pinned) = report.guidance.pinned
+        if let Some(pinned) = report.selection.pinned
             && pinned != rollout.stable()
         {
             return Objection::pending(format!("has started with {}, since its template is new", short_name(pinned)));
@@ -269,7 +269,7 @@ impl Evidence<'_> {
 
 /// The version that the pod's init containers have read.
 fn first_version(report: &FollowerStatus) -> Option<ObjectName> {
-    report.guidance.first.or(report.guidance.initial)
+    report.selection.first.or(report.selection.initial)
 }
 
 /// Explains why a pod with this annotation lacks an item of `files`.

@@ -11,7 +11,7 @@
 //!
 //! - The *key* is where the mesh has the ConfigMap's files. The target has a separate key.
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
-//!   report's `guidance` says whether it has heard a target.
+//!   report's `selection` says whether it has heard a target.
 //! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. With a
 //!   rollout, the key is written from this copy.
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
@@ -162,11 +162,12 @@ impl TargetWriter {
 /// Whether the follower also has the kubelet's volume, or has heard a target. After its first target, a follower
 /// accepts only versions that targets name.
 fn needs_target(follower: &FollowerStatus) -> bool {
-    follower.guidance.initial.is_some() || follower.guidance.targets == Some(Targets::Heard)
+    follower.selection.initial.is_some() || follower.selection.targets == Some(Targets::Heard)
 }
 
 /// The followers that have heard no target since they connected.
 fn waiting_followers(observed: &Observed, key: &TopicFilter) -> BTreeSet<FollowerId> {
-    let waiting = observed.followers(key).iter().filter(|follower| follower.guidance.targets == Some(Targets::Awaited));
+    let waiting =
+        observed.followers(key).iter().filter(|follower| follower.selection.targets == Some(Targets::Awaited));
     waiting.map(|follower| FollowerId::of(&follower.application, &follower.name)).collect()
 }

@@ -114,7 +114,7 @@ impl Director {
             Some(state) => state.target(STABLE_COPY),
             None => Target::new(config_map.request.content, CONFIG_MAP),
         };
-        let awaiting = reports.into_iter().filter(|report| report.guidance.targets == Some(Targets::Awaited));
+        let awaiting = reports.into_iter().filter(|report| report.selection.targets == Some(Targets::Awaited));
         let awaiting: BTreeSet<_> = awaiting.map(|report| report.name).collect();
         let is_known = cx.mesh.values[self.index].target.as_ref().is_some_and(|(_, written)| *written == target);
         if !is_known || cx.now >= self.renews_at || !awaiting.is_subset(&self.greeted) {
@@ -159,6 +159,6 @@ fn facts(pod: &Pod, all: &[Pod], reports: &[FollowerStatus], cx: &Context) -> ro
         probe_time: Duration::from_secs(pod.spec.behaviour.probe),
         report: PodReport::of(report),
         applied: report.and_then(|report| report.content),
-        pinned: report.and_then(|report| report.guidance.pinned),
+        pinned: report.and_then(|report| report.selection.pinned),
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_client::{Topic, ValueError, printable};
 use overlay_files::short_name;
-use overlay_files::status::{Answer, FollowerState, FollowerStatus, Goal, KeyStatus, Survey, Verdict};
+use overlay_files::status::{ConfirmationKind, FollowerState, FollowerStatus, Goal, KeyStatus, Survey, Verdict};
 use overlay_service::table;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
@@ -125,11 +125,11 @@ fn table(status: &KeyStatus) -> Vec<String> {
     table::align(std::iter::once(head).chain(status.followers.iter().map(row)), 2)
 }
 
-fn describe(answer: Answer) -> &'static str {
+fn describe(answer: ConfirmationKind) -> &'static str {
     match answer {
-        Answer::Accepted => "the program has accepted it",
-        Answer::Told => "--exec has succeeded",
-        Answer::Unasked => "the program was not asked",
+        ConfirmationKind::Accepted => "the program has accepted it",
+        ConfirmationKind::Told => "--exec has succeeded",
+        ConfirmationKind::Unasked => "the program was not asked",
     }
 }
 

@@ -46,7 +46,7 @@ fn report(name: &str, state: FollowerState) -> FollowerStatus {
         content: Some(if state == FollowerState::Applied { NEW } else { OLD }),
         reason: (state == FollowerState::Refused).then(|| "/-/reload answered 500".to_owned()),
         answer: None,
-        guidance: Default::default(),
+        selection: Default::default(),
     }
 }
 

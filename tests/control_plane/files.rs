@@ -174,7 +174,8 @@ pub(crate) fn writes_of_a_stable_copy_are_counted(world: &World) -> Result<()> {
         let metrics = world.operator.borrow().get("/metrics")?.body;
         http::sample(&metrics, "overlay_operator_writes_total", r#"kind="ConfigMap""#)
     };
-    let spec = "{replicas: 0, values: {configMaps: [{name: app, key: conf, rollout: {newTemplates: Stable}}]}}";
+    let spec = "{replicas: 0, values: {configMaps: [{name: app, key: conf, rollout: {newTemplates: Stable}}]},
+        sidecar: {applications: [{serviceAccount: default, files: [{key: conf}]}]}}";
     world.apply_node(namespace, "mesh", spec)?;
     world.settled(namespace, "mesh")?;
     let before = writes()?;

@@ -140,6 +140,8 @@ impl Applier {
 
     /// Whether the program has refused the wanted version, and the applier plans no further attempt.
     pub(super) fn is_refused(&self) -> bool {
+        // `refusals` counts only the program's refusals. It stays zero if the user's check or a size limit has refused
+        // the version.
         self.next.is_none() && self.wanted.as_ref().is_some_and(|wanted| wanted.refusals > 0 && wanted.is_refused())
     }
 
@@ -188,7 +190,8 @@ impl Applier {
 
     fn completion_without_value(&self) -> Completion {
         let will_believe_value = self.believed_from().is_some();
-        // Only the first attempt is due at time zero.
+        // The program gets one notification of an earlier run's unaccepted files before the run ends. Only that first
+        // attempt is due at time zero.
         let awaits_first_notification = self.notify_at() == Some(Duration::ZERO);
         match self.watched.health {
             WatchHealth::Awaited => Completion::Working,

@@ -103,6 +103,8 @@ impl<'a> Driver<'a> {
         options: &'a FollowOptions,
         log: &'a Log,
     ) -> Result<Channels, FollowError> {
+        // The store needs this to decide which version to save for a rollback. A run with `--once` may notify nobody,
+        // but a later follower of the path may still ask the program, and need that version.
         let listener = match options.reload {
             Some(Reload::Exec(_)) => Listener::Command,
             Some(Reload::Notify(_) | Reload::Signal(_)) => Listener::Endpoint,
@@ -159,7 +161,8 @@ impl<'a> Driver<'a> {
             match &task {
                 Some(Task::Act(index, action)) => self.act(*index, *action).await?,
                 Some(Task::Notify(waiting)) => self.notify(waiting).await,
-                // No member waits for the answer. A program that is down reads all its files when it starts.
+                // The first signal may have come before the kubelet had updated the program's other volumes. No member
+                // waits for the result of this one: a program that is down reads all its files when it starts.
                 Some(Task::RepeatSignal) => self.notify(&[]).await,
                 None => {}
             }
@@ -183,6 +186,9 @@ impl<'a> Driver<'a> {
 
     /// Gives each applier the version that its selector chooses, and logs the applier's warnings.
     fn offer_versions(&mut self, now: Duration) {
+        // A canary gives up a rollout's new version when the operator's instruction expires, as in an outage. The
+        // members' instructions expire some seconds apart, which would mix old and new files. So `group_time` is
+        // normally `now`, but jumps ahead at the first expiry, so that all members go back together.
         let group_time =
             VersionSelector::time_of_group(self.members.iter().map(|member| &member.snapshot.selector), now);
         for (index, member) in self.members.iter_mut().enumerate() {
@@ -225,6 +231,7 @@ impl<'a> Driver<'a> {
     /// Carries out one member's action, and gives the result to the group.
     async fn act(&mut self, index: usize, action: Action) -> Result<(), FollowError> {
         let Member { executor, snapshot, .. } = &mut self.members[index];
+        // An inspection needs the value too: a write may change only a file's executable bit, which causes no download.
         let value = match action {
             Action::Fetch(revision) | Action::Disk(DiskAction::Inspect(Some(revision))) => snapshot.value(revision),
             _ => None,
@@ -237,7 +244,9 @@ impl<'a> Driver<'a> {
                 executor.open_for_first_value(value).await?;
                 executor.fetch(value).await
             }
+            // The selector may keep a pod on a version that neither the mesh nor the kubelet has any more.
             (Action::Fetch(_), None) => Err(Failure::NotReady("the key has no value".to_owned())),
+            // Only for completeness: the group turns every notification into `Task::Notify`.
             (Action::Notify(content), _) => executor.notify(content).await,
             (Action::Disk(action), _) => executor.carry_out(action, value).await,
         };
@@ -270,7 +279,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// The hash of the installed version. For several members, it is a hash of their hashes.
+    /// The hash of the installed version. For several members, it is a hash of their hashes, which changes with any of
+    /// them. A signal is skipped if the program has started with the files of this hash.
     fn content_in_place(&self) -> ObjectName {
         let in_place = self.members.iter().filter_map(|member| member.executor.stored().in_place);
         let contents: Vec<_> = in_place.map(|in_place| in_place.content.0).collect();

@@ -70,6 +70,7 @@ impl<'a> Executor<'a> {
         if self.kind.is_some() {
             return Ok(());
         }
+        // A value of an unknown form decides nothing. `fetch` refuses it.
         self.kind = Form::of(value).ok().map(PathKind::of);
         self.open_store().await.map_err(|error| unusable(self.options, &error))
     }
@@ -187,6 +188,7 @@ impl<'a> Executor<'a> {
             return Ok(staging.join(self.options.path.file_name().unwrap_or_default()));
         }
         let name = self.options.key.as_str().rsplit('/').next().unwrap_or_default();
+        // Names that begin with `..` lead outside, or are reserved like `..data`.
         if name.is_empty() || name == "." || name.starts_with("..") {
             return Err(Failure::Refused("it is a file, and the end of its key is no name: follow into a file".into()));
         }
@@ -210,6 +212,7 @@ impl<'a> Executor<'a> {
 
     /// Gives the staged files the names and permissions that the program will see.
     async fn finish_staging(&mut self, staging: &Path) -> Result<(), Failure> {
+        // A version is the whole ConfigMap, but the pod's volume may select and rename keys with `items`.
         if let Some(volume) = self.options.own_volume.clone() {
             let folder = staging.to_owned();
             blocking(move || volume.project(&folder)).await?;

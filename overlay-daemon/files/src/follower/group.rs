@@ -7,6 +7,10 @@
 //! Most groups have a single member, and never wait. Each member has an [`Applier`], which proposes its next action,
 //! and [`LateInputs`], which schedules the retries of a refused version.
 //!
+//! An input is *late* if the kubelet delivers it after the mesh has delivered the version that needs it. For example, a
+//! configuration names a new certificate, whose Secret reaches the pod up to 90 s later. So a refused version is
+//! retried. A signal gets no answer and shows no refusal, so it is repeated instead.
+//!
 //! Points in time are durations since the follower started.
 
 use std::time::Duration;
@@ -28,7 +32,8 @@ pub(crate) enum Task {
     Act(usize, Action),
     /// Notify the program once. The answer is the result of each listed member's action.
     Notify(Vec<(usize, Action)>),
-    /// Notify the program again of files that it already has.
+    /// Signal the program again once the kubelet has caught up. The first reload may have failed unnoticed, for lack of
+    /// a late input.
     RepeatSignal,
 }
 
@@ -142,6 +147,8 @@ impl Group {
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let times =
             |member: &Member| [Some(member.applier.poll_timeout()), member.retry_at(), member.late_inputs.signal_at];
+        // While the group waits for further changes, the other timers wait too. An expired one would otherwise wake the
+        // caller again and again, without a task.
         self.installs_at.or_else(|| self.members.iter().flat_map(times).flatten().min())
     }
 
@@ -154,8 +161,8 @@ impl Group {
         in_place: Option<InPlace>,
         now: Duration,
     ) -> Option<ObjectName> {
-        // The refused versions are retried together with a new version. A retry must not do the same, or two refused
-        // versions would retry each other for ever.
+        // A new version may be the missing half of another member's refused change, so the refused versions are retried
+        // with it. A retry must not do the same, or two refused versions would retry each other for ever.
         if matches!(action, Action::Fetch(_)) && result.is_ok() && self.members[index].late_inputs.is_first_attempt() {
             self.retry_refused();
         }
@@ -174,6 +181,8 @@ impl Group {
         let applied_before = applier.outcome().applied;
         applier.handle_done(action, result, in_place, now);
         let accepted = applier.outcome().applied.filter(|applied| applied_before != Some(*applied))?;
+        // A delivered signal counts as an acceptance, although the reload may have failed on a late input. So this
+        // schedules `RepeatSignal`, if the policy has it. The first version is no change: the program starts with it.
         if applied_before.is_some() {
             late_inputs.handle_change(now);
         }

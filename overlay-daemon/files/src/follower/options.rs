@@ -70,6 +70,7 @@ impl FollowOptions {
     pub(super) fn retry_policy(&self) -> RetryPolicy {
         let has_other_inputs = self.latest_volumes().is_some_and(|latest| latest.has_other_inputs);
         match self.reload {
+            // A signal gets no answer, so there would be no refusal to retry.
             Some(Reload::Signal(_)) if has_other_inputs => RetryPolicy::RepeatSignal,
             _ if has_other_inputs => RetryPolicy::Patient,
             _ if self.retries_refusals => RetryPolicy::Once,

@@ -56,6 +56,7 @@ pub(super) struct LatestVolumes {
     template_list: PathBuf,
     /// Whether the program also reads a Secret or a ConfigMap that only the kubelet updates.
     pub(super) has_other_inputs: bool,
+    /// The hash of the pod's template. A pod starts with the latest version if the list lacks its template.
     #[serde(skip)]
     pub(super) template: Option<TemplateHash>,
 }
@@ -90,6 +91,7 @@ impl OwnVolume {
         let Some(volumes) = &self.latest else { return Ok(KubeletVolumes::Single(stable)) };
         let latest = ObjectName::of(&read_archive(&volumes.path)?);
         let list = fs::read(volumes.template_list.join(TemplateList::FILE)).unwrap_or_default();
+        // These volumes are optional, so the kubelet mounts a missing ConfigMap as an empty folder.
         let empty = Snapshot::of_files([])?.content_name()?;
         Ok(KubeletVolumes::WithLatest {
             copy: Mounted { content: stable, may_be_missing: stable == empty },

@@ -34,6 +34,7 @@ pub(super) struct Reporter<'a> {
     /// The key of the report that the mesh may have.
     key_to_withdraw: Option<Topic>,
     /// When this follower first reported since the mesh last lost data, in Unix milliseconds by the mesh's clock.
+    /// A status counts from the earliest such time when it waits for the other followers to report again.
     since_ms: Option<u64>,
     has_warned: bool,
 }

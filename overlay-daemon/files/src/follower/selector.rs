@@ -45,6 +45,8 @@ pub(crate) struct VersionSelector {
     // From the mesh.
     /// The followed key. With a rollout, it has the stable version.
     key: Watched,
+    /// Whether the key has ever had a value in this run. A follower without targets then stops using the kubelet's
+    /// volume, since nothing would tell it which of the two is newer.
     has_seen_key: bool,
     /// The value of the key from which canaries get the new version.
     new_version: Option<Revision>,
@@ -129,6 +131,8 @@ impl VersionSelector {
         }
         let new_version = target.new_version_for(follower);
         self.assignment = Some(Assignment { stable: target.content, new_version, lapses_at: now + LAPSE });
+        // Rule 5. `is_frozen` is never cleared: the kubelet does not update a volume again once its ConfigMap was
+        // immutable.
         self.state.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.config_map);
         self.state.is_frozen |= target.immutable && !self.state.is_superseded;
         self.state.pinned = self.pinned_after(target, follower);
@@ -137,7 +141,8 @@ impl VersionSelector {
         self.targets = Some(Targets::Heard);
     }
 
-    /// The pinned version once `target` is obeyed. Listing a template unpins its pods.
+    /// The pinned version once `target` is obeyed. Listing a template unpins its pods. Of the other pods, those that
+    /// are still starting move on to the latest version, and the running ones keep theirs.
     fn pinned_after(&self, target: &Target, follower: FollowerId) -> Option<ObjectName> {
         let new_templates = target.new_templates.as_ref()?;
         if new_templates.listed.contains(&self.template?) {
@@ -204,6 +209,7 @@ impl VersionSelector {
 
     /// When the choice may change without an event.
     pub(crate) fn poll_timeout(&self, now: Duration) -> Option<Duration> {
+        // Without a target, the `inherited` version lapses, as if a target had named it at time zero.
         let lapses_at = self.assignment.map_or(LAPSE, |assignment| assignment.lapses_at);
         (now < lapses_at).then_some(lapses_at)
     }

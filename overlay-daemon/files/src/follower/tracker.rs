@@ -115,9 +115,11 @@ impl<'a> Tracker<'a> {
         report: Option<&ReportOptions>,
         sender: &watch::Sender<Tracked>,
     ) -> Result<Infallible, ValueError> {
+        // The driver has put in a selector with the state that an earlier run has saved.
         self.tracked = sender.borrow().clone();
         self.update_target_access(report);
         let mut changes = self.open_watch();
+        // These refusals are the mesh's, of the token. A pod retries them, since the kubelet may bring a new token.
         if self.options.retries_refusals {
             changes.retry_refusals();
         }
@@ -131,6 +133,7 @@ impl<'a> Tracker<'a> {
                 if needs_new_watch {
                     self.handle_end_of_watch();
                     changes = self.open_watch();
+                    // Only a refusal at the start may end the follower, so this watch retries whatever the option says.
                     changes.retry_refusals();
                 }
             }
@@ -219,6 +222,7 @@ impl<'a> Tracker<'a> {
         let tracked = &mut self.tracked;
         match &self.mesh.target_access {
             Some(TargetAccess { keys, follower }) if key == keys.target.as_str() => {
+                // A deleted or unreadable target changes nothing. The last one stays in force until its time is up.
                 if let Some(target) = value.and_then(Value::bytes).and_then(|content| Target::decode(&content)) {
                     tracked.selector.handle_target(&target, *follower, self.began.elapsed());
                 }

@@ -179,6 +179,7 @@ impl KeyStatus {
     pub fn summary(&self) -> Vec<String> {
         let mut names_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for follower in self.followers.iter().filter(|follower| follower.state != FollowerState::Applied) {
+            // If the key has no value, no report on it can be missing. The headline says that there is no value.
             if follower.reason.is_some() || self.content.is_some() {
                 let reason = follower.reason.as_deref().unwrap_or("no report on this content yet");
                 names_by_reason.entry(reason).or_default().push(&follower.name);

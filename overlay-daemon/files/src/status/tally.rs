@@ -121,6 +121,7 @@ impl Tally {
         for (report_key, report) in reports {
             let Some(author) = Author::of_report_key(report_key) else { continue };
             followers.push(if self.silent.contains_key(report_key) {
+                // Without a value, a silent follower is pending whatever its last report says.
                 FollowerStatus { reason: Some(SILENT.to_owned()), ..follower_status(author, report, None) }
             } else {
                 follower_status(author, report, value)
@@ -160,6 +161,7 @@ fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>)
     let problem = report.outcome.problem.as_ref().filter(|problem| Some(&problem.version) == version.as_ref());
     let reason = match report.format {
         FORMAT => problem.map(|problem| shorten(&problem.reason)),
+        // Only the key is read from a report of an unknown format, so its follower stays pending.
         later => Some(format!("its report has the format {later}, which needs a later version of this program")),
     };
     FollowerStatus {

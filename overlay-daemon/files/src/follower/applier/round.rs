@@ -152,6 +152,7 @@ impl Applier {
         // An error of the volume is retried, but reported as a refusal, since the user probably has to help.
         let kind = match failure {
             Failure::Refused(_) | Failure::Volume(_) => ProblemKind::Refused,
+            // Just after a write, the daemon that serves the download may not have it yet. That is not worth a report.
             Failure::NotReady(_) if wanted.is_spreading(now) => return,
             Failure::NotReady(_) => ProblemKind::Pending,
         };
@@ -167,6 +168,7 @@ impl Applier {
             return TIDY;
         }
 
+        // Until `grace_until`, the program may still be starting, so its failure says nothing about the version.
         let is_refusal = !matches!(failure, Failure::NotReady(_)) && now >= self.files.grace_until;
         let kind = if is_refusal { ProblemKind::Refused } else { ProblemKind::Pending };
         let setback = Setback { content, kind, reason: failure.to_string() };
@@ -184,6 +186,7 @@ impl Applier {
             wanted.refusals += 1;
             wanted.fetch.give_up();
         }
+        // The program had not accepted the replaced files either, so it may have been down all along.
         if !self.files.has_accepted_predecessor {
             self.retry_first_refusal(now);
         }

@@ -88,7 +88,8 @@ impl FolderLayout {
         fs::read_link(self.path.join(name)).is_ok_and(|target| target == Path::new(DATA).join(name))
     }
 
-    /// Whether `name` still needs its link. The program's own `__pycache__` stays, even if the version has one too.
+    /// Whether `name` still needs its link. Python creates `__pycache__` beside the sources that it loads. That folder
+    /// stays, even if the version has one too.
     fn lacks_link(&self, name: &Path) -> bool {
         let is_programs_cache = is_python_cache(name) && self.path.join(name).is_dir();
         !self.is_own_link(name) && !is_programs_cache
@@ -188,6 +189,7 @@ impl Layout for FolderLayout {
         let names = entry_names(&folder)?;
         self.require_free(&names)?;
         let inventory = Inventory::scan(&folder);
+        // Some programs ignore a file that is older than the last one they have read.
         for name in inventory.names() {
             disk::touch(&folder.join(name));
         }

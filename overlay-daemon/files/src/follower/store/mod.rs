@@ -5,6 +5,13 @@
 //! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. A layout may
 //! keep an old version in the view, by default only for a large folder.
 //!
+//! The fallback is normally an *archive* in the state folder, so that the old files can be deleted as the kubelet
+//! deletes them. Where an old version may stay, the fallback is *retained* instead: its files are kept, which saves the
+//! copy.
+//!
+//! The *check* is the user's `--check` command, such as `nginx -t`. It may refuse the staged version before the program
+//! sees it.
+//!
 //! | Modules | Purpose |
 //! | --- | --- |
 //! | `permissions`, `inventory` | describe the files of a version |
@@ -115,9 +122,12 @@ impl Store {
         };
         disk::create_folders(&view)?;
         disk::require_writable(&view)?;
+        // Other volumes may be mounted inside the view. The container runtime can't create their mount points, since
+        // the program's mount is read-only.
         for mount_point in options.own_volume.iter().flat_map(|volume| volume.mount_points()) {
             disk::create_folders(&view.join(mount_point))?;
         }
+        // Release 0.4 kept its state among the program's files. `recover` takes that state over.
         let old_state = OldState::open(&path, kind)?;
         let state = StateFolder::open(&path, &view, options.state_dir.as_deref())?;
         let layout: Box<dyn Layout> = match kind {
@@ -151,6 +161,7 @@ impl Store {
         let fallback = self.record.fallback.as_ref();
         let in_place = |content| InPlace {
             content,
+            // If the program is never asked, there is no acceptance to wait for.
             is_accepted: !self.listener.answers() || self.record.acceptance == Acceptance::Accepted,
             has_fallback: fallback.is_some_and(|fallback| fallback.content != content),
             is_fallback: fallback.is_some_and(|fallback| fallback.content == content),
@@ -177,7 +188,8 @@ impl Store {
     /// Returns an empty folder for the files of a value of this size.
     pub(crate) fn begin_staging(&mut self, size: u64) -> io::Result<PathBuf> {
         self.tidy();
-        // A check takes time and may refuse. So if the state folder is inside the view, try to stage in `$TMPDIR`.
+        // The state folder is inside the view if it can't be beside it, as when the view is a volume of its own. The
+        // program could then load staged files that the check is about to refuse, so try to stage in `$TMPDIR`.
         let would_be_seen = self.options.check.is_some() && self.state.path().starts_with(&self.view);
         let staging = if would_be_seen && let Ok(temporary) = StagingFolder::create_temporary(&self.options.path, size)
         {
@@ -192,11 +204,13 @@ impl Store {
     pub(crate) fn finish_staging(&mut self) -> io::Result<()> {
         let staging = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?;
         staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
+        // A single file may refer to files beside it, as `nginx.conf` includes `mime.types`. The check needs links to
+        // those beside the staged file.
         if self.kind == PathKind::File && self.options.check.is_some() {
             staging.link_neighbours(&self.view)?;
         }
-        // The state folder's ancestors protect the files as they protect the view. A folder in `$TMPDIR` lacks that
-        // protection, and stays private.
+        // The staging folder was private until the files had their permissions. Open it now if it is in the state
+        // folder, whose ancestors protect it as they protect the view. A folder in `$TMPDIR` stays private.
         if staging.root.starts_with(self.state.path()) {
             disk::set_mode(&staging.root, Mode::Executable.bits())?;
         }
@@ -223,12 +237,16 @@ impl Store {
     fn record_wanted(&mut self, wanted: Option<Revision>) -> io::Result<()> {
         let mut record = self.record.clone();
         if let Some(wanted) = wanted {
+            // After a restart, this keeps a lagging daemon's older write from undoing a change.
             record.newest = Some(wanted.key_version.to_string());
             // A canary's files are *on trial* until the rollout makes their version stable. That is recorded here.
             if self.present.content == Some(wanted.content) {
                 record.is_on_trial = wanted.is_on_trial;
             }
         }
+        // An earlier run, such as one with `--once`, may have installed the files without asking the program. If this
+        // follower asks, its notification follows an inspection, so `Asked` is recorded here. From then on, the files
+        // may have killed the program, and no longer count as a safe fallback.
         if record.acceptance == Acceptance::Unasked {
             record.acceptance = self.initial_acceptance();
         }
@@ -243,6 +261,7 @@ impl Store {
         }
         let has_edits = self.present.inventory.adopt_changes(&self.view, is_edit);
         if has_edits {
+            // The files no longer have their version's hash, and the next run must not take that for damage.
             self.present.inventory.is_edited = true;
             self.save_inventory();
         }
@@ -299,7 +318,8 @@ impl Store {
         }
     }
 
-    /// The layout's name for the fallback. None if there is no fallback, or it is an archive.
+    /// The name under which the layout keeps a retained fallback, which tidying must spare. None if there is no
+    /// fallback, or it is an archive.
     fn retained(&self) -> Option<&str> {
         self.record.fallback.as_ref()?.retained.as_deref()
     }

@@ -43,11 +43,13 @@ impl Store {
         // error with the next version.
         if self.state.write(&self.record).is_ok() {
             old_state.remove(&self.state);
+            // A crash within a folder's switch leaves new names without their links. Adding those saves a download.
             if self.present.content.is_none() && self.layout.mend() {
                 self.load_present(expected)?;
             }
         }
         self.tidy();
+        // The user may have changed `--mode` since the last run, and files that are in place are not installed again.
         self.update_modes(None);
         Ok(())
     }
@@ -72,6 +74,7 @@ impl Store {
 
         // The inventory is missing or does not fit, as after release 0.4, a crash or a copy. Examine the files.
         let Some(found) = self.layout.find()? else {
+            // There is no intact version. Keep the inventory, so that restored files get their permissions back.
             self.present.inventory = saved.map(|saved| saved.inventory).unwrap_or_default();
             return Ok(());
         };

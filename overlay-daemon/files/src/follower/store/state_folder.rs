@@ -92,6 +92,7 @@ fn default_locations(path: &Path, view: &Path) -> Vec<PathBuf> {
     let inside = view.join(hidden_name(path, view));
     // A single file in a top-level folder such as /etc keeps its state there. No program loads all of such a folder.
     let is_shared = |above: &Path| path != view && above.parent().is_none();
+    // If an earlier run has put its state inside the view, it stays there, or the record would be lost.
     match view.parent() {
         Some(above) if !inside.exists() && !is_shared(above) && disk::is_same_mount(above, view) => {
             vec![above.join(hidden_name(path, above)), inside]

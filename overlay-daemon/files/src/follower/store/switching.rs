@@ -42,6 +42,7 @@ impl Store {
         let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
         // A fallback that is in place is saved again, since a rollback consumes a retained file.
         let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
+        // A version on trial is not saved, or a later rollback could restore a version that the rollout has rejected.
         if is_fallback && let Some(acceptance) = fallback_acceptance {
             self.save_fallback(acceptance)?;
         } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback_acceptance, listener) {
@@ -78,6 +79,8 @@ impl Store {
             return Ok(());
         }
         let archived = Fallback { content, acceptance, retained: None };
+        // `confirm` may have archived this version already. That archive will do, unless the user has changed the
+        // files' permissions since: a rollback must not undo a `chmod`.
         let has_new_permissions = self.present.inventory.refresh_permissions(&self.view);
         if self.record.fallback.as_ref() == Some(&archived) && !has_new_permissions {
             return Ok(());

@@ -64,6 +64,7 @@ pub(super) struct HubState {
     /// The latest value that was sent on `heartbeat`.
     last_heartbeat: Heartbeat,
     /// Whether any input but a control frame, such as HELLO or a ping, has arrived since the last heartbeat.
+    /// Without activity, heartbeats are published less often.
     has_activity: bool,
     sessions: HashMap<SessionId, SessionHandle, RandomState>,
     /// The applications' totals at the last export. Only applications whose totals differ are exported again.
@@ -142,6 +143,7 @@ impl HubState {
                 self.node.handle_frame(id, frame, grant, arrival);
                 // The node has taken the frame, so its bytes no longer count as the readers' memory.
                 drop(memory);
+                // HELLO is a control frame, so other frames can skip this lookup.
                 if is_control_frame {
                     self.open_gate_after_hello(id);
                 }
@@ -191,8 +193,9 @@ impl HubState {
 
     /// Tells a session's reader if the node has just accepted the session's HELLO.
     ///
-    /// The reader must know before the answer is sent. [`Output::Established`] would be too late, because outputs are
-    /// applied after the batches have gone to the writers.
+    /// The reader decompresses payloads only in an established session, and the client may send a compressed frame as
+    /// soon as it has the answer. So the reader must know before the answer is sent. [`Output::Established`] would be
+    /// too late, because outputs are applied after the batches have gone to the writers.
     fn open_gate_after_hello(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.get(&id)
             && session.active.is_none()
@@ -222,6 +225,7 @@ impl HubState {
     fn send_batches(&mut self, now: Millis) {
         while let Some((id, batch)) = self.node.poll_transmit(now) {
             let Some(session) = self.sessions.get_mut(&id) else { continue };
+            // No batch is lost here: the node returns a session's next batch only after `handle_idle_writer`.
             if let Some(writer) = session.idle_writer.take() {
                 // If the writer is gone, `Input::Disconnected` follows.
                 let _disconnected = writer.send(batch);
@@ -251,6 +255,7 @@ impl HubState {
                     sender.send_replace(connected);
                 }
             }
+            // Objects use a second session with the peer, so that messages don't queue behind them.
             Output::DialTransfers(peer) => {
                 if let Some(dialer) = self.peers.wants_transfers.get(peer.0) {
                     dialer.notify_one();
@@ -357,6 +362,7 @@ impl HubState {
         }
         let values = self.node.value_stats();
         self.metrics.values.update(values);
+        // A rising count logs a warning that recent writes may be lost, and must be written again.
         self.outages.handle_value_losses(values.losses);
         self.metrics.saturation.set_memory(self.node.memory_used());
         self.metrics.saturation.set_limits(self.node.limits());

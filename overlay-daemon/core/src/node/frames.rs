@@ -70,6 +70,7 @@ impl Node {
             Event::Response(frame) => {
                 self.cx.sessions.count_useless(id, 1);
                 self.peering.streams.handle_gossip_response(&mut self.cx, &mut self.peering.health, id, &frame, time);
+                // A transfer session is requested only once the peer has accepted a gossip stream.
                 self.transfers.check_soon();
             }
         }
@@ -85,6 +86,7 @@ impl Node {
             Some(Event::Request(_)) => {
                 uploads::reject_upload(&mut self.cx, id, header.corr_id);
                 match self.cx.sessions.stream_kind_mut(id, header.corr_id) {
+                    // A publisher matches answers to messages by their order, so the rejection waits for its turn.
                     Some(StreamKind::Publish { .. }) => {
                         answers::reject_message(&mut self.cx, id, header.corr_id, rejection.clone())
                     }
@@ -109,6 +111,8 @@ impl Node {
         let was_handshake = state.protocol.state() == State::Handshake;
         match state.protocol.handle_frame(frame, time.now) {
             Ok(event) => {
+                // A ping that is due soon is sent now. On an idle session, this frame is the peer's own ping, so the
+                // pong and this ping share a packet.
                 if let Some(ping) = state.protocol.poll_early_ping(time.now) {
                     self.cx.sessions.push(id, ping);
                     self.cx.sessions.schedule(id);
@@ -233,6 +237,7 @@ impl Node {
             return self.cx.sessions.count_rejection(Reason::Auth);
         }
         flow_control::limit_gossip(&mut self.cx, id, Some(&record), time.now);
+        // The peer needs a second session for objects. This daemon dialed the first, so it must dial that one too.
         if record == Record::DialTransfers {
             return self.transfers.enable();
         }

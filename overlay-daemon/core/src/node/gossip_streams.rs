@@ -47,6 +47,7 @@ fn retry_delay_ms(rejection: &Frame) -> u64 {
 fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
     let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
     cx.gossip.handle_tenant_up(peer.link, tenant, time.now);
+    // Older peers exchange no values.
     if peer.records >= COUNTS_SINCE {
         cx.values.handle_stream_up(peer.link, tenant, time);
     }
@@ -123,6 +124,7 @@ impl GossipStreams {
             let payload = json(&Operation::Gossip {});
             match state.protocol.open_stream(AppProto::GOSSIP, tenant, token, payload, kind) {
                 Some(start) => cx.sessions.push(id, start),
+                // The session has used all its stream ids. Only a new session has fresh ones.
                 None => return cx.sessions.close_when_sent(id),
             }
         }
@@ -207,6 +209,7 @@ impl GossipStreams {
             if peer.streams.get(&tenant) == Some(&rejection.corr_id) {
                 peer.streams.remove(&tenant);
             }
+            // The peer does not carry this tenant, so the engine must not count on it to confirm the tenant's messages.
             if is_foreign_tenant(rejection) {
                 cx.gossip.handle_tenant_refused(peer.link, tenant, time.now);
             }
@@ -224,6 +227,7 @@ impl GossipStreams {
 
     /// Ends a backoff early and reopens the rejected streams. Call it when the peer is likely to accept them now.
     pub(super) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
+        // The backoff from `back_off_under_pressure` must last for as long as writes are shed.
         if cx.shedding.is_on() {
             return;
         }
@@ -262,6 +266,7 @@ impl GossipStreams {
             let payload = json(&Operation::Renew { stream: old });
             let kind = StreamKind::GossipOut { token_generation, renews: Some(old) };
             let start = state.protocol.open_stream(AppProto::GOSSIP, tenant, token.clone(), payload, kind);
+            // As in `open_gossip`, a session without stream ids must be replaced.
             let Some(start) = start else { return cx.sessions.close_when_sent(id) };
             if let Some(peer) = state.peer_mut() {
                 peer.streams.insert(tenant, start.corr_id);

@@ -209,6 +209,8 @@ impl Node {
 
     /// Sets the daemon's readiness, and whether it sheds writes.
     pub fn handle_readiness(&mut self, readiness: ReadinessReport, shedding: Shedding) {
+        // Readiness shows SIGTERM before the drain begins. Peers are told now, so that daemons that stop together don't
+        // hand their messages over to each other.
         if readiness.is_stopping() {
             self.cx.gossip.handle_leaving();
         }
@@ -293,6 +295,8 @@ impl Node {
     }
 
     /// Handles a writer that has sent its batch, and refills the session's outbox.
+    ///
+    /// Values, subscriptions, a pong, and the END of a draining subscription may all have waited for that capacity.
     pub fn handle_sent(&mut self, id: SessionId, now: Millis) {
         self.cx.sessions.handle_sent(id, now);
         self.cx.values.handle_sent();
@@ -309,6 +313,8 @@ impl Node {
         self.pass_on_large_values();
         self.cx.gossip.flush(&mut self.cx.sessions);
         if self.cx.is_draining && self.has_finished_work() {
+            // After this call the engine accepts and confirms nothing, so it comes last in the drain. It is repeated
+            // until the peers have all messages.
             self.cx.gossip.leave(now, &mut self.cx.sessions);
         }
         self.cx.sessions.poll_transmit(now)
@@ -420,6 +426,7 @@ impl Node {
         for event in self.cx.values.poll_object_events() {
             self.streams.objects.push(event);
         }
+        // Objects travel on separate sessions with the peers, which are opened only once objects are in use.
         if self.cx.values.names_objects() {
             self.transfers.enable();
         }

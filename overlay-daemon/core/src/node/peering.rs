@@ -121,6 +121,8 @@ impl Peering {
     /// Tells the gossip engine whether peers on this daemon's Kubernetes node may hold the second copy of a message.
     fn update_placement(&mut self, cx: &mut Context, now: Millis) {
         let node = self.excluded_node(cx);
+        // The two differ until every initial peer has named its node in HELLO. The engine applies the exclusion as soon
+        // as it may hold (`may_exclude`), but announces it to the mesh only when it is certain (`node`).
         let may_exclude = cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node));
         cx.gossip.handle_placement(may_exclude, node, now);
     }

@@ -273,6 +273,9 @@ impl SessionState {
     }
 
     /// Whether this is an established client that waits for nothing, and only keeps its session for later requests.
+    ///
+    /// The idle timeout of such a session does not count as a rejection. An open publish stream awaits nothing unless a
+    /// message is in flight.
     pub(super) fn is_unused_client(&self) -> bool {
         let is_established = self.protocol.state() == State::Active;
         let only_publishes =

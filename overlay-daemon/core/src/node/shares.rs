@@ -103,6 +103,7 @@ impl SharedQuota {
                 identity: entry.map(|application| application.identity.clone()),
                 bucket: old.map_or_else(|| TokenBucket::new(rps, rps, now), |old| old.bucket.resized(rps, rps, now)),
                 has_fixed_rate: fixed_rps(entry).is_some(),
+                // `assign` adds each session's requests again.
                 inflight: 0,
                 stats: ApplicationStats { name, rps, ..old.map(|old| old.stats.clone()).unwrap_or_default() },
             }
@@ -156,6 +157,7 @@ impl SharedQuota {
         now: Millis,
     ) -> Result<(), Rejection> {
         let is_divided = self.is_divided();
+        // The session of another daemon has no share.
         let Some(share) = index.0.and_then(|index| self.shares.get_mut(index)) else {
             return self.total.take_rate(now);
         };

@@ -46,6 +46,7 @@ impl Node {
             self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
             self.cx.sessions.reject(id, start, &rejection, true);
         }
+        // The value engine may have answered this START at once.
         self.carry_out_value_commands();
     }
 
@@ -79,6 +80,7 @@ impl Node {
         token: VerifiedToken,
     ) -> Result<(StartRequest, Grant), Rejection> {
         let grant = token.unwrap_or(Err(Rejection::new(Status::Unauthorized, "START has no capability token")))?;
+        // The trusted keys may have changed since the reader verified the token.
         self.streams.tokens.check_key(grant.expiry().signed_by)?;
 
         // If HELLO did not state the client's version, the first token decides.
@@ -107,6 +109,7 @@ impl Node {
             StartRequest::Objects(purpose) => {
                 return self.open_object_stream(id, start, purpose, grant, time).map(Started::Pending);
             }
+            // Unlike a client's stream of objects, a peer's stream awaits no result, so it is not pending.
             StartRequest::Transfer(daemon) => {
                 self.open_object_stream(id, start, self.cx.link_to(daemon), grant, time)?;
             }
@@ -158,6 +161,7 @@ impl Node {
         // The peer evidently lists this daemon now, so it should accept the streams that it rejected earlier.
         self.peering.streams.retry_gossip(&mut self.cx, id);
         self.peering.health.handle_gossip_accepted(&mut self.cx, id);
+        // This stream proves that the peer's token covers the tenant, so the tenant's objects may be exchanged too.
         self.transfers.check_soon();
         Ok(())
     }
@@ -200,10 +204,14 @@ impl Node {
                 self.streams.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
             }
             StreamKind::GossipIn => grant.permit(Action::Gossip, tenant)?,
+            // Streams of objects and values can't be renewed, and end with their token. Outbound gossip was filtered
+            // out above.
             StreamKind::Objects | StreamKind::Values { .. } | StreamKind::GossipOut { .. } => {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
             }
         }
+        // A client of version 1 expects the answers to all its messages before the renewal's answer. So its messages
+        // are accepted now, even if no peer has confirmed them.
         answers::answer_version1(&mut self.cx, id, old);
 
         // Move the stream's state and its queued frames to the new `corr_id`.

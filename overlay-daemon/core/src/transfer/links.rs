@@ -28,9 +28,11 @@ pub(super) struct Link {
     pub(super) tenant: TenantId,
     /// The peer's process. A restarted peer has another incarnation.
     pub(super) daemon: Incarnation,
-    /// Whether the peer runs on this daemon's Kubernetes node.
+    /// Whether the peer runs on this daemon's Kubernetes node. Two copies on one node are lost together, so other peers
+    /// are preferred for an object's second copy.
     pub(super) shares_node: bool,
-    /// Whether the peer has version 0.4 or later, and so understands the records of `leases` and `roll_call`.
+    /// Whether the peer has version 0.4 or later. That version added both roll calls (see `are_settled`) and *leases*,
+    /// the part of an object's lifetime that is only for a value that refers to the object.
     pub(super) knows_leases: bool,
     pub(super) drain: DrainReports,
 }
@@ -38,7 +40,8 @@ pub(super) struct Link {
 /// The reports about draining that have crossed a link, in both directions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DrainReports {
-    /// The peer accepts no new work, because it drains or has banned this daemon.
+    /// The peer accepts no new work, because it drains or has banned this daemon. A ban is announced like a drain, so
+    /// that the banned daemon stops relying on the peer's copies.
     is_leaving: bool,
     /// The number of only copies in the peer's last report. If the link closes, these objects may be lost.
     pub(super) peer_only_copies: u32,
@@ -94,6 +97,8 @@ impl Links {
     }
 
     /// Whether a tenant has at least as many staying links as there are configured peers.
+    ///
+    /// Only then can asking all daemons prove that an object does not exist: a missing peer might have it.
     pub(super) fn reaches_all_peers(&self, tenant: TenantId) -> bool {
         self.staying(tenant).len() >= self.configured.count
     }
@@ -105,6 +110,8 @@ impl Links {
     pub(super) fn are_settled(&self, tenant: TenantId) -> bool {
         let tenant_links = || self.by_stream.values().filter(|link| link.tenant == tenant);
         let daemons: BTreeSet<Incarnation> = tenant_links().map(|link| link.daemon).collect();
+        // With the peers A and B configured, links to A and to the former peer C have the right count too. Only the
+        // node knows that B has no session, and says so in `is_any_missing`.
         let matches_configuration = !self.configured.is_any_missing && daemons.len() == self.configured.count;
         matches_configuration && tenant_links().all(|link| link.knows_leases && !link.is_leaving())
     }
@@ -166,6 +173,7 @@ impl Links {
     }
 
     /// Sends a record to a peer or a client. Clients, and peers before version 0.4, get the encoding without a lease.
+    /// They see the lease as part of the object's ordinary lifetime.
     pub(super) fn send(&mut self, id: StreamId, record: &ObjectRecord) {
         let knows_leases = self.get(id).is_some_and(|link| link.knows_leases);
         let payload = if knows_leases { record.encode() } else { record.encode_without_lease() };

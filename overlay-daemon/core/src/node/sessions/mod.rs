@@ -55,6 +55,7 @@ enum Writer {
     Idle,
     Busy {
         /// Whether the batch contains events for a subscriber.
+        /// Such a client is not evicted as idle, even if its subscription has ended.
         delivering: bool,
     },
 }
@@ -104,6 +105,7 @@ pub(super) struct SessionTable {
     /// The requests that wait for an engine, by session and stream.
     pending: BTreeMap<(SessionId, u64), PendingRequest>,
     /// The total bytes of objects sent to peers, as of the last tick.
+    /// While it grows, writes of objects that wait for a peer's copy don't count as stalled.
     object_bytes_sent: u64,
     max_sessions: u32,
     memory: MemoryBudget,
@@ -140,10 +142,12 @@ impl SessionTable {
         self.max_sessions = overlay.max_sessions;
         for entry in self.entries.values_mut() {
             let state = &mut entry.state;
+            // The applications' shares of the quota were just rebuilt, with new indexes and no requests in flight.
             state.share = self.quota.assign(&state.principal, state.quota.inflight());
             state.quota.resize(Scope::session(overlay), overlay.per_peer_rps, overlay.per_peer_inflight, now);
             state.protocol.set_idle_timeout(config.idle_timeout_ms(state.transport));
             entry.outbox.resize(gossip.lane_depth_frames);
+            // Only sessions with peers have a rate limit: see `add_link`.
             if entry.outbox.has_rate_limit() {
                 entry.outbox.limit(gossip.burst_frames, now);
                 state.limits.limit_gossip(gossip.burst_frames, now);

@@ -120,6 +120,7 @@ impl SessionTable {
         let step = next(cursor, capacity);
         if let Step::Send(events) | Step::Overflow(events) = &step {
             for (attributes, payload) in events.frames() {
+                // The result is ignored, because `next` was told how many frames fit.
                 let _has_capacity = entry.outbox.push(EVENTS, event(*tenant, corr_id, attributes, payload));
             }
             entry.update_memory_usage(&mut self.memory);
@@ -163,6 +164,8 @@ impl SessionTable {
 
     /// Queues the START of a renewal ahead of other frames, and moves the queued frames of stream `from` to the new
     /// stream.
+    ///
+    /// A *renewal* continues a stream with a new token and `corr_id`. The peer must see its START before those frames.
     pub(in crate::node) fn push_renewal(&mut self, id: SessionId, from: u64, start: Frame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.outbox.move_stream(from, start.corr_id);
@@ -339,6 +342,7 @@ impl values::Outboxes for SessionTable {
         let Some(stream) = self.stream(SessionId(session), corr_id) else { return };
         let request = Frame::new(Flags::REQ, AppProto::VALUES, stream.tenant, corr_id, Bytes::new());
         self.push_last(SessionId(session), Frame::response(&request, PARTIAL, false, payload));
+        // An update is also the answer to the request that opened the stream, or that added keys to it.
         self.end_pending(SessionId(session), corr_id);
     }
 }

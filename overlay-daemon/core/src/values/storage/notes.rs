@@ -36,20 +36,31 @@ const PREFIX: u8 = 1;
 /// The content of a prefix note. Each field only grows, so merging two notes takes the maximum of each field.
 ///
 /// A replace has two steps: its client, the *source*, gets a clock, and later writes the data that it has read
-/// meanwhile. A purge of tombstones in between can forbid entries with so old a clock. The replace is then *lifted*:
-/// its entries are stored with a later clock. `writes::versioning` has the rules, which use the last three fields.
+/// meanwhile. In between, the daemons may *purge* tombstones. That raises the *fence*, the time up to which no write is
+/// accepted under any prefix. Suppose that a replace of `flags/*` has the clock 100, and the fence rises to 130:
+///
+/// - If a later tombstone under this prefix was purged, say that of `flags/a` from 120, the replace is *refused*. It
+///   could bring `flags/a` back.
+/// - Otherwise the replace is *lifted* over the fence. It still wins only over entries older than 100, but its own
+///   entries are stored with the clock 131.
+///
+/// Only one of two overlapping replaces may be lifted. A second replace with the clock 110 has newer data, but would
+/// take the entries at 131 for later writes, and keep them. `writes::versioning` applies these rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PrefixClocks {
     /// The clock of the last completed replace. Older entries under the prefix are deleted, whenever they arrive.
     pub(crate) cutoff: u64,
-    /// The latest clock that a source was given before it began to read its data.
+    /// The latest recorded clock that a source was given before it began to read its data. Later tombstones under the
+    /// prefix are kept from purges until the replace completes, for ten minutes at most.
     pub(crate) begun: u64,
-    /// A replace that began up to this time is refused, because a later tombstone under the prefix may have been
-    /// purged.
+    /// The time of the latest tombstone under the prefix that may have been purged: 120 in the example. A replace that
+    /// began up to this time is refused.
     pub(crate) outdated_ms: u64,
-    /// The clock of the last replace that has asked to be lifted. Of two overlapping replaces, only one may be lifted.
+    /// The highest clock of a replace that has asked to be lifted. A replace waits for the claims from all daemons
+    /// before it is lifted. So if 100 and 110 ask at the same time, 100 sees the higher claim and is refused.
     pub(crate) claimed: u64,
-    /// The time to which a replace was last lifted.
+    /// The time to which a replace was last lifted: 131 in the example. An overlapping replace that began up to this
+    /// time is refused, such as 110 if it comes after the lift of 100.
     pub(crate) lifted_ms: u64,
 }
 
@@ -238,12 +249,19 @@ impl Notes {
     }
 
     /// The notes on the prefixes whose replace affects `key`, the longest prefix first.
+    ///
+    /// One kind of key is *spared* although it begins with the prefix: the operator's keys under `.overlay/targets/`,
+    /// which decide which files pods get. The right to write `*` does not include them, so a replace of `*` must not
+    /// delete them. Only a prefix that itself begins with `.overlay/targets/` affects them.
     pub(crate) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
         let prefixes = prefixes_of_text(&self.prefix_positions, key).filter_map(|position| self.prefix_at(*position));
         prefixes.filter(move |(prefix, _)| !is_spared(key, prefix.as_str()))
     }
 
     /// The lowest position among the notes whose prefix `is_wanted` accepts.
+    ///
+    /// When a client adds keys to those that it follows, its sender goes back to this position, because it has skipped
+    /// the notes on these keys so far.
     pub(crate) fn first_prefix_position(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Option<u64> {
         let is_on_wanted_prefix =
             |position: &u64| self.prefix_at(*position).is_some_and(|(prefix, _)| is_wanted(prefix));

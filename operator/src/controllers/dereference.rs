@@ -99,6 +99,7 @@ impl ExistingSecrets {
     }
 
     /// The version of the token that daemons of version 0.1 present.
+    /// Until a daemon has answered, the stored tokens show which release an earlier operator has written them for.
     #[must_use]
     pub(crate) fn token_version(&self) -> Option<u16> {
         self.stored_token(build::PEER_TOKEN).map(trust::token_version)
@@ -140,6 +141,7 @@ impl Reader {
             self.cached_or_live(node, name, self.caches.stateful_set(namespace, name)),
             self.cached_or_live(node, &config_name, self.caches.config_map(namespace, &config_name)),
         )?;
+        // The pods of somebody else's StatefulSet must not be scaled or restarted. Applying reports the conflict.
         let stateful_set = stateful_set.filter(|set| belongs_to(node, set));
         let clients = clients.into_iter().flatten().collect();
         Ok(Existing { stateful_set, config_map, secrets: ExistingSecrets { tls, token, clients } })
@@ -163,6 +165,7 @@ impl Reader {
                 return Ok(false);
             }
         }
+        // A mesh that waits for its upgrade is left alone only if it is intact. Scaling by hand needs a repair too.
         let replicas = existing.stateful_set.as_ref().and_then(|set| set.spec.as_ref()?.replicas);
         Ok(existing.config_map.is_some() && replicas == Some(node.spec.replicas))
     }
@@ -178,6 +181,7 @@ impl Reader {
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
+        // Only a successful apply sets `status.tls`.
         let was_applied = node.status.as_ref().is_some_and(|status| status.tls.is_some());
         if cached.is_some() || !was_applied {
             return Ok(cached);
@@ -253,6 +257,7 @@ impl Reader {
         match api.patch(name, &PatchParams::default().dry_run(), &Patch::Merge(serde_json::json!({}))).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
             Err(kube::Error::Api(status)) if status.message.contains(NOT_OWNED) => {
+                // Without owner and labels, callers report a name conflict. With None, they would try to create it.
                 let metadata = ObjectMeta { name: Some(name.to_owned()), ..Default::default() };
                 Ok(Some(Secret { metadata, ..Default::default() }))
             }
@@ -342,6 +347,7 @@ fn trim_pod(mut pod: Pod) -> Pod {
     pod.spec = None;
     pod.metadata.managed_fields = None;
     if let Some(annotations) = &mut pod.metadata.annotations {
+        // The first shows whether the pod's volumes were refreshed, the second with which settings it started.
         annotations.retain(|key, _| key == labels::CONFIG_HASH || key == labels::RESTART_HASH);
     }
     pod

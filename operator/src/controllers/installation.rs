@@ -84,6 +84,7 @@ impl Installation {
             }
             let started = Instant::now();
             let Some(Advanced { state, rejection, is_hurried }) = self.advance().await? else { continue };
+            // Meshes replace the pods from before this time. An ordinary rotation lets the kubelets renew certificates.
             let renew_before = if is_hurried { state.renew_before(Timestamp::now()) } else { None };
             let keys = Arc::new(InstallationKeys { renew_before, ..self.signing_keys(&state, rejection)? });
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -101,6 +102,7 @@ impl Installation {
     /// # Errors
     /// They are missing or invalid, or a request fails.
     pub(crate) async fn keys_if_needed(&self) -> Result<Arc<InstallationKeys>, Problem> {
+        // With an empty cache, lost keys would look unused, and `keys` would create a new CA.
         if self.reader.caches.nodes.is_empty() {
             return Err(Problem { reason: Reason::Progressing, message: "no OverlayNode is known yet".to_owned() });
         }
@@ -158,6 +160,7 @@ impl Installation {
         // Check before reading: another reconciliation may create the keys and issue the
         // first certificate in between.
         let are_keys_in_use = self.reader.caches.any_has_certificate();
+        // Keys can be in use without the state: an operator of version 0.1 writes `status.tls`, but no `status.trust`.
         let has_trust = |node: &OverlayNode| node.status.as_ref().is_some_and(|status| status.trust.is_some());
         let is_state_in_use = self.reader.caches.nodes.find(has_trust).is_some();
 
@@ -181,6 +184,7 @@ impl Installation {
         let mut state = match (&stored, desired.as_slice()) {
             (Some(stored), _) => stored.clone(),
             (None, [ca, root]) => TrustState::new(ca, root),
+            // Not reached: a desired key is left out only if there is a stored state.
             (None, _) => return Ok(None),
         };
         state.expire(whole_seconds(Timestamp::now()).0);
@@ -232,10 +236,12 @@ impl Installation {
 
     /// Whether no daemon has to be replaced before `key` becomes the only trusted key of its kind.
     fn may_drop_old_keys(&self, key: &DesiredKey, state: &TrustState) -> bool {
+        // New tokens reach running pods through their Secrets. Only a pod's own certificate needs a new pod.
         if key.kind != KeyKind::Ca {
             return true;
         }
         let is_signing = state.status().ca.signing == key.public.id;
+        // Once the new CA has signed for long enough, the kubelets have renewed all certificates by themselves.
         let are_certificates_renewed = is_signing && state.renew_before(Timestamp::now()).is_none();
         are_certificates_renewed || self.reader.caches.nodes.find(|node| self.needs_old_ca(node, key)).is_none()
     }
@@ -245,6 +251,7 @@ impl Installation {
         let Some(status) = &node.status else { return false };
         let has_pod_certificates = status.tls.as_ref().is_some_and(|tls| tls.source == TlsSource::PodCertificate);
         let set = self.reader.caches.stateful_set(names::namespace(node), names::name(node));
+        // The mesh's restart sets this annotation when it has replaced the last pod of an old CA.
         let has_new_ca = set.is_some_and(|set| set.annotations().get(labels::CERTIFIED_BY) == Some(&new_ca.public.id));
         status.replicas > 0 && has_pod_certificates && !has_new_ca
     }

@@ -143,6 +143,7 @@ pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
         nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()))
     };
     let (nodes, cached_nodes) = reflect(client, scope, watch_nodes, reporter(Watch::OverlayNode), trim_node);
+    // `trim_node` keeps only an annotation that causes a warning. It can change without a new generation.
     let changes = predicates::generation.combine(predicates::annotations);
     let nodes = nodes.applied_objects().predicate_filter(changes, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));
@@ -180,6 +181,7 @@ fn trim_node(node: &mut OverlayNode) {
     let has_warning = !NullSwitch::last_applied(node).is_empty();
     node.annotations_mut().retain(|key, _| has_warning && key == LAST_APPLIED);
     node.metadata.managed_fields = None;
+    // The CRD gives a new OverlayNode a default status, which must not pass for that of a reconciliation.
     node.status.take_if(|status| status.is_placeholder());
 }
 
@@ -247,6 +249,7 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
     match event {
         Event::Apply(node) => valid(node).map(Event::Apply),
         Event::InitApply(node) => valid(node).map(Event::InitApply),
+        // The cache may hold an earlier, readable version. The metadata is enough to remove that.
         Event::Delete(DeserializeGuard(node)) => Some(Event::Delete(node.unwrap_or_else(|invalid| OverlayNode {
             metadata: invalid.metadata,
             spec: OverlayNodeSpec::default(),

@@ -80,6 +80,7 @@ impl Writer {
     /// # Errors
     /// The request fails.
     pub(crate) async fn replace_file(&self, config: &ConfigMap, file: &str, content: &[u8]) -> Result<(), kube::Error> {
+        // This updates the CA of a mesh whose spec is not applied, so the ConfigMap's other files must stay.
         if config.data.as_ref().and_then(|data| data.get(file)).is_none_or(|old| old.as_bytes() == content) {
             return Ok(());
         }
@@ -158,6 +159,7 @@ impl Writer {
     /// # Errors
     /// The request fails.
     pub(crate) async fn delete_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
+        // A conflict is about the UID: the pod has been replaced already.
         ignore_gone_or_changed(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
     }
 
@@ -223,6 +225,7 @@ fn apply_params() -> PatchParams {
     PatchParams::apply(labels::OPERATOR).force()
 }
 
+/// The API server parses an apply as YAML, so characters that only JSON allows have to be escaped.
 fn apply_patch(object: &Value) -> Result<Patch<Box<RawValue>>, kube::Error> {
     apply_body(object).map(Patch::Apply).map_err(kube::Error::SerdeError)
 }

@@ -92,6 +92,7 @@ impl<'a> ConfigMapVolume<'a> {
             [] => vec![self.default_mode],
             items => items.iter().map(|item| self.mode_of(item)).collect(),
         };
+        // Kubernetes gives `fsGroup` to the pod's volumes and to all its containers, so the owner doesn't matter.
         let has_shared_group = !pod["spec"]["securityContext"]["fsGroup"].is_null();
         has_shared_group || modes.into_iter().all(is_open_to_others)
     }

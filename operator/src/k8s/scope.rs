@@ -181,6 +181,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
     fn take_joined_list(&mut self) -> Vec<Event<K>> {
         let lists = std::mem::take(&mut self.complete);
         let mut kept = self.store.state();
+        // A relisted namespace keeps none of its cached objects: what its new list lacks was deleted.
         kept.retain(|object| object.namespace().is_some_and(|namespace| !lists.contains_key(&namespace)));
         let mut events = vec![Event::Init];
         events.extend(kept.into_iter().map(Arc::unwrap_or_clone).map(Event::InitApply));

@@ -33,6 +33,7 @@ where
         let response = self.0.call(request);
         let whole = async move {
             let (head, mut body) = response.await?.into_parts();
+            // The body is read here, so that the limit also covers a connection that breaks after the headers.
             if !is_watch {
                 body = Box::new(body.collect().await?.map_err(BoxError::from));
             }

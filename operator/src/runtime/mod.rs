@@ -99,6 +99,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
         lease: args.lease_name.clone(),
         is_cluster_wide: args.watch_namespaces.is_empty(),
     };
+    // An installation in another namespace has its own Lease and CA, and the two would overwrite each other's objects.
     if let Some(namespace) = installations.older().await {
         return Err(RunError::SecondInstallation(namespace));
     }
@@ -236,8 +237,10 @@ async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Clients)
     let mut config = args.cluster.config().await?;
     // Callers retry with delays of their own.
     config.default_retry = false;
+    // `contents` carries users' ConfigMaps, up to 1 MiB each, on its own connections so that they delay nothing else.
     let general = gated_client(config.clone(), gate)?;
     let contents = gated_client(config.clone(), gate)?;
+    // The lease's client bypasses the gate, which opens only after the Lease is written.
     Ok((Client::try_from(config)?, Clients { general, contents }))
 }
 

@@ -129,6 +129,7 @@ pub(crate) struct Change<'a> {
     /// The object.
     pub object: &'a DesiredObject,
     /// The path of a field that somebody else has changed since the operator applied the same manifest.
+    /// Applying undoes that edit, and an event tells the user so.
     pub reverted_field: Option<String>,
     /// The existing object, if it has [fields of others](foreign_fields) to remove.
     pub with_foreign_fields: Option<&'a Value>,
@@ -226,6 +227,7 @@ fn creator(kind: ObjectKind, name: &str, existing: &Value) -> Option<String> {
         return Some("Kubernetes".to_owned());
     }
     let program = existing["metadata"]["labels"][labels::MANAGED_BY].as_str();
+    // The operator's own label names no other owner: the object has no controller, and may be left over.
     program.filter(|program| *program != labels::OPERATOR).map(str::to_owned)
 }
 

@@ -55,6 +55,7 @@ pub(super) async fn apply_objects(
         let kind = ObjectKind::PodDisruptionBudget;
         let name = names::name(node);
         desired.retain(|object| object.kind != kind);
+        // A budget that the operator created before the user's is not deleted, so the user has to choose.
         let has_own_budget = reader.caches.object(kind, names::namespace(node), name).is_some();
         if has_own_budget {
             report.warnings.push(format!(

@@ -103,6 +103,7 @@ fn ready(facts: &Facts<'_>) -> Assessment {
     } else if let Some(held) = facts.spec.paused() {
         let message = format!("{}; no change is applied until you remove spec.paused", ready_count(facts));
         let (reason, message) = with_cause(facts, Reason::Paused, message);
+        // A mesh that was created with `spec.paused` has no StatefulSet, and is not ready even with 0 replicas.
         let has_stateful_set = held.replicas.is_some();
         Assessment { is_true: has_stateful_set && facts.daemons.pods.ready >= facts.daemons.replicas, reason, message }
     } else if are_all_pods_ready_and_updated(facts) {
@@ -134,6 +135,7 @@ fn reconciling(facts: &Facts<'_>) -> Assessment {
             Some((reason, message)) => Assessment::yes(reason, message),
             None => Assessment::no(Reason::UpToDate, ""),
         },
+        // The spec was reached before, so the operator has nothing left to apply. `Degraded` reports the loss.
         None if has_lost_daemons(facts) => Assessment::no(Reason::UpToDate, ""),
         None => {
             let (reason, message) = with_cause(facts, Reason::Progressing, progress_message(facts));
@@ -196,6 +198,7 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
 
 /// Values don't affect `Ready`: the program that writes them may wait for `Ready` first.
 fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
+    // While no daemon can tell, as when all are loading, the condition stays as it was.
     let Some(ValueState { troubles, .. }) = &facts.values else {
         return find(facts.previous, values::CONDITION).cloned();
     };
@@ -211,6 +214,7 @@ pub(super) fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) 
     if facts.files.status == FilesStatus::default() && facts.warnings.invalid_files.is_empty() {
         return None;
     }
+    // A paused mesh goes on with the files of its last applied spec, so a later edit is neither invalid nor pending.
     let is_paused = facts.spec.paused().is_some();
     let problem = match facts.warnings.invalid_files.first() {
         Some(warning) if !is_paused => Some(Problem::invalid_spec(warning)),
@@ -249,6 +253,7 @@ fn files_note(facts: &Facts<'_>) -> String {
 fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;
+    // The gate may hold a restart that the counts don't show, such as that for a new CA, which keeps the template.
     let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
     are_updated && pods.ready == replicas && pods.existing == replicas
 }
@@ -256,6 +261,7 @@ fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
 /// Whether daemons are missing that were ready before, with the same spec and without a rolling
 /// update.
 fn has_lost_daemons(facts: &Facts<'_>) -> bool {
+    // `Ready` turns false in the first reconciliation after a loss. From then on, `Degraded` remembers it.
     let was_true = |kind| {
         find(facts.previous, kind).is_some_and(|c| c.status == "True" && c.observed_generation == facts.generation)
     };
@@ -267,6 +273,7 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
 /// Reason and message while some daemons do not run the configuration that was written for them.
 fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
     let rollout = facts.daemons.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
+    // Files and tokens depend on the oldest release that runs, and the daemons have just reported another one.
     if rollout.is_for_other_release {
         return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
     }

@@ -52,6 +52,7 @@ pub(crate) struct Triggers {
 pub(crate) async fn run(context: Context, triggers: Triggers, stop: CancellationToken) {
     let Triggers { watches, key_changes, file_changes } = triggers;
     let nodes = context.reader.caches.nodes.clone();
+    // If it is stopped before its first list, kube's controller would wait for that list for ever.
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     // No event reports an object that was deleted while a watch was broken. So each new list triggers all meshes.
@@ -111,6 +112,7 @@ struct Reconciler {
 async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Result<Action, kube::Error> {
     let Reconciler { context, retries } = &*reconciler;
     let nodes = &context.reader.caches.nodes;
+    // Kubernetes deletes the owned objects, and a reconciliation would create them again.
     if node.is_being_deleted() {
         return Ok(Action::await_change());
     }

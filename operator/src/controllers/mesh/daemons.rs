@@ -57,6 +57,7 @@ impl Report {
     /// The report of a daemon of `node`. What the operator would write again from ConfigMaps is not at risk.
     fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
         let mut report = Self::parse(metrics);
+        // Daemons know only the sources of prefixes, and count a single key from a ConfigMap as having none.
         report.values = report.values.map(|values| values.with_restored_keys(restored_keys(node)));
 
         // A single daemon has the only copy of its objects, but the operator can restore those that hold ConfigMaps.

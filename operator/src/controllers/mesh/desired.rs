@@ -102,6 +102,7 @@ impl<'a> DesiredMesh<'a> {
     /// The configuration is too large or cannot be written as TOML, or the overrides of the pod are invalid.
     pub(super) fn objects(&self) -> Result<Objects, Problem> {
         let mut objects = build::objects(&self.inputs()).map_err(|error| build_problem(&error))?;
+        // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
         Ok(objects)
     }

@@ -99,6 +99,7 @@ pub(super) async fn update_files_and_sidecar(
     daemons: PodCounts,
 ) -> FileFacts {
     let lease = context.lease.clone();
+    // A *link* is the files controller's task for one mesh. A mesh without ConfigMaps and files needs none.
     let Some(plan) = files_plan(node, spec) else {
         context.links.remove(node);
         return FileFacts { status: FilesStatus::default(), lease };

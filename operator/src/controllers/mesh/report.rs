@@ -47,7 +47,9 @@ pub(super) async fn write_status(
         return Ok(());
     }
     let facts = Facts {
+        // The placeholder is the CRD's default, and stands for no status.
         previous: live.status.as_ref().filter(|status| !status.is_placeholder()),
+        // A loss of values is found by comparison with the previous status, so this is derived again too.
         values: values::state(node, stored_values(&live), &answers.reports, cached.now),
         ..cached
     };

@@ -30,6 +30,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     set_trust(&mut status, &facts.trust);
     set_spec(&mut status, facts);
     set_files(&mut status, facts);
+    // Messages quote pods and specs, whose text may have characters that YAML forbids or a terminal obeys.
     clean_messages(&mut status);
     status
 }
@@ -86,6 +87,7 @@ fn set_files(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
     match conditions::files_applied(facts, status.applied_generation) {
         Some(condition) => {
             status.conditions.push(condition);
+            // `overlay-operator wait` reads this Lease to see whether an operator keeps the state of files up to date.
             status.operator_lease.clone_from(&facts.files.lease);
         }
         None => status.operator_lease = None,

@@ -62,6 +62,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     // Follow up: look after the daemons that run, whatever has become of the spec.
     let daemons = follow_up::check_daemons(context, node, &spec, &partial.pods).await;
     let trust = follow_up::keep_credentials_valid(context, node, &spec, partial.distributed).await;
+    // This may change the sidecar in `spec`, so that new pods don't mount a copy of a ConfigMap that is missing.
     let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
 
     // Report.
@@ -186,6 +187,7 @@ fn earliest(delays: impl IntoIterator<Item = Option<Duration>>) -> Option<Durati
 }
 
 fn log_problem(node: &OverlayNode, Problem { reason, message }: &Problem) {
+    // The other problems pass by themselves, as when a newer spec has overtaken this reconciliation.
     if reason.is_warning() {
         let namespace = names::namespace(node);
         let name = names::name(node);

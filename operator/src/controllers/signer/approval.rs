@@ -177,6 +177,8 @@ pub(super) fn verify_overlay_node(
     if node.namespace() != request.namespace() {
         return pending(format!("{KIND} {} is not in the request's namespace", owner.name));
     }
+    // The spec of a paused mesh is not applied. Its StatefulSet still asks for a certificate for each pod, as was
+    // checked before, and a replaced pod could not start without one.
     if node.spec.tls.source == CertificateSource::SelfManaged && !node.spec.paused {
         return pending(format!("{KIND} {} has spec.tls.source SelfManaged", owner.name));
     }

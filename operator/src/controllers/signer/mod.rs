@@ -97,6 +97,7 @@ impl Signer {
             .reflect(writer)
             .touched_objects();
         let metrics = self.metrics.clone();
+        // If it is stopped before its first list, kube's controller would wait for that list for ever.
         let stopped_early = stopped_before_sync(store.clone(), stop.clone());
         let controller = Controller::for_stream(requests, store)
             .with_config(controller::Config::default().concurrency(CONCURRENCY))
@@ -167,6 +168,7 @@ impl Signer {
 
     /// Signs the certificate, and writes it to the request.
     async fn issue(&self, request: &PodCertificateRequest, approved: &Approved) -> Result<(), String> {
+        // A request may arrive before the cache of OverlayNodes is filled. It then fails here, and is retried.
         let keys = self.installation.keys_if_needed().await.map_err(|problem| problem.message)?;
         let Approved { key, id, lifetime } = approved;
         let leaf = keys.ca.issue_for_key(key, id, SystemTime::now(), *lifetime).map_err(|error| error.to_string())?;

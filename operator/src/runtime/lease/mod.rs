@@ -100,6 +100,7 @@ impl Candidate {
             match self.attempt().await {
                 Ok(Attempt::Holding) => return,
                 Ok(Attempt::Contended) => {
+                    // For the readiness of a standby, it counts that it can read the Lease, whoever holds it.
                     health.handle_lease(true);
                     last_error = None;
                 }
@@ -128,6 +129,8 @@ impl Candidate {
             match timeout_at(trusted_until, self.attempt()).await {
                 Ok(Ok(Attempt::Holding)) => continue,
                 Ok(Ok(Attempt::Contended)) => {
+                    // A conflict alone is no loss: somebody may only have edited the Lease, say its labels. The next
+                    // attempt then reads it again.
                     if let Some(holder) = self.other_holder().await {
                         self.gate.close();
                         return LeaseLost::Taken(holder);

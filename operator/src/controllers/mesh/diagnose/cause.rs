@@ -116,11 +116,13 @@ impl<'a> Observed<'a> {
     fn crash(&self) -> Option<Problem> {
         self.pod_problem(Reason::CrashLooping, |pod| {
             let backing_off = waiting_because(pod, |reason| reason == "CrashLoopBackOff").map(|(status, ..)| status);
+            // Between two backoffs the container runs or has just ended. The cause must not come and go with that.
             let crashed = || statuses(pod).find(|status| self.has_crashed(status));
             let status = backing_off.or_else(crashed)?;
             let Some(ended) = ended(status) else {
                 return Some(format!("container {} keeps crashing", status.name));
             };
+            // "Error" adds nothing to the exit code, unlike "OOMKilled".
             let reason = ended.reason.as_deref().filter(|reason| !reason.is_empty() && *reason != "Error");
             let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
             let output = ended.message.as_deref().map(str::trim).filter(|output| !output.is_empty());
@@ -187,6 +189,7 @@ impl<'a> Observed<'a> {
     fn failed_preparation(&self) -> Option<Problem> {
         let reported = |(event_reason, reason)| {
             self.pod_problem(reason, |pod| {
+                // If a container has run, volumes and sandbox were set up, and such an event is out of date.
                 let has_run = statuses(pod).any(|status| started(status).is_some() || ended(status).is_some());
                 if has_run || self.is_starting(pod) {
                     return None;

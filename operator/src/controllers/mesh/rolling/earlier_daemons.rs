@@ -83,6 +83,8 @@ pub(crate) fn token_version(release: Release) -> Option<u16> {
 /// every client if the file has none.
 #[must_use]
 pub(crate) fn config(node: &OverlayNode, existing: &Existing, config: &DaemonConfig) -> DaemonConfig {
+    // Version 0.1 knows a subset of the settings of 0.2. So `for_version_0_2` first removes what came after 0.2, the
+    // values. The other three fields remove what 0.2 knows and 0.1 doesn't.
     let mut config =
         DaemonConfig { applications: Vec::new(), cache: Default::default(), storage: None, ..config.for_version_0_2() };
     let omits_clients = match oldest(node, existing) {

@@ -42,6 +42,7 @@ pub(super) struct Gate<'a> {
 impl<'a> Gate<'a> {
     pub(super) fn new(members: &'a [Member], fanout: u32, first_newcomer: Option<u32>) -> Self {
         let size = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        // While a mesh grows, its daemons keep their earlier peers until those from `first_newcomer` on have joined.
         Self { members, topology: topology::plan_with_newcomers(size, fanout, first_newcomer) }
     }
 
@@ -83,6 +84,7 @@ impl<'a> Gate<'a> {
     fn check_remaining_daemon(&self, ordinal: usize, stopping: &Range<usize>, static_peers: usize) -> Option<Wait> {
         let member = self.members.get(ordinal)?;
         let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
+        // Daemons of version 0.1 don't report sessions. Waiting for that would block their upgrade for ever.
         let sessions = report.sessions?;
         let expects_session = |peer: &usize| !stopping.contains(peer) || self.has_all_sessions(*peer, static_peers);
         let peers = static_peers + self.live_peers(ordinal).filter(expects_session).count();

@@ -54,6 +54,8 @@ pub(crate) async fn first_newcomer(
     let target = names::replicas(node);
     let annotated = stored_first_newcomer(set);
     let is_growing = annotated.is_some() || current < target;
+    // Newcomers take room: their names in the peers files, and up to twice the peers for a daemon. A mesh that is too
+    // large for that grows without naming them.
     if !is_growing || !has_room_for_newcomers(node) {
         return Ok(None);
     }

@@ -69,6 +69,7 @@ pub(crate) async fn record(writer: &Writer, metrics: &Metrics, node: &OverlayNod
 /// Records what may be lost because all daemons are about to be stopped at once. If the pods cannot be listed, nothing is
 /// recorded, so that the caller can go on.
 pub(crate) async fn record_all(reader: &Reader, writer: &Writer, metrics: &Metrics, node: &OverlayNode) {
+    // With a minimum of 0 replicas, the survey ends at the highest pod that exists, whatever the spec says.
     let members = survey::members(reader, node, 0).await;
     let members = members.unwrap_or_default();
     let settings = ValueSettings::of(node);

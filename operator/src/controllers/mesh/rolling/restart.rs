@@ -118,12 +118,14 @@ struct Plan {
 
 impl Pacer<'_> {
     async fn plan(&self, cached: Option<&StatefulSet>) -> Result<Plan, Problem> {
+        // Only a survey of the daemons can show that evictions are safe again, so a plan without one keeps the block.
         let idle = Plan { blocks_evictions: self.blocked_evictions, ..Plan::default() };
         if !cached.is_some_and(|set| self.needs_attention(set)) {
             return Ok(idle);
         }
         let Some(set) = stateful_set::get_live(self.reader, self.node).await? else { return Ok(idle) };
 
+        // Pods that this reconciliation adds or removes need no restart.
         let replicas = stateful_set::replicas(&set).min(self.desired_replicas);
         let notes = Notes { next: Some(POLL_INTERVAL), ..Notes::default() };
         let polling = Plan { step: Step { delete: Vec::new(), notes }, ..idle };
@@ -189,6 +191,7 @@ impl Pacer<'_> {
         let is_redundant = self.desired_replicas > 1 && PodCounts::of(set).ready > 1;
         let reports = &self.values.reports;
         let are_all_complete = reports.iter().all(|report| report.is_complete());
+        // A replacement starts with the limits of the current spec, which may be too low for the existing values.
         let do_all_fit = reports.iter().all(|report| self.value_settings.check_room(report).is_none());
         let is_safe = is_redundant && are_all_complete && do_all_fit;
         !is_safe
@@ -207,9 +210,11 @@ impl Pacer<'_> {
     fn write_stateful_set(&self, plan: &Plan, set: &mut StatefulSet) {
         let annotations = set.annotations_mut();
         annotations.insert(TEMPLATE_DIGEST.to_owned(), self.template_digest.clone());
+        // Partition 0 is the sign of a foreign restart. The annotation remembers it while the partition is raised.
         if plan.is_foreign {
             annotations.insert(FOREIGN_RESTART.to_owned(), "true".to_owned());
         }
+        // The rotation of the CA waits for this annotation on each affected mesh before it drops the old CA early.
         if let Some(renewal) = self.renewal
             && plan.is_complete
         {
@@ -246,6 +251,7 @@ fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
     let delete = deletable.filter_map(|ordinal| restart.members.get(*ordinal)?.pod.clone()).collect();
 
     let mut notes = next.notes;
+    // A single daemon may accept an object at any time, and no Kubernetes event says that it now needs protection.
     let keeps_polling = !next.is_done || next.blocks_evictions || is_single_daemon(set);
     if keeps_polling && notes.next.is_none() {
         notes.next = Some(POLL_INTERVAL);

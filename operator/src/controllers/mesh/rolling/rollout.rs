@@ -140,6 +140,7 @@ impl TargetConfig {
         let hash: &str = &running.config;
         match &running.version {
             Some(_) if hash == self.config => Some(Release::Later),
+            // Version 0.2 doesn't know the settings for values, so its hash lacks them. `Later` is anything after 0.1.
             Some(version) if version.starts_with("0.2.") && hash == self.earlier.version_0_2 => Some(Release::Later),
             None if hash == self.earlier.first_release => Some(Release::First),
             None if hash == self.earlier.second_release => Some(Release::Second),
@@ -201,6 +202,7 @@ impl RolloutChecks {
             self.backoff.reset(node);
             return None;
         }
+        // A new spec starts a new rollout, which must not inherit the long delays of the previous one.
         if !node.is_spec_observed() {
             self.backoff.reset(node);
         }

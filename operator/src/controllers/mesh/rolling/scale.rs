@@ -40,6 +40,7 @@ pub(crate) async fn step(
         return Ok((None, Notes::default()));
     }
 
+    // The cache may not show the previous step yet.
     let live = stateful_set::get_live(reader, node).await?;
     let current = live.as_ref().map_or(0, stateful_set::replicas).max(target);
     let members = survey::members(reader, node, current).await?;
@@ -86,6 +87,7 @@ impl ScaleDown<'_> {
         }
         let size = self.next_size();
         let stopping = size..self.current;
+        // If none of the stopping daemons is alive, the gate has nothing to protect.
         let Some(highest_alive) = self.mesh().iter().skip(size).rfind(|member| member.is_alive()) else {
             return self.shrink_to(size);
         };

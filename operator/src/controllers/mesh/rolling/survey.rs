@@ -57,6 +57,7 @@ pub(super) struct Member {
 impl Member {
     fn new(name: String, pod: Option<Pod>, report: Option<Report>, now: Timestamp) -> Self {
         let is_recent = |time: Timestamp| now.duration_since(time) < TRANSITION_TIMEOUT;
+        // A missing or terminating pod counts as starting, because Kubernetes waits for its replacement.
         let without_pod = Self { name, is_starting: true, report, ..Self::default() };
         let Some(pod) = pod else { return without_pod };
         if let Some(deadline) = &pod.metadata.deletion_timestamp {

@@ -75,6 +75,7 @@ pub(crate) fn decide(
 ) -> Decision {
     let new_image = build::image(node, default_image);
     let Some(set) = set else { return Decision::without_queueing(node, new_image) };
+    // The image is applied already. A mesh keeps its turn until all pods are ready, so a bad image halts the queue.
     if stateful_set::image(set) == Some(new_image.as_str()) {
         if is_rolled_out(node, set) {
             return Decision::without_turn(new_image);
@@ -97,6 +98,7 @@ pub(crate) fn decide(
     let is_ahead = |other: &OverlayNode| is_queued(other, default_image) && queue_rank(other) < queue_rank(node);
     let queued_ahead = others.iter().filter(|other| is_ahead(other)).count();
     let batches_ahead = u32::try_from((turns_taken + queued_ahead) / limit.max(1)).unwrap_or(u32::MAX);
+    // `is_queued` is false for a mesh whose claim has just failed in step 2, so that mesh withdraws to `Waiting`.
     let claims_turn = batches_ahead == 0 && is_queued(node, default_image);
     let phase = if claims_turn { UpgradePhase::Rolling } else { UpgradePhase::Waiting };
     Decision {
@@ -141,6 +143,7 @@ fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
 /// A mesh needs none if its own spec has changed the image, or if none of its daemons was ready when the default changed.
 fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a str> {
     let status = node.status.as_ref()?;
+    // The user has just chosen a tag or digest. That applies at once, even if the mesh is in the queue.
     if is_pinned(node) && !node.is_spec_applied() {
         return None;
     }
@@ -148,6 +151,8 @@ fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a st
     if old_image == new_image {
         return None;
     }
+    // A mesh that has joined stays in the queue, even if it is edited or goes down later. Before that, an unobserved
+    // spec means that the user's edit may be what changed the image.
     let has_joined_queue = upgrade_status(node).is_some_and(|upgrade| upgrade.image == new_image);
     let joins_queue = node.is_spec_observed() && status.ready_replicas > 0;
     (has_joined_queue || joins_queue).then_some(old_image)

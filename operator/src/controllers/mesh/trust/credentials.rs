@@ -153,8 +153,11 @@ fn reusable_tokens(
     }
     let peer = text(secret, build::PEER_TOKEN)?;
     let local = text(secret, build::LOCAL_TOKEN)?;
+    // The Secret has the peer token in both versions, and a daemon presents the one that its peer reads. `peer` repeats
+    // one of them, for daemons of version 0.1.
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, profile.id, profile.tenants)?;
+    // Version 0.1 rejects permissions for objects and values, so tokens change when such daemons come or go.
     let has_same_permissions = pair.allows_objects_and_values == profile.allows_objects_and_values();
     let is_reusable = now < pair.renew_at && pair.peer() == peer && has_same_permissions;
     is_reusable.then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })

@@ -162,6 +162,7 @@ async fn check(reader: &Reader, user: SidecarUser<'_>) -> Result<Checked, Export
     }
 
     // The Secret needs an owner, so that Kubernetes deletes it with the application.
+    // Only a listed application can be in another namespace, so `application` is always set here.
     let Some(application) = user.application else { return Ok(Checked::Skip(SecretState::Absent)) };
     match reader.get::<ServiceAccount>(namespace, &application.service_account).await? {
         Some(owner) => Ok(Checked::Write { existing: existing.map(Box::new), owner: Box::new(owner) }),
@@ -187,6 +188,7 @@ fn build_secret(
     let namespace = user.namespace();
     let mut secret = build::client_secret(user.node, &valid.credentials, keys.ca_bundle.as_bytes());
     secret.metadata.namespace = Some(namespace.to_owned());
+    // The mesh cannot own this Secret, so `is_exported_by` recognises it by this label.
     secret.metadata.labels = Some(labels::labels(&names::reference(user.node, namespace)));
     secret.metadata.owner_references = Some(owner.owner_ref(&()).into_iter().collect());
     DesiredObject::new(ObjectKind::Secret, &secret).map_err(ExportError::Manifest)

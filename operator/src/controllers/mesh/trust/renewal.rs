@@ -83,6 +83,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
     let accepted: Vec<SpiffeId> = existing.stored_setting("clients").unwrap_or_default();
+    // A client that the daemons accept gets its Secret back, even if somebody has deleted it.
     clients.retain(|client| secrets.clients.contains_key(&client.secret) || accepted.contains(&client.client.id));
     let mut renewable = Vec::new();
     for client in clients {
@@ -103,6 +104,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
             problems.push(problem);
         }
     }
+    // The ConfigMap may have the trusted CAs too, and must follow a rotation.
     if let Some(config) = existing.config_map.as_deref().filter(|config| is_controlled_by(*config, node)) {
         let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
         if let Err(error) = replaced {

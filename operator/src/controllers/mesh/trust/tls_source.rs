@@ -108,6 +108,7 @@ pub(crate) fn uses_pod_identities(
     // only a pod's identity contains "/pod/".
     let files = config.iter().flat_map(|config| config.data.iter().flatten());
     let used_before = files.into_iter().any(|(file, text)| file.starts_with("peers-") && text.contains("/pod/"));
+    // A new mesh has no pod with the shared identity to wait for.
     existing.is_none() || used_before || complete
 }
 

@@ -29,6 +29,7 @@ const MAX_ASKED: usize = 32;
 pub(crate) struct Answers {
     pub reports: Vec<ValueReport>,
     /// A daemon has started, and does not answer.
+    /// It may have values, so the disruption budget then protects unready pods too.
     pub has_silent_daemon: bool,
     /// The delay before the next poll. None if no daemon has started.
     pub next: Option<Duration>,
@@ -49,6 +50,7 @@ struct MeshState {
     are_all_ready: bool,
     is_none_ready: bool,
     /// The number of keys that the operator would write again after a loss.
+    /// The stored reports don't count these keys as at risk, so they are outdated when the number changes.
     restored_keys: u64,
 }
 

@@ -36,9 +36,11 @@ pub(super) struct Restart<'a> {
     pub has_storage: bool,
     pub fanout: u32,
     /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
+    /// The gate needs it to know which sessions to expect.
     pub first_newcomer: Option<u32>,
     pub value_settings: &'a ValueSettings,
     /// The value of `spec.stopRegardless`.
+    /// With it, the user accepts a loss of data so that a blocked restart goes on.
     pub stop_regardless: bool,
 }
 
@@ -124,6 +126,7 @@ impl Restart<'_> {
     fn replace(&self, pods: &[Outdated<'_>], notes: Notes, risks: &EvictionRisks) -> NextStep {
         let lowest = pods.first().map_or(0, |pod| pod.ordinal);
         let is_foreign = self.is_foreign_restart();
+        // A pod comes back with the new template only if the partition is at most its ordinal.
         let partition = if !is_foreign {
             self.partition.min(lowest)
         } else if risks.values.is_some() {
@@ -139,6 +142,8 @@ impl Restart<'_> {
     /// The step that keeps `next` running, because of `wait`.
     fn hold(&self, next: Outdated<'_>, wait: &Wait, risks: &EvictionRisks) -> NextStep {
         let is_foreign = self.is_foreign_restart();
+        // A foreign restart keeps partition 0 where that is safe, because `kubectl rollout status` reports success as
+        // soon as an update reaches the partition.
         let is_left_to_kubernetes = is_foreign && self.is_readiness_enough(next, risks);
         let partition = if is_left_to_kubernetes { 0 } else { self.partition_protecting(next.ordinal + 1) };
 
@@ -217,6 +222,7 @@ impl Restart<'_> {
             return other.is_running || other.will_settle();
         }
         if self.stop_regardless {
+            // Pods are still replaced one at a time, but a pod that is stuck or stays unready no longer blocks.
             return other.will_settle();
         }
         if other.is_in_transition() {
@@ -225,6 +231,7 @@ impl Restart<'_> {
         let is_updated = self.updated.get(ordinal) == Some(&true);
         // If both daemons run and neither is ready, the updated one may be waiting for `next` to be replaced.
         let may_depend_on_next = other.is_running && !next.member.is_ready;
+        // An updated pod that stays unready halts the restart, so that a broken template doesn't reach all pods.
         is_updated && !other.is_ready && !may_depend_on_next
     }
 

@@ -15,6 +15,7 @@ pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
         let mesh = mesh_id(node);
+        // An application with an invalid entry keeps its previous files, so `status.files` may look healthy.
         if !node.spec.paused && build::invalid_files(node).next().is_some() {
             report.error(format!("{mesh}: an entry of files is invalid"), "correct it as the mesh's warning says");
         }
@@ -62,8 +63,11 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
             report
                 .warning(problem, format!("if that lasts, mend it, or give the annotation {SKIP_ROLLOUT} a new value"));
         }
+        // Canaries are trying the version. Here, `problem` only describes the step.
         (Some(_), _) => report.ok(problem),
         (None, ConfigMapState::Written) => {
+            // A finished rollout has a message only if the stable version was lost, and the ConfigMap has become stable
+            // without canaries.
             match config_map.rollout.as_ref().and_then(|rollout| rollout.message.as_ref()) {
                 Some(warning) => {
                     report.warning(format!("{mesh}: ConfigMap {name}: {warning}"), "see whether it is good")

@@ -198,6 +198,7 @@ fn usable_key<'a, T>(
 ) -> Option<&'a T> {
     const RESTORE: &str = "restore it: see charts/overlay-operator/docs/keys.md#back-up-and-restore";
     let secret = format!("Secret {}/{name}", facts.namespace);
+    // The keys are created for the first mesh. So a missing key is lost only if a mesh already has certificates.
     let is_used = facts.nodes().any(|node| node.status.as_ref().is_some_and(|status| status.tls.is_some()));
     match key {
         Err(Unknown::NotFound) if is_used => report.error(format!("{secret} is missing"), RESTORE),

@@ -52,6 +52,7 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     // If no operator works on the mesh, then its status is stale, and further findings would mislead.
     let operators = facts.operators.as_deref().unwrap_or_default();
     if !operators.is_empty() && !operators.iter().any(|operator| operator.manages(namespace)) {
+        // `--operator-namespace` has limited the search, so another installation may manage this mesh.
         if facts.ignores_other_installations {
             return report.skipped(format!("{id} is in a namespace that this installation does not manage"));
         }

@@ -148,6 +148,7 @@ async fn is_allowed(client: &Client, subject: &Subject<'_>, attributes: Resource
     let namespace = subject.namespace;
     let status = if let Account::Named(account) = subject.account {
         let mut review = SubjectAccessReview::default();
+        // A review does not look up the user's groups, and a role may be bound to one of them.
         let groups = ["authenticated", "serviceaccounts", &format!("serviceaccounts:{namespace}")];
         review.spec.user = Some(format!("system:serviceaccount:{namespace}:{account}"));
         review.spec.groups = Some(groups.map(|group| format!("system:{group}")).into());

@@ -67,6 +67,7 @@ pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
         match state {
             State::NoMesh => report.error(refused("their mesh is missing, not ready yet, or has none"), apply_mesh()),
             State::NoCredentials => report.error(refused("their mesh has no entry for them"), ADD_APPLICATION),
+            // The other states depend on the annotation of an injected pod, which is not read for templates.
             _ => {}
         }
     }
@@ -130,6 +131,7 @@ impl State {
             Some(hash) => hash,
         };
         let Some(offered) = offered else { return Self::Elsewhere };
+        // Each listed application has its own hash. `offered.hash` is for pods with the shared credentials.
         let matches_application = offered.applications.iter().any(|application| application.latest_hash() == hash);
         if hash == offered.hash || matches_application { Self::Current } else { Self::Outdated }
     }
@@ -137,6 +139,7 @@ impl State {
 
 /// Whether the mesh has credentials for this pod: those of its application, or the shared ones.
 fn has_credentials(node: &OverlayNode, pod: &PodFacts) -> bool {
+    // A user without an application stands for the shared credentials, which suit any ServiceAccount.
     let is_for_pod = |user: SidecarUser<'_>| {
         user.namespace() == pod.namespace && user.application.is_none_or(|entry| entry.service_account == pod.account)
     };

@@ -53,6 +53,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
     for (index, entry) in files.entries.iter().enumerate() {
         let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
         let runs_to_completion = pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always");
+        // Pods that are meant to end, such as those of a Job, take no part in a rollout.
         if safeguards.has_rollout && !runs_to_completion {
             found.extend(rollout_warnings(pod, index, safeguards));
         }
@@ -70,6 +71,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
             ));
         }
     }
+    // With `signal`, the follower signals the program after a change. For that, it must run as the same user.
     if files.signal.as_ref().is_some_and(|sender| program_user(pod, sender).is_none()) {
         found.push(
             "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),

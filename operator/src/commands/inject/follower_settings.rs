@@ -16,6 +16,7 @@ pub(super) struct TakeoverSettings<'a> {
     /// The index of the item.
     pub(super) entry: usize,
     /// Whether any of the user's containers mounts the follower's files.
+    /// If none does, the follower treats the item as optional, and does not ask the program to reload.
     pub(super) is_mounted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) volume: Option<VolumeSettings<'a>>,
@@ -54,6 +55,7 @@ pub(super) struct LatestSettings {
     /// Where the follower mounts the list of pod templates that start with the stable version.
     pub(super) template_list: String,
     /// Whether the pod has a volume with a Secret or a ConfigMap that the follower does not take over.
+    /// A new version may depend on that volume, which the kubelet updates later. The follower then retries for longer.
     pub(super) has_other_inputs: bool,
 }
 

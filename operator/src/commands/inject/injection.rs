@@ -41,6 +41,7 @@ impl<'a> Injection<'a> {
         let had_sidecar = previous.sidecar.is_some();
         let title = &pod.owner.title;
         match workload::mesh_label(pod.value).map(str::to_owned) {
+            // An injected sidecar has just been removed, so the user has written this container.
             Some(_) if containers(pod.value).any(pod::is_sidecar) => {
                 let name = names::SIDECAR_CONTAINER;
                 let warning = format!(
@@ -49,6 +50,7 @@ impl<'a> Injection<'a> {
                 warn(&pod.owner, &warning);
                 return None;
             }
+            // With hostNetwork, every process on the node could use the sidecar.
             Some(label) if pod.value["spec"]["hostNetwork"] == true => {
                 print_line(format_args!(
                     "note: {title}: a pod for OverlayNode {label} gets no sidecar, because it uses hostNetwork"
@@ -64,6 +66,7 @@ impl<'a> Injection<'a> {
             }
             None => {}
         }
+        // Only a pod that loses its sidecar needs this. A new sidecar replaces these variables and volumes itself.
         if had_sidecar {
             pod::remove_variables_and_volumes(pod.value);
         }
@@ -82,6 +85,7 @@ impl<'a> Injection<'a> {
         let offer = lookup.offer(mesh_namespace, mesh).await?;
         let mut sidecar = match offer.sidecar_of(&application) {
             Some(sidecar) => sidecar,
+            // An unlisted ServiceAccount gets the shared credentials, which exist only in the mesh's namespace.
             None if is_in_mesh_namespace && offer.has_shared_credentials() => offer.sidecar.clone(),
             None => return Err(InjectError::NotListed { mesh: mesh.to_owned(), application }),
         };

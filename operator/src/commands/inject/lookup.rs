@@ -69,6 +69,7 @@ impl Offer {
 
     /// Whether there are credentials for the pods of the mesh's namespace that belong to no listed application.
     pub(super) fn has_shared_credentials(&self) -> bool {
+        // These volumes have the shared credentials. Each listed application has its own volumes instead.
         !self.sidecar.volumes.is_empty()
     }
 }

@@ -14,6 +14,7 @@ use crate::k8s::pod_json::list;
 /// The ServiceAccount that the pod runs as.
 pub(super) fn service_account(pod: &Value) -> &str {
     let named = |field| pod["spec"][field].as_str().filter(|name| !name.is_empty());
+    // `serviceAccount` is a deprecated alias that Kubernetes still accepts.
     named("serviceAccountName").or_else(|| named("serviceAccount")).unwrap_or("default")
 }
 
@@ -61,6 +62,7 @@ pub(super) fn add(pod: &mut Value, sidecar: &SidecarStatus) -> Result<(), serde_
     let spec = &mut pod["spec"];
     upsert(spec, "volumes", "name", list(&serde_json::to_value(&sidecar.volumes)?), Position::Last);
     for secret in list(&serde_json::to_value(&sidecar.image_pull_secrets)?) {
+        // `upsert` alone would move a secret that the pod already has to the end.
         if !list(&spec["imagePullSecrets"]).contains(secret) {
             upsert(spec, "imagePullSecrets", "name", std::slice::from_ref(secret), Position::Last);
         }

@@ -200,6 +200,7 @@ impl Amounts {
         let min = get(&range.min, resource.name);
         let max = get(&range.max, resource.name);
         let max_ratio = get(&range.max_limit_request_ratio, resource.name);
+        // Kubernetes defaults a missing request to the limit.
         let mut request = self.request.or_else(|| self.limit.clone());
         let mut limit = self.limit;
 

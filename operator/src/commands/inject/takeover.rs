@@ -49,6 +49,8 @@ impl<'a> TakeoverPlan<'a> {
         let volumes: Vec<_> = volumes.filter(|volume| volume.source["name"] == takeover.config_map).collect();
         let is_at_path =
             |mount: &Value| takeover.mount_path.as_ref().is_none_or(|path| folder(mount) == format!("{path}/"));
+        // The follower's files don't belong to root, as the kubelet's do. With a mode such as 0400 and no `fsGroup`,
+        // the program might no longer read them, so such a volume stays with the kubelet.
         let replaced = volumes.iter().copied().find(|volume| {
             volume.stays_readable(pod)
                 && mounts(pod).any(|mount| mounts_whole_volume(mount, volume.name) && is_at_path(mount))
@@ -66,6 +68,8 @@ impl<'a> TakeoverPlan<'a> {
         files_volume(self.takeover.entry)
     }
 
+    /// A mount with `subPath` needs it too, although nothing is replaced: the follower reports the version at the pod's
+    /// start, from which the status tells whether the pod needs a restart.
     fn needs_kubelet_volume(&self) -> bool {
         self.replaced.is_some() || self.has_sub_path
     }
@@ -130,6 +134,8 @@ impl<'a> TakeoverPlan<'a> {
             for mount in mounts.filter(|mount| mounts_whole_volume(mount, replaced.name)) {
                 undo.record_mount(&name, mount, &self.files_volume());
                 mount["name"] = self.files_volume().into();
+                // The program sees only this folder of the follower's volume. Unlike a `subPath` of a ConfigMap, a
+                // folder of an `emptyDir` shows every change.
                 mount["subPath"] = LIVE.into();
                 mount["readOnly"] = true.into();
             }
@@ -199,6 +205,7 @@ pub(super) fn apply(
         sidecar.remove("startupProbe");
     }
     if let Some(sender) = &files.signal {
+        // The next run removes the field only if this run has turned it on.
         undo.shares_processes = pod["spec"]["shareProcessNamespace"] != true;
         allow_signals(pod, sender);
     }
@@ -214,6 +221,8 @@ fn add_to_follower(pod: &mut Value, field: &str, item: Value) {
 
 /// Whether the user has given the pod a volume with a Secret or a ConfigMap that the follower does not replace. The
 /// follower must not have its own ConfigMaps yet, or they would count.
+///
+/// A new version may depend on such a volume, which the kubelet updates later. The follower then retries for longer.
 fn has_other_inputs(pod: &Value, plans: &[TakeoverPlan<'_>]) -> bool {
     list(&pod["spec"]["volumes"]).iter().any(|volume| {
         let name = text(&volume["name"]);
@@ -228,6 +237,7 @@ fn has_other_inputs(pod: &Value, plans: &[TakeoverPlan<'_>]) -> bool {
 /// signal the program.
 fn allow_signals(pod: &mut Value, sender: &SignalSender) {
     if pod["spec"]["shareProcessNamespace"] == false {
+        // The annotation causes a warning about the override, and lets the next run restore the `false`.
         pod["metadata"]["annotations"][labels::PROCESS_SHARING] = "overridden".into();
     }
     pod["spec"]["shareProcessNamespace"] = true.into();

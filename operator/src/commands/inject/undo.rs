@@ -78,6 +78,7 @@ pub(super) fn restore(pod: &mut Value) {
     let saved = take_annotation(pod, ANNOTATION).unwrap_or_default();
     let undo: Undo = serde_json::from_str(text(&saved)).unwrap_or_default();
     for_each_container(pod, |container| {
+        // The next injection may reuse this follower to keep the user's edits, and then adds its takeovers anew.
         if container["name"] == names::FILES_CONTAINER {
             remove(container, "env", |variable| variable["name"] == TAKEOVERS);
             remove(container, "env", |variable| TEMPLATE_HASHES.iter().any(|(name, _)| variable["name"] == *name));

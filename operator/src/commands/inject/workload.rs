@@ -185,6 +185,7 @@ fn resembles_label(key: &str) -> bool {
     let is_misspelt =
         || key.len().abs_diff(SIDECAR.len()) <= MAX_TYPOS && strsim::osa_distance(&key, SIDECAR) <= MAX_TYPOS;
     let is_guessed = key.contains("rustyonions") && (key.contains("sidecar") || key.contains("inject"));
+    // `inject` itself writes the annotation `sidecar-status`, which would look like a guess.
     key != SIDECAR_STATUS && (is_guessed || is_misspelt())
 }
 

@@ -133,6 +133,7 @@ impl Link {
                 values: values.clone(),
                 observed: &observed,
             };
+            // The stored status names the stable version, by which the director detects a lost or outdated copy.
             parts.push(Director::new(context, initial_status.rollout(config_map)).run().boxed());
             let api = Api::namespaced(cluster.clone(), plan.namespace());
             let targets = TargetWriter {

@@ -90,9 +90,12 @@ impl Links {
         // Stop a link that no longer fits.
         if let Some(link) = running.get_mut(&plan.node) {
             let has_crashed = link.task.try_join_next().is_some();
+            // A link starts only with a ready daemon, but stays while any daemon exists. With a rollout it needs none,
+            // because it also keeps the copy of the stable version that new pods mount.
             let has_no_work = daemons.existing == 0 && !plan.works_without_mesh();
             if has_crashed || link.plan != *plan || has_no_work {
                 // The link's own status may be newer than the status of the cached OverlayNode.
+                // With another UID, the OverlayNode was created again, and must not inherit that status.
                 if link.plan.uid == plan.uid {
                     previous = link.status.borrow().clone();
                 }

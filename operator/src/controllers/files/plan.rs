@@ -18,7 +18,7 @@ use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rol
 use crate::build::{self, names};
 
 /// The most followed keys in one group of [`Plan::surveys`]. A key with a rollout adds a second key, for its new
-/// version.
+/// version. A watch of the mesh has at most 64 filters, and the reports need one, which leaves 31 pairs.
 const MAX_SURVEYED_KEYS: usize = 31;
 /// The most bytes that the keys of a survey take in its token, whose size is limited.
 const MAX_SURVEYED_BYTES: usize = 600;
@@ -29,7 +29,7 @@ pub(crate) struct Plan {
     pub(super) node: ObjectRef<OverlayNode>,
     /// The UID of the OverlayNode.
     pub(super) uid: String,
-    /// The addresses at which the operator reaches the daemons.
+    /// The addresses at which the operator reaches the daemons: that of the ready daemons, and that of all daemons.
     pub(super) addresses: Vec<String>,
     pub(super) tenant: TenantId,
     pub(super) config_maps: Vec<PlannedConfigMap>,

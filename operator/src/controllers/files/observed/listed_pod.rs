@@ -100,9 +100,11 @@ fn volume_uses(
         let takeover = application.takeovers.iter().find(|takeover| takeover.entry == index);
         let safeguards = Safeguards { has_rollout: plan.has_rollout(&entry.key), can_refuse: entry.notify };
         let mut volume = VolumeUse::of(&json, index_in_pod, takeover, safeguards);
+        // Jobs get the stable version and are never canaries, so the warnings about rollouts don't apply.
         if safeguards.has_rollout && !Revision::of(pod).is_job() {
             volume.warnings.extend(rollout_warnings(&json, index_in_pod, safeguards));
         }
+        // Warns if injection has overridden `shareProcessNamespace: false`, so that the program can be signalled.
         volume.warnings.extend(overridden_isolation(&json));
         uses.insert(entry.key.clone(), volume);
     }

@@ -91,6 +91,7 @@ pub(crate) struct SourceState {
 pub(crate) struct Written {
     /// Identifies the input of the write: the ConfigMap's `resourceVersion`, or the [`State::stamp`] of a stable copy.
     pub(crate) stamp: String,
+    /// Targets pass this on to followers, because the kubelet never updates the volume of an immutable ConfigMap.
     pub(crate) is_immutable: bool,
     /// The hash of each written value, by its key.
     pub(crate) contents: BTreeMap<String, ObjectName>,

@@ -126,6 +126,7 @@ fn time_to_notice(probe: &Probe) -> SignedDuration {
 
 /// Whether the kernel has ended the last run of the pod's follower for lack of memory.
 pub(super) fn follower_was_oom_killed(pod: &Pod) -> bool {
+    // The follower is a native sidecar, so Kubernetes lists it with the init containers.
     let mut containers = pod.status.iter().flat_map(|status| &status.init_container_statuses).flatten();
     let follower = containers.find(|container| container.name == names::FILES_CONTAINER);
     follower.and_then(last_run).is_some_and(|run| run.reason.as_deref() == Some("OOMKilled"))

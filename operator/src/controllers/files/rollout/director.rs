@@ -88,6 +88,7 @@ impl<'a> Director<'a> {
     pub(crate) async fn run(mut self) -> Infallible {
         // The future is boxed so that its memory is freed if there is no rollout, as for most ConfigMaps.
         while let Err(error) = Box::pin(self.direct()).await {
+            // An edit between two reads is no failure. Start over at once with the edited ConfigMap.
             if matches!(error, RolloutError::Edited) {
                 continue;
             }
@@ -95,6 +96,8 @@ impl<'a> Director<'a> {
             if self.failures > TOLERATED_FAILURES {
                 // The pods' health was unknown meanwhile, so the step's time begins again.
                 self.judge = Judge::default();
+                // If the copy is still missing, new pods now mount the user's ConfigMap, so that they can start. Before
+                // the first successful read, it is unknown whether the copy is missing.
                 if self.copy.is_read {
                     self.publish_whether_copy_exists();
                 }
@@ -152,6 +155,7 @@ impl<'a> Director<'a> {
 
     /// Creates or restores the stable copy if needed, reads the list of templates, and returns the saved state.
     async fn prepare(&mut self, desired: Option<&Desired>, cause: ReadCause) -> Result<State, RolloutError> {
+        // The OverlayNode and the user's ConfigMap own the copy. Either has a new UID if it was created again.
         self.copy.plan_owners(&self.context, desired);
         let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
         self.recovery.remember(&state);
@@ -180,6 +184,7 @@ impl<'a> Director<'a> {
             state = self.advance(&state, desired).await?;
             let has_new_version = state.new_version().is_some();
             let is_in_step = has_new_version && state.failed().is_none();
+            // A failed write of the list does not stop the rollout, and is retried only after the next read.
             let must_retry_list = self.list.failure().is_some();
 
             // A silent watch of pods may mean healthy canaries, or an unreachable API server. A read tells which.

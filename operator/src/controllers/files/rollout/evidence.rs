@@ -44,6 +44,7 @@ pub(super) fn reports_about_latest<'a>(
     resource_version: Option<&str>,
     observed: &'a Observed,
 ) -> Result<&'a [FollowerStatus], NoReports> {
+    // The operator reads back only keys that an application follows. For other keys, it would wait forever.
     if !plan.followed_keys().contains(key) {
         return Ok(&[]);
     }
@@ -93,6 +94,7 @@ impl RolloutEvidence<'_> {
         let template_list = self.plan.template_list(self.config_map);
 
         let mut pods = Vec::new();
+        // Pods that are meant to end, such as those of a Job, take no part in a rollout.
         for (name, pod) in listed.iter().filter(|(_, pod)| !pod.runs_to_completion) {
             let follower = follower_name(name);
             let latest_report = about_latest.get(follower.as_str()).copied();
@@ -134,8 +136,12 @@ impl RolloutEvidence<'_> {
         match pod.uses.get(&self.config_map.destination) {
             // The pod is older than its item of `files`. If it reports anyway, an earlier item has the same key.
             None => report.is_some().then_some(facts),
+            // `is_unmounted` is only about the follower's volume. This program mounts it, so the report is valid.
             Some(volume) if !volume.is_unmounted => Some(facts),
-            // A mount with subPath keeps the version from the pod's start, whatever the pod reports later.
+            // The program lacks the follower's volume, but mounts the ConfigMap itself with subPath. It keeps the
+            // version from the pod's start, here the latest, whatever the follower reports later. So `report` and
+            // `pinned` say that it runs the latest version. `applied` is the version in the follower's volume, which
+            // this program never sees, so it is cleared.
             Some(volume) if volume.has_sub_path && started_with_latest => {
                 Some(Pod { report: PodReport::Applied, applied: None, pinned: Some(self.latest), ..facts })
             }
@@ -152,6 +158,7 @@ fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     } else if pod.has_failed {
         Phase::Failed
     } else if !pod.is_running && pod.vitals.last_crash.is_none() {
+        // The program cannot start while the follower refuses the stable version, as for a missing key of `items`.
         let is_blocked = about_stable.is_some_and(|report| report.state == FollowerState::Refused);
         if is_blocked { Phase::Blocked } else { Phase::Pending }
     } else if pod.vitals.is_starting() {

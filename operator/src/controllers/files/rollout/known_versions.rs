@@ -78,6 +78,7 @@ impl KnownVersions {
 
 /// Whether the mesh has accepted a write of the user's ConfigMap.
 fn has_reached_mesh(context: &RolloutContext<'_>, observed: &Observed) -> bool {
+    // Only the key of the new version can show that. The stable key is written from the copy, which is missing.
     let Some(key) = context.plan.new_version_key(context.key()) else { return false };
     observed.sources.get(&TopicFilter::from(&key)).is_some_and(|source| source.written.is_some())
 }

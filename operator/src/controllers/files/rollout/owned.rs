@@ -149,6 +149,7 @@ impl OwnedConfigMap {
     pub(super) async fn correct_owners(&mut self, context: &RolloutContext<'_>) -> Result<(), RolloutError> {
         let Some(stored) = &self.stored else { return Ok(()) };
         let has_all = self.owners.iter().all(|owner| stored.owner_uids.iter().any(|uid| owner["uid"] == *uid));
+        // After a refusal, don't repeat the request and its warning at each read.
         if has_all || self.has_fixed_owners {
             return Ok(());
         }

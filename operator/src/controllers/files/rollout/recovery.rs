@@ -92,6 +92,7 @@ impl Recovery {
         let kept = if stable == expected { states.find(|state| state.stable() == stable).cloned() } else { None };
         let state = kept.unwrap_or_else(|| State::new(stable, &request(desired, stable)));
         copy.save(context, Some(&state), files).await?;
+        // Otherwise `remember` would take a substitute for the next version, and clear its warning at once.
         self.known.stable = Some(stable);
         Ok(state)
     }
@@ -168,6 +169,7 @@ async fn download_stable<'a>(
 ) -> Result<Option<NewFiles<'a>>, ValueError> {
     let Some(key) = context.key().topic() else { return Ok(None) };
     let (value, daemon_state) = match context.values.get(&key).await {
+        // The mesh has answered, but cannot tell whether the key has a value. So it has no files to offer.
         Err(ValueError::Unknown(_)) => return Ok(None),
         read => read?,
     };
@@ -179,6 +181,7 @@ async fn download_stable<'a>(
             None => Ok(None),
         };
     };
+    // A download shares the memory quota of uploads, since it too holds a whole ConfigMap while daemons answer.
     let reservation = context.config_maps.reserve_upload().await;
     let pieces: Vec<Bytes> = context.values.content(&value).await?.try_collect().await?;
     Ok(folder_files(&pieces.concat()).ok().map(|files| NewFiles::OfMesh { files, _reservation: reservation }))

@@ -68,6 +68,7 @@ impl TemplateListWriter {
     /// Makes the ConfigMap have `list`. With None, an existing ConfigMap is emptied, because pods may still mount it.
     pub(super) async fn update(&mut self, context: &RolloutContext<'_>, list: Option<TemplateList>) {
         match &self.state {
+            // A write is conditional on the `resourceVersion` last read, which may be stale. Retry only after `read`.
             ListState::Failed(_) => {}
             ListState::Matches(stored) if *stored == list => {}
             ListState::Matches(_) | ListState::Unchecked => {

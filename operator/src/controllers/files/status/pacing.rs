@@ -119,6 +119,7 @@ fn is_new_stage(current: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
         status.trial().map(|trial| (trial.state, trial.step, trial.resource_version.clone()))
     };
     let was_rolled_back = before.trial_state() == Some(RolloutState::RolledBack);
+    // A trial that is not waiting either observes canaries or was rolled back.
     let is_verdict = current.trial_state().is_some_and(|state| state != RolloutState::Waiting);
     (is_verdict || was_rolled_back) && stage(current) != stage(before)
 }

@@ -161,6 +161,7 @@ impl Evidence<'_> {
         if volume.has_sub_path && report.selection.initial.is_some_and(is_outdated) {
             return Some(Objection::pending("needs a restart, since it mounts a file of the ConfigMap with subPath"));
         }
+        // An init container that has run again may have read a later version than the pod's first.
         let has_read_once = volume.is_read_only_at_start && !pod.vitals.has_repeated_init;
         if has_read_once && first_version(report).is_some_and(is_outdated) {
             return Some(Objection::pending("needs a restart, since only an init container reads the files"));
@@ -198,6 +199,7 @@ impl Evidence<'_> {
 
     /// Objects unless the follower reports that the version is applied.
     fn judge_report(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Objection> {
+        // The pod's status still shows the kill after the follower has recovered. So it only explains a missing result.
         if pod.follower_was_oom_killed && report.is_none_or(|report| report.state == FollowerState::Pending) {
             let reason = "has too little memory for overlay-files: raise maxSize in files, and restart the pod";
             return Some(Objection::pending(reason));
@@ -269,6 +271,7 @@ impl Evidence<'_> {
 
 /// The version that the pod's init containers have read.
 fn first_version(report: &FollowerStatus) -> Option<ObjectName> {
+    // `initial` was in the kubelet's volume at the pod's start. The follower sets `first` only if it differs.
     report.selection.first.or(report.selection.initial)
 }
 

@@ -42,6 +42,7 @@ pub(super) fn with_rollout(
     } else if key_has_stable || of_copy.state == ConfigMapState::Pending {
         (of_copy.state, of_copy.message)
     } else {
+        // `of_copy` says `Written`, but that is still about the previous stable version.
         (ConfigMapState::Pending, Some("it has only just become stable".to_owned()))
     };
     // The status names the last version of the user's ConfigMap that counted as written.

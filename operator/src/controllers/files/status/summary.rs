@@ -63,6 +63,7 @@ impl FilesStatus {
     pub(crate) fn unknown(plan: &Plan, previous: &Self, reason: &str) -> Self {
         // Without pods, the time does not matter.
         let mut status = Self::compute(plan, &Observed::default(), previous, Timestamp::UNIX_EPOCH);
+        // A trial is an unfinished or failed rollout. Without observations, only a rollback is kept from `previous`.
         for config_map in status.config_maps.iter_mut().filter(|config_map| config_map.trial().is_none()) {
             config_map.message = Some(reason.to_owned());
         }
@@ -83,7 +84,9 @@ impl FilesStatus {
 #[derive(PartialEq, Eq)]
 struct Verdict {
     state: FileState,
+    /// A key without pods counts as applied too, so `state` alone does not show that the first pod has applied it.
     has_pods: bool,
+    /// Unhealthy pods have no `FileState` of their own. They leave the key pending, but are a failure to report.
     is_pending_and_unhealthy: bool,
 }
 

@@ -25,6 +25,8 @@ pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> V
         }
     }
     let mut warnings = Vec::new();
+    // With `newTemplates: Latest`, a ConfigMap lists the pod templates that start with the stable version, and other
+    // templates start with the latest. A failure to write that list does not stop the rollout, so it is a warning.
     if let Some(failure) = observed.rollouts.get(key).and_then(|rollout| rollout.list_failure.as_ref()) {
         warnings.push(format!("pods of new templates may start with the stable version, since {failure}"));
     }

@@ -83,6 +83,8 @@ pub(crate) async fn keep_written(
     let changes = config_maps.subscribe(&feed.name);
     let mut input = ConfigMapInput { config_maps, changes, feed: &feed, observed, last_read: None, upload: None };
     loop {
+        // This returns only if the mesh refuses the operator before the first sync. That is normal until the daemons
+        // have the configuration that admits the operator.
         let Err(error) = source.keep_synced(&mut input).await;
         input.handle_result(Err(&error));
         sleep(REFUSED_PAUSE).await;
@@ -138,14 +140,18 @@ impl ConfigMapInput<'_> {
 }
 
 impl Input for ConfigMapInput<'_> {
+    // If somebody else overwrites the key, the source writes it again without waiting for an edit.
     const OWNS_ITS_KEY: bool = true;
 
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         self.last_read = None;
         self.upload = None;
 
-        // The size is unknown before the response, so reserve the maximum and give back the rest afterwards.
+        // Two quotas bound the operator's memory. `upload` covers the files until the daemons have answered. Their size
+        // is unknown before the response, so reserve the maximum and give back the rest afterwards.
         let mut upload = self.config_maps.reserve_upload().await;
+        // `permit` covers only the request, which takes several times the size of the files. It is dropped before any
+        // wait for the director or the mesh, because the director needs such a permit to save a rollout.
         let permit = self.config_maps.permit().await;
         let found = self.config_maps.get(&self.feed.name).await;
         let found = found.map_err(|error| SyncError::Invalid(format!("it cannot be read: {}", describe(&error))))?;
@@ -170,6 +176,7 @@ impl Input for ConfigMapInput<'_> {
         if let Some(prefix) = self.feed.destination.prefix() {
             contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
         }
+        // While the operator still reads back the writes in `replaced`, the pods' reports predate this write.
         self.last_read = Some(Written { stamp, is_immutable, contents, replaced: self.surveyed_versions() });
         self.upload = Some(upload);
         Snapshot::of_files(files)

@@ -52,7 +52,10 @@ struct Draft {
     content: ObjectName,
     /// Identifies the state of the ConfigMap from which the key was written: see [`Feed::stamp`].
     stamp: String,
+    /// The kubelet never updates the volume of an immutable ConfigMap, even if that is replaced. The target tells the
+    /// followers so.
     is_immutable: bool,
+    /// Included so that each new step, canary or rollback causes a target at once.
     rollout: Option<State>,
     /// The `resourceVersion` of the user's ConfigMap at the rollout's last decision.
     decided_resource_version: Option<String>,
@@ -113,6 +116,8 @@ impl TargetWriter {
         if rollout.is_none() && !observed.followers(key).iter().any(needs_target) {
             return None;
         }
+        // The list of templates is still unknown, as after a restore. A target without it would move the pods of new
+        // templates back to the stable version.
         if rollout.is_some_and(|rollout| rollout.awaits_list) {
             return None;
         }
@@ -149,6 +154,8 @@ impl TargetWriter {
                 return Err(TargetError::Outdated);
             }
         }
+        // A rollout's target also names the new version and its canaries. It comes from the state just read, because
+        // the stamp does not change with a step, and so does not show whether `draft.rollout` is current.
         let target = match state_of(&metadata) {
             Ok(Some(state)) if self.feed.is_stable_copy => state.target(&self.feed.name),
             _ => Target::new(draft.content, &self.feed.name).with_immutable(draft.is_immutable),

@@ -38,6 +38,7 @@ impl Node {
     pub fn handle_object_commands(&mut self, commands: Vec<Command>, stats: ObjectStats) {
         self.streams.objects.stats = stats;
         self.update_other_memory();
+        // The sessions that carry links are opened only once objects are in use.
         if stats.kept + stats.cached > 0 {
             self.transfers.enable();
         }

@@ -107,6 +107,9 @@ impl Publisher {
     }
 
     /// Accepts all messages that no peer has confirmed yet. Returns their requests.
+    ///
+    /// This exception to the module's rule has two uses. When a stream closes, its requests must end, and the answers
+    /// are never sent. And a client of version 1 expects all answers before its stream gets a new token.
     pub(super) fn accept_unconfirmed(&mut self) -> Vec<Request> {
         let mut requests = Vec::new();
         for answer in &mut self.answers {

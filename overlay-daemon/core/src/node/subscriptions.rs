@@ -193,6 +193,7 @@ impl Subscriptions {
     /// Starts the drain (the graceful shutdown): marks every subscription to end after the messages that are in the
     /// log now. Returns all sessions.
     pub(super) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
+        // Without subscribers in the index, `deliver` offers them no new messages.
         self.topics.clear();
         let mut ids = Vec::new();
         for (id, state) in cx.sessions.iter_mut() {

@@ -23,7 +23,7 @@ impl Node {
             self.next_tick_at = now.next_tick();
             self.tick_sessions(now);
         }
-        // The value engine gets its first tick right after the start.
+        // The value engine sends nothing before its first tick, so it gets that tick right after the start.
         if is_tick || !self.cx.values.has_ticked() {
             self.tick_values(time);
         }

@@ -133,6 +133,7 @@ impl TransferSessions {
         }
 
         state.kind = SessionKind::Transfers;
+        // An accepted session has counted as a client so far, and a silent client is not pinged. A silent peer is.
         state.protocol.expect_pongs();
         cx.sessions.schedule(id);
         if let Some(other) = other {

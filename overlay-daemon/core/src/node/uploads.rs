@@ -112,6 +112,7 @@ pub(super) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
 /// Rejects uploads whose next chunk is overdue, because each holds memory and counts as a request in flight.
 pub(super) fn reject_stalled_uploads(cx: &mut Context, now: Millis) {
     let mut stalled = Vec::new();
+    // A session without requests in flight has no open upload, so its streams need no scan.
     for (id, state) in cx.sessions.iter().filter(|(_, state)| state.quota.inflight() > 0) {
         let timeout_ms = cx.config.read_timeout_ms(state.transport);
         for (corr_id, stream) in state.protocol.streams() {

@@ -85,8 +85,11 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
     }
 }
 
-/// Whether a pending key is unlikely to recover: pods are unhealthy, or pods have failed and `message` says why no
-/// other pod can try the version. Failed pods that a release is replacing don't count.
+/// Whether a pending key is unlikely to recover.
+///
+/// `unhealthy` leaves out the pods that a rolling update is replacing. `has_failures` includes those, and even deleted
+/// pods, so it is not enough: their successors may yet apply the version. But with a `message`, the key is not just
+/// waiting for such pods. For example, the application may have none left.
 fn has_lasting_failure(file: &FileStatus) -> bool {
     file.unhealthy > 0 || (file.has_failures() && file.message.is_some())
 }

@@ -64,6 +64,7 @@ impl Undo {
             let read_only = self.read_only.get(&mount_id(&name, mount));
             let Some(fields) = mount.as_object_mut() else { continue };
             fields.insert("name".to_owned(), user_volume.as_str().into());
+            // `takeover` has set both fields. It changes only mounts without a `subPath`, so there is none to restore.
             fields.remove("subPath");
             fields.remove("readOnly");
             if let Some(read_only) = read_only {

@@ -69,6 +69,7 @@ fn set_spec(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
             status.tls = Some(built.tls.clone());
             status.sidecar.clone_from(&applied.sidecar);
         }
+        // The mesh's objects were left alone on purpose. This is the previous sidecar, with current counts.
         SpecState::Held(held) => status.sidecar.clone_from(&held.sidecar),
         SpecState::Failed { built: Some(built), .. } => set_settings(status, built),
         SpecState::Failed { built: None, .. } => {}

@@ -1,8 +1,8 @@
 //! The node's timers.
 //!
-//! The shell keeps a single timer, which it sets to [`Node::poll_timeout`]. Sessions, tokens, subscriptions and the
-//! gossip engine have exact deadlines. Checks that need no precision, such as for stalled uploads, run in the *tick*,
-//! once a second.
+//! The node is a daemon's state machine, and has no clock. The *shell*, the tokio code that drives it, keeps a single
+//! timer, which it sets to [`Node::poll_timeout`]. Sessions, tokens, subscriptions and the gossip engine have exact
+//! deadlines. Checks that need no precision, such as for stalled uploads, run in the *tick*, once a second.
 
 use super::events::SessionId;
 use super::subscriptions::ReviewTrigger;
@@ -27,6 +27,7 @@ impl Node {
         if is_tick || !self.cx.values.has_ticked() {
             self.tick_values(time);
         }
+        // Objects travel between peers on separate sessions. If a check is due, open or close those as needed.
         self.transfers.maintain_transfers(&mut self.cx, self.peering.streams.token());
         while let Some(stream) = self.streams.tokens.pop_expired(time) {
             self.revoke(stream, &EXPIRED);
@@ -37,8 +38,12 @@ impl Node {
         // Subscriptions come last, so that they see the latest state of the gossip engine.
         if is_tick {
             self.streams.subscriptions.review_subscriptions(&mut self.cx, ReviewTrigger::Tick, now);
+            // The answer to a client's ping is held until the data before it is queued. A sent batch normally
+            // releases it, but a session that waits for memory sends none.
             self.release_pongs(now);
         }
+        // Let sessions that are behind catch up. A held pong waits for that, and so does the end of their
+        // subscriptions when the daemon is stopping.
         for id in self.streams.subscriptions.resume_subscriptions(&mut self.cx, now) {
             self.release_pong(id, now);
             self.streams.finish_subscriptions(&mut self.cx, id);
@@ -47,6 +52,7 @@ impl Node {
 
     /// Runs the periodic checks of requests, clients and peers.
     fn tick_sessions(&mut self, now: Millis) {
+        // An object's write waits for a peer's copy, and does not count as stalled while `sent_bytes` grows.
         self.cx.sessions.handle_tick(self.streams.objects.stats.sent_bytes);
         uploads::reject_stalled_uploads(&mut self.cx, now);
         self.peering.streams.back_off_under_pressure(&mut self.cx, now);
@@ -60,6 +66,7 @@ impl Node {
     fn tick_values(&mut self, time: Time) {
         self.cx.values.tick(time);
         self.pass_on_large_values();
+        // This happens once, when the daemon first has the mesh's values, and so knows which objects they use.
         if let Some(loaded) = self.cx.values.poll_loaded() {
             self.streams.objects.push(loaded);
         }
@@ -73,6 +80,7 @@ impl Node {
             Err(reason) => return self.peering.health.close_silent(&mut self.cx, id, reason),
             Ok(TimerAction::Ping(frame)) => self.cx.sessions.push(id, frame),
             Ok(TimerAction::Resume) => {
+                // A backoff has ended, during which no gossip stream was opened or given a new token.
                 self.peering.streams.open_gossip(&mut self.cx, id);
                 self.peering.streams.renew_gossip(&mut self.cx, id);
             }

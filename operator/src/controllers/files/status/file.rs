@@ -9,6 +9,9 @@
 //!
 //! A *doubt* is a reason why the key may not be applied, whatever the counts say: for example, the pods could not be
 //! listed. A doubt keeps the key pending, and becomes its message.
+//!
+//! An application's *failure* on a version is remembered in `lastChange` until a pod disproves it: see `history`.
+//! Otherwise, deleting the only pod after its crash would leave "0 of 0 pods", which looks like success.
 
 use std::cmp::Reverse;
 
@@ -80,6 +83,7 @@ pub(super) fn file_status(
     };
     let reports = present.map(|present| present.followers.as_slice()).unwrap_or_default();
     let last_change = history::last_change(previous, present);
+    // `last_change` outlasts the value, but an absent key has no version to blame for a pod's health.
     let change = if is_absent { None } else { last_change.as_ref() };
     let rollout = observed.rollout_state(key);
 
@@ -96,6 +100,7 @@ pub(super) fn file_status(
         let known_failure = last_change.as_ref().and_then(|change| change.failure_of(&application.name));
         let Some(listed) = observed.pods.get(&application.name) else {
             doubt.get_or_insert("the operator has not been able to list the pods yet".to_owned());
+            // Without the pods, nothing can disprove the failure.
             failures.extend(known_failure.cloned());
             continue;
         };
@@ -108,7 +113,7 @@ pub(super) fn file_status(
     }
 
     let mut status = add_up(key, pods, doubt);
-    // No pod lacks a missing key that is optional for all applications.
+    // The key is absent, but optional for all applications, so there is nothing to wait for.
     if !is_needed {
         status.state = FileState::Applied;
     }
@@ -123,7 +128,7 @@ fn explain_past_failure(failure: &FileFailure, pods: &[CountedPod]) -> Option<St
     if pods.iter().any(|pod| pod.state != PodFileState::Applied) {
         return None;
     }
-    // Any pod but a Job's would have disproved the failure by applying the version.
+    // Any pods here are of Jobs, whose health is not judged. Another pod would have disproved the failure.
     let exception = if pods.is_empty() { "" } else { " except for Jobs" };
     let FileFailure { application, message, .. } = failure;
     Some(format!("no pod of {application} runs any more{exception}, and the last news was: {message}"))

@@ -56,8 +56,8 @@ fn with_counts(reader: &Reader, node: &OverlayNode, mut status: SidecarStatus) -
     status
 }
 
-/// Chooses between the container of `latest` and that of the previous sidecar. `is_proven` is about the image of
-/// `latest`. None if there is no previous sidecar to fall back on.
+/// The sidecar that new pods get: `latest`, unless its image is new and not yet proven. They then get the previous
+/// container, or no sidecar if there was none before.
 fn handed_out(
     node: &OverlayNode,
     latest: SidecarStatus,

@@ -1,8 +1,8 @@
-//! Limits how fast the other end of a session may send.
+//! Limits how fast the other end of a session may send, so that one session can't take all of the daemon's time.
 //!
 //! | Traffic | Mechanism |
 //! | --- | --- |
-//! | Frames with the flag ACK_REQ | The answer grants a window of bytes. |
+//! | Publish and gossip streams | With the flag ACK_REQ, the sender asks how many more bytes it may send. |
 //! | A peer's gossip | Above a rate limit, the daemon pauses reading. |
 //! | *Useless* frames, which cost work and carry no data: see [`crate::flood`] | The daemon pauses reading, and finally closes the session. |
 
@@ -43,6 +43,7 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
         _ => return,
     };
     let window = u32::try_from(MAX_MESSAGE_BYTES.saturating_sub(buffered)).unwrap_or(u32::MAX);
+    // Each answer costs work, so asking too often counts as a flood.
     cx.sessions.count_useless(id, 1);
     let payload = Bytes::copy_from_slice(&window.to_be_bytes());
     cx.sessions.push(id, Frame::response(request, PARTIAL, false, payload));

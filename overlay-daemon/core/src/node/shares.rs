@@ -5,6 +5,9 @@
 //!
 //! For example, take 1,000 requests per second and two applications, of which the first is configured with 200. The
 //! first gets 200 and can't borrow more. The second application and the unnamed clients get 400 each, and may borrow.
+//!
+//! The quota also limits the requests *in flight*: admitted, but not yet ended. Each takes a *slot*, and all shares
+//! have the same number of slots reserved.
 
 use crate::admission::{Backlog, Quota, RETRY_SOON_MS, Scope, TokenBucket};
 use crate::application::ApplicationName;
@@ -91,7 +94,8 @@ impl SharedQuota {
         let remaining_rps = entries().filter_map(fixed_rps).fold(config.overlay.rps, u32::saturating_sub);
         let flexible_shares = entries().filter(|entry| fixed_rps(*entry).is_none()).count();
         let equal_rps = divide(remaining_rps, flexible_shares);
-        // Reserve only a quarter. Together with the half that may be borrowed, this stays below the shed threshold.
+        // Reserve only a quarter. Together with the half that may be borrowed, this stays below the load at which the
+        // daemon begins to reject writes.
         self.reserved_inflight = divide(config.overlay.inflight / 4, entries().count());
 
         // An existing application keeps its token bucket and its counters.

@@ -4,6 +4,13 @@
 //! needs no operator, but lags. If the key has version A and the volume has B, either may be the newer one. So the
 //! operator keeps writing a [`Target`] that names the right version. A target *lapses* after [`LAPSE`].
 //!
+//! With a rollout, most pods have the *stable* version, while a few, the *canaries*, try the *new* version. The
+//! *latest* version is whatever the user's ConfigMap has now, tried or not. A Deployment that changes together with its
+//! ConfigMap may need that version. So the operator can *list* the pod templates that start with the stable version,
+//! and any other template counts as new.
+//!
+//! The comments below refer to these rules:
+//!
 //! 1. A follower without files starts from the kubelet's volume, and does not wait for the mesh.
 //! 2. The follower obeys each target that is written while its watch is current. It ignores the target that it finds on
 //!    connecting, which may have any age.
@@ -100,6 +107,7 @@ impl VersionSelector {
         }
     }
 
+    /// Records the values of the followed key and of the key for canaries.
     pub(crate) fn handle_values(&mut self, key: Option<Revision>, new_version: Option<Revision>) {
         self.key.value = key;
         self.has_seen_key |= key.is_some();
@@ -115,7 +123,8 @@ impl VersionSelector {
         if self.state.initial.is_none() {
             self.state.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
             if let Some(first) = self.state.pinned.or(volumes.stable(None)) {
-                // Mounts with `subPath` keep `initial` for ever. `first` is recorded only if it differs.
+                // The operator needs both to tell whether the pod must restart: mounts with `subPath` keep `initial`
+                // for ever, and init containers read `first`. `first` is recorded only if it differs.
                 let initial = volumes.of_sub_paths();
                 self.state.initial = Some(initial);
                 self.state.first = (first != initial).then_some(first);
@@ -124,6 +133,7 @@ impl VersionSelector {
         self.volumes = Some(volumes);
     }
 
+    /// Obeys a target that the operator has just written. `follower` is this follower's own id.
     pub(crate) fn handle_target(&mut self, target: &Target, follower: FollowerId, now: Duration) {
         // Rule 2.
         if !self.is_current() {
@@ -246,7 +256,7 @@ impl VersionSelector {
         matches!(self.key.health, WatchHealth::CurrentSince(_))
     }
 
-    /// Marks a value as right whatever the age of its write.
+    /// Marks a value so that the applier takes it at once, even if it has seen a later write, as after a rollback.
     fn vouch(&self, value: Option<Revision>) -> Watched {
         Watched { value, health: self.key.health, is_vouched: true }
     }

@@ -26,8 +26,11 @@ use crate::controllers::files::observed::revision::{Revision, superseded};
 use crate::controllers::files::observed::{ListedPod, Pods, reports_by_name};
 use crate::controllers::files::plan::{Plan, PlannedApplication};
 
-/// The pod templates that have a healthy pod. Each has the time from which the program is proven to start with the
-/// version, or None if all its healthy pods have started before the change.
+/// The pod templates that have a healthy pod.
+///
+/// A program that survives a reload may still be unable to start with the version. Only a pod that has started after
+/// the change, and has run for a while, proves that it can. Each template maps to the earliest time of such a proof, or
+/// to None if all its healthy pods have started before the change.
 type HealthyRevisions<'a> = BTreeMap<&'a Revision, Option<Timestamp>>;
 
 /// The state of one version in one pod, from best to worst.
@@ -246,7 +249,7 @@ impl Evidence<'_> {
     fn judge_health(&self, pod: &ListedPod, healthy: &HealthyRevisions<'_>) -> Option<Objection> {
         let has_healthy_replica = healthy.contains_key(&pod.revision);
         let proven_at = healthy.get(&pod.revision).copied().flatten();
-        // A replica had started with this version and run well before this pod was created, so it is not to blame.
+        // The version is not to blame if a replica had proven it before this pod was created.
         if proven_at.is_some_and(|proven_at| proven_at <= pod.created) {
             return None;
         }

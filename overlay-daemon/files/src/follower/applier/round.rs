@@ -45,7 +45,7 @@ impl Applier {
 
         self.next = self.advance(action, result, before, now);
 
-        // Report a refusal only at the end of the round, so that a failed wait finds the rollback finished.
+        // Report a refusal only at the end of the round, so that its reader finds the rollback finished.
         if self.next == Some(TIDY)
             && let Some(refusal) = self.refusal.take()
         {
@@ -90,14 +90,18 @@ impl Applier {
         }
     }
 
-    /// Whether damaged files must be restored from the fallback, because the key's version is refused.
+    /// Whether damaged files must be restored from the fallback. Usually they are fetched again, but that does not help
+    /// while the key has a refused version.
     fn needs_fallback(&self, before: Option<InPlace>) -> bool {
         let was_saved = before.is_some_and(|before| before.is_accepted && before.is_fallback);
         !self.has_files() && was_saved && self.wanted.as_ref().is_some_and(Attempts::is_refused)
     }
 
-    /// Whether a former canary must restore its fallback, since fetching the stable version fails. A version is *on
-    /// trial* while a rollout may still reject it.
+    /// Whether to restore the fallback after the wanted version could not be fetched or installed.
+    ///
+    /// A version is *on trial* if the pod got it as a canary, and it has not become stable. Once the rollout withdraws
+    /// it, the pod must not keep it just because the stable version can't be fetched. The follower first allows some
+    /// time for the wanted write to spread to all daemons.
     fn is_stuck_on_trial(&self, now: Duration) -> bool {
         let (Some(in_place), Some(wanted)) = (self.files.in_place, &self.wanted) else { return false };
         let is_withdrawn = in_place.is_on_trial && !wanted.revision.is_on_trial;
@@ -116,7 +120,9 @@ impl Applier {
         Some(Action::Notify(in_place.content))
     }
 
-    /// Credits intact files to the wanted write if they match it, and repeats a notification that is due.
+    /// Schedules the next check of the files for damage, and repeats a notification that is due.
+    ///
+    /// If the key was set again to the files that are in place, they count as that write, without a download.
     fn handle_inspected(&mut self, revision: Option<Revision>, now: Duration) -> Option<Action> {
         self.files.inspect_at = now + INSPECTION_INTERVAL;
         let content = self.files.in_place?.content;

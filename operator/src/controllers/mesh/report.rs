@@ -25,7 +25,7 @@ const MAX_NAMED_FILES: usize = 16;
 
 /// Writes the status if it differs from the stored one, and then publishes the events.
 ///
-/// `cached` has the status of the cached `node` as its previous status.
+/// `cached` is everything that the new status is computed from. Its `previous` status comes from the cached `node`.
 /// `answers` is the last poll of the daemons' values.
 ///
 /// # Errors

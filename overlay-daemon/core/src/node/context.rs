@@ -1,6 +1,10 @@
 //! The state that all parts of the node share: the configuration, the sessions, and the gossip and value engines.
 //!
 //! The parts take it as the parameter `cx`, so that each can borrow it alongside its own state.
+//!
+//! A *configured peer* is a daemon that the peers file lists. A session with it begins with the request HELLO, and
+//! carries messages on *gossip streams*: one for each tenant and direction. Objects travel on a separate *transfer
+//! session*. An *incarnation* identifies one process of a daemon.
 
 use std::collections::BTreeSet;
 
@@ -119,8 +123,10 @@ impl Context {
 
     /// Describes a link for the object engine. A link is the stream that carries objects to and from the peer `daemon`.
     pub(super) fn link_to(&self, daemon: Incarnation) -> Purpose {
+        // Here, "node" means the machine on which a daemon runs.
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
-        // Whether the peer is new enough to know which part of an object's lifetime is only for a value.
+        // A large value is stored as an object. Older peers can't tell which part of an object's lifetime is only for
+        // such a value. `records` is the version of the peer's wire format.
         let knows_leases =
             self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
         Purpose::Link { daemon, shares_node, knows_leases }

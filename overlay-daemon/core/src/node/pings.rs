@@ -6,8 +6,10 @@
 //! that it is up to date. So the pong is held until the missing messages and values are in the outbox, and is queued
 //! behind them.
 //!
-//! A peer's pong is not held. It travels in the control lane behind all announcements, which tell the peer what it
-//! still lacks.
+//! A peer's pong is not held. It is queued behind all announcements, which tell the peer what it still lacks.
+//!
+//! The *log* is the daemon's sequence of recent messages, which each subscription reads at its own pace. The *outbox*
+//! has the frames that wait to be sent on a session. A *watch* is a stream that delivers the updates of values.
 
 use std::collections::BTreeMap;
 
@@ -44,12 +46,14 @@ fn has_reading_stream(state: &SessionState) -> bool {
 }
 
 impl Node {
+    /// Answers a ping at once, or holds the pong if it could overtake messages or values.
     pub(super) fn handle_ping(&mut self, id: SessionId, ping: &Frame, arrival: Arrival) {
         let now = arrival.time.now;
         let request = match admission::begin_request(&mut self.cx, id, RequestKind::Ping, 0, arrival) {
             Ok(request) => request,
             Err(rejection) => return self.cx.sessions.reject(id, ping, &rejection, true),
         };
+        // Pings and pongs deliver no data, so they count against the limit that stops a flood of frames.
         self.cx.sessions.count_useless(id, 1);
         if let Some(earlier) = self.held_pongs.0.remove(&id) {
             self.cx.sessions.push(id, earlier.frame);
@@ -61,6 +65,7 @@ impl Node {
             self.cx.sessions.push(id, frame);
             return self.cx.sessions.end_request(id, request);
         }
+        // A ping also asks each subscription to tell the client its position.
         self.streams.subscriptions.tell_progress(&mut self.cx, id, now);
         self.held_pongs.0.insert(id, HeldPong { request, frame, log_end: self.cx.gossip.log_end() });
         self.release_pong(id, now);

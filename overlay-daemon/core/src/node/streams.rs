@@ -3,6 +3,8 @@
 //! An open stream is registered in several tables. For example, a subscription is in its session, in the topic table
 //! and among the expiring tokens. It can end by the client's END, by a rejection, or with its session. All of these go
 //! through [`Streams::close_stream`], so that no table keeps a stale entry.
+//!
+//! A stream is identified by its session's `id`, and the `corr_id` that all its frames carry.
 
 use bytes::Bytes;
 
@@ -48,6 +50,7 @@ impl Streams {
         match command {
             // The side that opened a stream sends requests, and the other side sends responses.
             Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
+            // The daemon already uses more than 100% of its working memory.
             Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
@@ -90,7 +93,8 @@ impl Streams {
             }
             StreamKind::Publish { upload, publisher, .. } => {
                 cx.sessions.abandon_upload(id, std::mem::replace(upload, Upload::None));
-                // The stream is closed, so the answers are never sent.
+                // End the requests of messages that still wait for a peer's confirmation. The stream is closed, so the
+                // client is never told that they were accepted.
                 for request in publisher.accept_unconfirmed() {
                     cx.sessions.end_request(id, request);
                 }

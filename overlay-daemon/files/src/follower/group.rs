@@ -49,8 +49,10 @@ impl Member {
     }
 }
 
-/// Use it like an [`Applier`]: give each member its selected value, carry out [`Group::poll_task`], and report the
-/// result.
+/// Followers that switch their files together.
+///
+/// The caller loops: it gives each member its value with `handle_watch`, carries out the task from
+/// [`Group::poll_task`], and passes the result to `handle_done`.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     members: Vec<Member>,
@@ -67,7 +69,7 @@ impl Group {
         &mut self.members[index].applier
     }
 
-    /// Gives a member its selected value, and starts a retry if one is due.
+    /// Tells a member which value it should have, and starts a retry if one is due.
     pub(crate) fn handle_watch(&mut self, index: usize, watched: Watched, now: Duration) {
         let member = &mut self.members[index];
         member.applier.handle_watch(watched, now);
@@ -87,7 +89,10 @@ impl Group {
         }
     }
 
-    /// Whether a member is about to change the program's files or to notify the program. See `Turns`.
+    /// Whether a member is about to change the program's files or to notify the program.
+    ///
+    /// The groups of one program take turns at this. A reload reads all files, so one group's broken version would
+    /// otherwise roll back another group's good version.
     pub(super) fn needs_turn(&self, now: Duration) -> bool {
         self.members.iter().any(|member| {
             let repeats_signal = member.late_inputs.signal_at.is_some_and(|time| time <= now);

@@ -6,6 +6,8 @@
 //!
 //! The daemons have a pair of tokens: they present the *peer token* to each other, and clients present the *local token*
 //! on a daemon's Unix socket.
+//!
+//! The *version* of a token is its format. Daemons of release 0.1 read only version 1, and later daemons read both.
 
 pub(crate) mod clients;
 mod profile;
@@ -51,7 +53,8 @@ pub(crate) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
     let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, profile, now));
-    // Keep the stored version of the tokens, because running daemons may be unable to read another.
+    // The profile names a version only if the oldest daemon reads no other. Otherwise keep the stored version, because
+    // running daemons may depend on it.
     let version = profile.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
     let reusable = reusable.filter(|tokens| tokens.pair.version == version);
     let are_tokens_new = reusable.is_none();
@@ -154,10 +157,10 @@ fn reusable_tokens(
     let peer = text(secret, build::PEER_TOKEN)?;
     let local = text(secret, build::LOCAL_TOKEN)?;
     // The Secret has the peer token in both versions, and a daemon presents the one that its peer reads. `peer` repeats
-    // one of them, for daemons of version 0.1.
+    // one of them, for daemons of release 0.1.
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, profile.id, profile.tenants)?;
-    // Version 0.1 rejects permissions for objects and values, so tokens change when such daemons come or go.
+    // Release 0.1 rejects permissions for objects and values, so tokens change when such daemons come or go.
     let has_same_permissions = pair.allows_objects_and_values == profile.allows_objects_and_values();
     let is_reusable = now < pair.renew_at && pair.peer() == peer && has_same_permissions;
     is_reusable.then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })

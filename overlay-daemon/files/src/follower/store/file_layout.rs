@@ -44,6 +44,7 @@ impl FileLayout {
         self.path.with_file_name(format!("..{}.tmp", unique_name(&self.path)))
     }
 
+    /// Puts `file` in place with one rename, after copying it if it is on another volume.
     fn replace_with(&self, file: &Path) -> io::Result<()> {
         match disk::rename(file, &self.path) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
@@ -56,6 +57,7 @@ impl FileLayout {
 }
 
 impl Layout for FileLayout {
+    /// The file that an earlier run has left, if any.
     fn find(&self) -> io::Result<Option<FileSet>> {
         let file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -65,14 +67,17 @@ impl Layout for FileLayout {
         Ok(Some(FileSet { content: hash(&file)?, inventory }))
     }
 
+    /// Repairs nothing, because a crash cannot leave a switch half done.
     fn mend(&self) -> bool {
         false
     }
 
+    /// Describes the new file, which waits in the folder `staging`.
     fn scan(&self, staging: &Path) -> io::Result<Inventory> {
         Ok(Inventory::of_file(self.name(), &fs::metadata(staging.join(self.name()))?))
     }
 
+    /// Whether the file's folder still exists.
     fn is_attached(&self) -> bool {
         self.path.parent().is_some_and(Path::is_dir)
     }
@@ -87,6 +92,7 @@ impl Layout for FileLayout {
     }
 
     fn restore(&self, _: &str) -> io::Result<Inventory> {
+        // Some programs ignore a file that is older than the last one they have read.
         disk::touch(&self.fallback);
         self.replace_with(&self.fallback)?;
         Ok(Inventory::of_file(self.name(), &fs::metadata(&self.path)?))
@@ -96,6 +102,7 @@ impl Layout for FileLayout {
         Ok(())
     }
 
+    /// Removes the copy that an interrupted switch may have left.
     fn tidy(&self, _: Option<&str>) -> io::Result<()> {
         disk::remove(&self.scratch())
     }

@@ -156,6 +156,7 @@ impl Links {
         missing(&observed.borrow())
     }
 
+    /// Issues the credentials with which a link connects to the mesh, and spawns its task.
     fn start(
         &self,
         node: &OverlayNode,
@@ -189,8 +190,8 @@ impl Links {
 
 /// Returns the status of a link that has not published yet.
 ///
-/// A new leader keeps the stored status. The status of an earlier spec is dropped, because that spec may have had other
-/// applications.
+/// That is `previous` if it describes the present spec, so that the status stays when another operator becomes the
+/// leader. Otherwise the status is unknown, because an earlier spec may have had other applications.
 fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> FilesStatus {
     let unknown = FilesStatus::unknown(plan, previous, "the operator is connecting to the mesh");
     let is_complete =

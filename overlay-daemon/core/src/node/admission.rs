@@ -7,7 +7,8 @@
 //! For a request, the quotas are checked first, and then the memory. `request_kind` has the rules for each kind.
 //!
 //! The *working memory* is the part of the budget that stored objects and values leave. The second argument of
-//! `has_memory_for` is a percentage of it. The *drain* is the graceful shutdown.
+//! `has_memory_for` is a percentage of it. The *drain* is the graceful shutdown. A client is *idle* if it has no
+//! stream and no messages to receive. I-6 and I-9 are requirements, listed in `tests/REQUIREMENTS.md`.
 
 use super::context::Context;
 use super::events::{Arrival, NewSession, SessionId};
@@ -172,10 +173,11 @@ pub(super) fn begin_request(
     }
 }
 
+/// Checks the limits on requests in flight, then those on requests per second, and then the daemon's load.
 fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64, now: Millis) -> Result<(), Rejection> {
     let rules = kind.rules();
     cx.sessions.check_slot(id, rules.in_flight)?;
-    // In the quota of an application, each chunk counts.
+    // A large payload arrives in chunks, and each chunk counts in the quota of the application.
     let chunks = chunk_count(u32::try_from(bytes).unwrap_or(u32::MAX));
     cx.sessions.take_rate(id, rules.rate, chunks.max(1), now)?;
     check_pressure(cx, rules.access, bytes)
@@ -195,6 +197,8 @@ pub(super) fn admit_batch(
 ) -> Result<(), Rejection> {
     let Some(kind_so_far) = cx.sessions.pending_kind(id, corr_id) else { return Ok(()) };
     let rules = kind.rules();
+    // A `Report` is a follower's write of which version it has applied. It is exempt from the limits on requests in
+    // flight, so any other batch ends that exemption.
     let changes_kind = match kind_so_far {
         RequestKind::UnclassifiedWrite => true,
         RequestKind::Report => kind != RequestKind::Report,
@@ -234,6 +238,8 @@ fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Reject
     }
 }
 
+/// Checks that a write stays within the shed threshold. A `LightWrite`, such as a deletion, stores no new data, so it
+/// is admitted until the working memory is full.
 fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejection> {
     match access {
         Access::Write if !cx.sessions.has_memory_for(bytes, cx.config.readiness.shed_at_percent) => {
@@ -244,8 +250,8 @@ fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejectio
     }
 }
 
-/// Admits an answer that is queued at once, however slowly the session reads. When memory gets short, a session
-/// must first read its earlier answers.
+/// Admits an answer that is queued at once, however slowly the session reads. Above three quarters of the shed
+/// threshold, a session must first read its earlier answers, so that they don't pile up until writes are shed.
 pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
     let is_behind = cx.sessions.unsent_bytes(id) >= WRITE_BYTES as u64;
     let is_memory_short = !cx.sessions.has_memory_for(0, cx.config.readiness.shed_at_percent / 4 * 3);

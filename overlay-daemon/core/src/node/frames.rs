@@ -38,7 +38,7 @@ impl Node {
         let time = arrival.time;
         let header = frame.header();
         let Some(event) = self.process_frame(id, frame, &header, time) else { return };
-        // Every frame from a peer counts as a heartbeat, even a renewal. Gossip records are counted by their handlers.
+        // Any frame shows that a peer is alive. Gossip records arrive as requests, and their handlers note that.
         if !matches!(event, Event::Request(_))
             && let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer)
         {
@@ -70,7 +70,7 @@ impl Node {
             Event::Response(frame) => {
                 self.cx.sessions.count_useless(id, 1);
                 self.peering.streams.handle_gossip_response(&mut self.cx, &mut self.peering.health, id, &frame, time);
-                // A transfer session is requested only once the peer has accepted a gossip stream.
+                // The second session with a peer, for objects, is requested only once it has accepted a gossip stream.
                 self.transfers.check_soon();
             }
         }
@@ -160,6 +160,7 @@ impl Node {
         self.handle_daemon_hello(id, hello.daemon, time);
     }
 
+    /// Handles a frame of a publish stream, passes the resulting gossip on, and sends the answers that are due.
     fn handle_publish(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
         let corr_id = frame.corr_id;
         let accepted = self.publishing.accept_publish(&mut self.cx, id, frame, arrival);
@@ -192,6 +193,7 @@ impl Node {
         let link = peer.link;
         let version = peer.records;
         self.cx.sessions.gossip_frames.received += 1;
+        // Values need at least the version `COUNTS_SINCE`. A peer below `ENVELOPES_SINCE` still sends version 1.
         if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
             self.handle_value_record(id, link, &frame, time);
         } else if version < ENVELOPES_SINCE {
@@ -223,6 +225,7 @@ impl Node {
         self.finish_gossip(result, time.now);
     }
 
+    /// Decodes a record in the current format, and passes it to the gossip engine, which spreads messages.
     fn handle_gossip_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
         let payload = copy_payload(frame);
         let Some(record) = Record::decode(payload.clone()) else {

@@ -40,6 +40,7 @@ enum Started {
 }
 
 impl Node {
+    /// Carries out a START, or sends its rejection. A rejected gossip stream is also noted in the health of peers.
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, arrival: Arrival) {
         if let Err(rejection) = self.try_start(id, start, token, arrival) {
             self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
@@ -50,6 +51,7 @@ impl Node {
         self.carry_out_value_commands();
     }
 
+    /// Runs the three steps. The request ends here, unless an engine has yet to answer it.
     fn try_start(
         &mut self,
         id: SessionId,
@@ -274,7 +276,8 @@ impl Node {
         }
 
         let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
-        // Unlike a plain subscriber, a follower is told its position among the messages, starting with this answer.
+        // A `Follower` here is not a follower of files, but a subscriber that is told its position among the messages,
+        // starting with this answer.
         let answer = match kind {
             SubscriptionKind::Follower => Record::Progress(progress).encode(),
             SubscriptionKind::Plain => Bytes::new(),

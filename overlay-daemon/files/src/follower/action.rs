@@ -71,9 +71,11 @@ pub(crate) struct Stored {
     pub(crate) selector_state: SelectorState,
 }
 
-/// The part of the `VersionSelector` that survives a restart. The five hashes are reported to the operator.
+/// What a follower must remember across a restart to select the right version. The hashes are reported to the operator.
 ///
-/// A *target* is the operator's statement of which version a pod should have.
+/// A pod gets its ConfigMap both from the mesh and from a volume that the kubelet updates, and either may lag. So the
+/// operator writes a *target*, which says which version the pod should have. In a rollout, a few pods, the *canaries*,
+/// try a new version. It is then rolled back, or becomes the *stable* version for all pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SelectorState {
@@ -81,7 +83,8 @@ pub(crate) struct SelectorState {
     pub(crate) initial: Option<ObjectName>,
     /// The pod's first version. None if that is `initial`.
     pub(crate) first: Option<ObjectName>,
-    /// The version that this pod keeps instead of the stable version.
+    /// The version that this pod keeps instead of the stable version. With `newTemplates: Latest`, a pod of a new
+    /// template starts with the latest version, since its image may not work with older files.
     pub(crate) pinned: Option<ObjectName>,
     /// The stable version, according to the last target.
     pub(crate) stable: Option<ObjectName>,

@@ -11,6 +11,9 @@
 //!                  pods and reports
 //! ```
 //!
+//! `sync` writes a ConfigMap to a key of the mesh. The *target* tells pods which version they should have, and their
+//! *reports* say which version they have applied.
+//!
 //! | Module | Does |
 //! | --- | --- |
 //! | `error`, `context` | define the errors and the clients that all modules here use |

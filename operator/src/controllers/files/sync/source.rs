@@ -176,12 +176,14 @@ impl Input for ConfigMapInput<'_> {
         if let Some(prefix) = self.feed.destination.prefix() {
             contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
         }
-        // While the operator still reads back the writes in `replaced`, the pods' reports predate this write.
+        // Remember which writes this one replaces. As long as the mesh still shows those, the status knows that the
+        // pods' reports are not about this write, even if the files are the same.
         self.last_read = Some(Written { stamp, is_immutable, contents, replaced: self.surveyed_versions() });
         self.upload = Some(upload);
         Snapshot::of_files(files)
     }
 
+    /// Waits until the ConfigMap's stamp differs from that of the last read.
     async fn changed(&mut self) {
         loop {
             let stamp = self.changes.next().await.and_then(|metadata| self.feed.stamp(&metadata));
@@ -191,6 +193,7 @@ impl Input for ConfigMapInput<'_> {
         }
     }
 
+    /// Releases the memory of the attempt, and records for the status what was written or why that failed.
     fn handle_result(&mut self, result: Result<Option<ObjectName>, &SyncError>) {
         self.upload = None;
         let destination = &self.feed.destination;

@@ -2,8 +2,8 @@
 //!
 //! The *view* is the folder that the program reads: the path itself, or the parent of a single file. A program may load
 //! every file in there. So the staged version, the *fallback* for a rollback, and the *record* of the follower's state
-//! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. A layout may
-//! keep an old version in the view, by default only for a large folder.
+//! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. The *layout*
+//! arranges the view. It may keep an old version there for slow readers, by default only for a large folder.
 //!
 //! The fallback is normally an *archive* in the state folder, so that the old files can be deleted as the kubelet
 //! deletes them. Where an old version may stay, the fallback is *retained* instead: its files are kept, which saves the
@@ -253,8 +253,8 @@ impl Store {
         self.save_record(record)
     }
 
-    /// Accepts the files as `--exec` has left them, since undoing its edits would cause another reload. `is_edit` gets
-    /// the modification time of each changed file, or None for a deleted file.
+    /// Accepts the files as `--exec` has left them, since undoing its edits would cause another reload. `is_edit` says
+    /// whether the command made a change, given the file's modification time, or None for a deleted file.
     pub(crate) fn adopt_edits(&mut self, is_edit: impl Fn(Option<SystemTime>) -> bool) {
         if self.present.content.is_none() {
             return;

@@ -10,6 +10,8 @@
 //! | view | the folder that the program reads |
 //! | retained | a fallback whose files are kept as they are. Any other fallback is packed into an archive |
 //! | on trial | a canary's version, which the rollout may still reject |
+//! | previous | the replaced version, which may stay in the view for slow readers, whether or not it is the fallback |
+//! | acceptance | whether the program was not notified of a version, was `Asked`, or has `Accepted` it |
 //! | listener | how the follower learns whether the program accepts a version |
 
 use std::io;
@@ -37,12 +39,14 @@ impl Store {
         self.forget_if_damaged();
         let fallback_acceptance = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
         // A *pinned* pod runs another version than the stable one, and may be unable to fetch it again. So as a canary,
-        // it saves a fallback as if its program could refuse.
+        // it saves a fallback even if it notifies no program: `Endpoint` stands for a program that can refuse.
         let is_pinned_canary = revision.is_on_trial && self.record.selector_state.pinned.is_some();
         let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
-        // A fallback that is in place is saved again, since a rollback consumes a retained file.
+        // After a rollback, the outgoing version is itself the fallback. It is saved again, since the rollback may have
+        // moved the only retained copy into the view.
         let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
-        // A version on trial is not saved, or a later rollback could restore a version that the rollout has rejected.
+        // Any other version is saved if the program most likely runs it, which `becomes_fallback` decides. But a
+        // version on trial is not, or a later rollback could restore a version that the rollout has rejected.
         if is_fallback && let Some(acceptance) = fallback_acceptance {
             self.save_fallback(acceptance)?;
         } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback_acceptance, listener) {
@@ -104,6 +108,7 @@ impl Store {
         if !self.is_attached() {
             return Err(io::ErrorKind::NotFound.into());
         }
+        // As in `install`, the record comes first, so that the program is notified even after a crash.
         self.save_record(Record { acceptance: Acceptance::Asked, ..self.record.clone() })?;
         let restored = match &retained {
             Some(name) => self.layout.restore(name),
@@ -121,6 +126,7 @@ impl Store {
         Ok(())
     }
 
+    /// Unpacks the archived fallback into a staging folder, and switches the view to it.
     fn restore_archive(&mut self, content: ObjectName) -> io::Result<Inventory> {
         let staging = StagingFolder::create(&self.state, 0)?;
         let folder = staging.folder();

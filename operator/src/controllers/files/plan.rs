@@ -6,6 +6,10 @@
 //!
 //! With a rollout, that key has only the last version that was rolled out successfully. The operator keeps this version
 //! in a ConfigMap of its own, the *stable copy*.
+//!
+//! A new pod gets its first files from a ConfigMap that the kubelet mounts. With a rollout, that should be the stable
+//! copy, since the user's ConfigMap may have an untested version. This module also makes that choice, in
+//! `status.sidecar`.
 
 use std::collections::BTreeSet;
 
@@ -145,18 +149,23 @@ impl Plan {
         names::stable_copy(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
 
-    /// The name of the ConfigMap with the templates that start with the stable version.
+    /// The name of the *list of templates*: the ConfigMap that says which pod templates start with the stable version.
+    /// Pods of other templates start with the user's ConfigMap. Only `newTemplates: Latest` uses the list.
     pub(super) fn template_list(&self, config_map: &PlannedConfigMap) -> String {
         names::template_list(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
 
     /// Makes new pods mount the user's ConfigMap for the keys in `missing`, and the stable copy for other rollouts.
+    /// `missing` has the keys whose stable copy does not exist: a pod that had to mount it could not start.
     pub(crate) fn avoid_missing_copies(&self, sidecar: &mut SidecarStatus, missing: &BTreeSet<TopicFilter>) {
         choose_mounted_config_maps(&self.node.name, &self.config_maps, sidecar, missing);
     }
 }
 
-/// Sets the ConfigMap from which the kubelet fills each volume of a new pod, which the status calls `original`.
+/// Chooses the ConfigMap from which a new pod gets its first files.
+///
+/// A *takeover* is an item of `files` that replaces a ConfigMap volume of the pod. Its `config_map` is the user's
+/// ConfigMap, and its `original`, which is set here, is the one that the kubelet mounts.
 ///
 /// A volume with a list of templates is left alone: there the stable copy is optional, and the pod chooses at its
 /// start.

@@ -129,6 +129,7 @@ impl Node {
     /// Handles a peer's response on a link that this daemon opened. If the link ends, for example because its token has
     /// expired, it is reopened within a second.
     pub(super) fn handle_link_response(&mut self, id: SessionId, response: Frame) {
+        // END closes the link, `PARTIAL` carries a record, and 200 says that the peer has accepted the link.
         if response.flags.has(Flags::END) {
             self.streams.close_stream(&mut self.cx, id, response.corr_id);
         } else if response.code == PARTIAL {

@@ -33,15 +33,18 @@ impl SessionLimits {
         Self { flood: FloodGuard::new(now), useless: 0, gossip: None, backoff: Backoff::default() }
     }
 
-    /// Limits a peer's gossip to twice what a daemon with the same configuration sends. Two seconds'
-    /// worth may come at once, so that no network path slows down an honest peer.
+    /// Sets the rate limit on gossip from a peer. `burst` is how many gossip frames per second this daemon may send to
+    /// one peer.
+    ///
+    /// The peer may send twice that, plus `RECORDS_PER_SECOND`. Two seconds' worth may come at once, because the
+    /// network can hold back an honest peer's frames and then deliver them together.
     pub(super) fn limit_gossip(&mut self, burst: u32, now: Millis) {
         let rate = burst.saturating_mul(2).saturating_add(RECORDS_PER_SECOND);
         self.gossip = Some(TokenBucket::new(rate, rate.saturating_mul(2), now));
     }
 
     /// Charges a gossip record to the rate limit, and returns whether there were enough tokens. `record` is None for a
-    /// record of the value engine.
+    /// record about values. On false, the caller still handles the record, but pauses reading from the peer.
     pub(super) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
         let cost = match record {
             Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
@@ -84,7 +87,8 @@ impl SessionLimits {
         now: Millis,
         jitter: &mut Jitter,
     ) -> Option<u64> {
-        // Several streams that are rejected at once count as one.
+        // A peer may reject several streams at once. Only the first rejection lengthens the backoff: the others find
+        // the session backing off already.
         if state == State::Backoff && self.backoff.is_active() {
             return Some(asked_ms.min(MAX_DELAY_MS));
         }

@@ -11,6 +11,7 @@
 //! | `push_last` | objects, values, and frames that must follow messages | The frame is queued anyway. The caller enforces a bound. |
 //!
 //! A *link* is a gossip session with a peer. A *watcher* is a client's stream that receives updates of values.
+//! The *log* is the gossip engine's store of recent messages. A `corr_id` identifies a stream within its session.
 
 use std::collections::VecDeque;
 
@@ -56,6 +57,7 @@ impl SessionTable {
         self.queue_control(id, frame);
     }
 
+    /// Like `push`, but also takes a rejection, which the caller must have counted for the metrics.
     pub(super) fn queue_control(&mut self, id: SessionId, frame: Frame) {
         let fits = self.may_leave_unread(id, FRAME_BYTES + frame.payload.len() as u64);
         let Some(entry) = self.entries.get_mut(&id) else { return };
@@ -67,6 +69,7 @@ impl SessionTable {
             }
             return;
         }
+        // A queued answer counts against the quotas of requests in flight, so a client that doesn't read is throttled.
         if in_flight {
             entry.state.quota.enter();
             self.quota.enter(entry.state.share);
@@ -146,6 +149,7 @@ impl SessionTable {
         self.queue_last(id, frame);
     }
 
+    /// Like `push_last`, but also takes a rejection, which the caller must have counted for the metrics.
     pub(super) fn queue_last(&mut self, id: SessionId, frame: Frame) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return };
         entry.outbox.push_last(EVENTS, frame);

@@ -5,6 +5,7 @@
 //!
 //! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
 //! [`Revision`] has both. The *wanted* revision is the one that should be in place.
+//! The *program* is the application that reads the files. It may be asked to accept or refuse each version.
 
 use overlay_client::{ObjectName, Version};
 
@@ -22,6 +23,7 @@ pub(crate) struct Setback {
 
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
+    /// What goes into the report: the applied version, and the present problem.
     outcome: ApplyOutcome,
     /// The latest setback that has not been logged yet.
     warning: Option<Setback>,
@@ -42,7 +44,8 @@ impl Reporting {
         self.warning = Some(setback.clone());
         let Setback { content, kind, reason } = setback;
         let Some(Revision { key_version, .. }) = wanted.filter(|wanted| wanted.content == content) else { return };
-        // Report a refusal once, even if its message contains a timestamp that changes.
+        // A problem is either a refusal or `Pending`, which is expected to pass. A repeated refusal of one write keeps
+        // its first reason. Otherwise, a timestamp in the reason would cause a new report at each retry.
         let was_refused = self.outcome.problem.as_ref().is_some_and(|known| known.refuses(key_version));
         if kind == ProblemKind::Pending || !was_refused {
             self.outcome.problem = Some(Problem { version: key_version.to_string(), kind, reason });

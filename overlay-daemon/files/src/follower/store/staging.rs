@@ -37,6 +37,9 @@ impl StagingFolder {
 
     /// Like [`Self::create`], but in `$TMPDIR`. The name depends only on `path`, so a restart removes the leftovers of
     /// a crash.
+    ///
+    /// This is for a follower whose state folder is inside the view, where the program could load unchecked files.
+    /// `path` is the file or folder that the follower keeps up to date.
     pub(super) fn create_temporary(path: &Path, size: u64) -> io::Result<Self> {
         if size > MAX_TEMPORARY_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -99,6 +102,7 @@ impl StagingFolder {
         for (real_folder, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
             for entry in fs::read_dir(real_folder).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {
                 let link = mirror.join(entry.file_name());
+                // Skip the staged files' names, and a folder that contains `root`, since its link would form a cycle.
                 if !link.exists() && !self.root.starts_with(entry.path()) {
                     disk::symlink(&entry.path(), &link)?;
                 }

@@ -18,7 +18,8 @@ pub(crate) struct MeshProfile<'a> {
     pub mode: CertificateMode,
     /// The clients in other pods, which get credentials together with the daemons.
     pub clients: &'a [MeshClient<'a>],
-    /// The only version of tokens that the oldest daemon reads. None if it reads all: the stored version then stays.
+    /// The version of the token format to issue, if the mesh has an old daemon that can read no other. With None, new
+    /// tokens keep the version of those in the mesh's Secret, or get the current version if there are none.
     pub token_version: Option<u16>,
 }
 

@@ -98,8 +98,9 @@ impl ExistingSecrets {
         own.find(|secret| secret.metadata.name.as_deref() == Some(name)).or_else(|| self.clients.get(name))
     }
 
-    /// The version of the token that daemons of version 0.1 present.
-    /// Until a daemon has answered, the stored tokens show which release an earlier operator has written them for.
+    /// The format version of the stored peer token.
+    ///
+    /// Until a daemon has reported its release, this hints at it: format 1 was written for daemons of release 0.1.
     #[must_use]
     pub(crate) fn token_version(&self) -> Option<u16> {
         self.stored_token(build::PEER_TOKEN).map(trust::token_version)

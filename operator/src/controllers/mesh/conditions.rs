@@ -12,6 +12,8 @@
 //!
 //! `Reconciling` and `Stalled` follow the kstatus convention. `lastTransitionTime` changes only with the condition's
 //! status, so that the same facts always result in the same conditions.
+//!
+//! During a restart or a scale-down, the *gate* delays stopping the next daemon until that is safe for the mesh's data.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -79,6 +81,7 @@ impl Assessment {
     }
 }
 
+/// Builds the condition `kind`. It keeps its previous `lastTransitionTime` unless its status changes.
 fn condition(facts: &Facts<'_>, kind: &str, assessment: Assessment) -> Condition {
     let status = if assessment.is_true { "True" } else { "False" };
     let unchanged = find(facts.previous, kind).filter(|c| c.status == status);
@@ -164,6 +167,7 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
     }
 }
 
+/// The condition `TrustReady`. A problem with the spec makes it false only if that problem is about trust.
 fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
     const KIND: &str = "TrustReady";
     let spec_problem = facts.spec.problem();
@@ -196,7 +200,7 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
     Some(condition(facts, KIND, assessment))
 }
 
-/// Values don't affect `Ready`: the program that writes them may wait for `Ready` first.
+/// The condition `ValuesReady`. It is separate from `Ready`, because a writer of values may wait for `Ready` first.
 fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
     // While no daemon can tell, as when all are loading, the condition stays as it was.
     let Some(ValueState { troubles, .. }) = &facts.values else {
@@ -209,7 +213,7 @@ fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
     Some(condition(facts, values::CONDITION, assessment))
 }
 
-/// Files don't affect `Ready` either. A mesh without ConfigMaps and files lacks the condition.
+/// The condition `FilesApplied`, which does not affect `Ready`. None for a mesh without ConfigMaps and files.
 pub(super) fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) -> Option<Condition> {
     if facts.files.status == FilesStatus::default() && facts.warnings.invalid_files.is_empty() {
         return None;
@@ -239,7 +243,7 @@ fn files_note(facts: &Facts<'_>) -> String {
     let failed = facts.files.status.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
     let refused = facts.files.status.files.iter().find(|file| file.state == FileState::Refused);
     match (failed, refused) {
-        // `trial` is the rollout of a new version, if that explains the state.
+        // `trial` is Some if the failure comes from trying a new version on some pods, and not from writing it.
         (Some(config_map), _) if config_map.trial().is_some() => {
             format!("; ConfigMap {} was rolled back", config_map.name)
         }
@@ -293,6 +297,7 @@ fn ready_count(facts: &Facts<'_>) -> String {
     format!("{} of {} daemons are ready", facts.daemons.pods.ready.min(facts.daemons.replicas), facts.daemons.replicas)
 }
 
+/// Mentions in the message of `Ready` that the mesh waits for its turn to get a new image.
 fn upgrade_note(facts: &Facts<'_>) -> String {
     let waiting = facts.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Waiting);
     waiting.map(|upgrade| format!("; they get the image {} after other meshes", upgrade.image)).unwrap_or_default()

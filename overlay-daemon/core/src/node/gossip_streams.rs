@@ -43,7 +43,7 @@ fn retry_delay_ms(rejection: &Frame) -> u64 {
     parse::<ErrorBody>(&rejection.payload).and_then(|body| body.retry_after_ms).unwrap_or(0)
 }
 
-/// Tells the engines that a peer now accepts the records of a tenant, and may have missed earlier records.
+/// Tells the gossip and value engines that a peer now accepts a tenant's records, and may have missed earlier ones.
 fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
     let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
     cx.gossip.handle_tenant_up(peer.link, tenant, time.now);
@@ -89,7 +89,8 @@ impl GossipStreams {
         }
     }
 
-    /// While this daemon sheds writes, it opens no streams at its peers (I-6).
+    /// While this daemon *sheds* writes, that is, rejects them under overload, puts all peer sessions into a backoff so
+    /// that they open no streams (I-6 in `tests/REQUIREMENTS.md`).
     pub(super) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
         if !cx.shedding.is_on() {
             return;

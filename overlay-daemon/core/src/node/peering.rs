@@ -113,7 +113,9 @@ impl Peering {
         previous.as_deref() != Some(name)
     }
 
-    /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write: see `placement`.
+    /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write.
+    ///
+    /// Two copies on one node are lost together, so the node is excluded if there are peers on at least two others.
     fn excluded_node(&self, cx: &Context) -> Option<Name> {
         cx.hello.node.as_deref().filter(|node| self.placement.excludes(node)).map(Name::from)
     }
@@ -121,8 +123,8 @@ impl Peering {
     /// Tells the gossip engine whether peers on this daemon's Kubernetes node may hold the second copy of a message.
     fn update_placement(&mut self, cx: &mut Context, now: Millis) {
         let node = self.excluded_node(cx);
-        // The two differ until every initial peer has named its node in HELLO. The engine applies the exclusion as soon
-        // as it may hold (`may_exclude`), but announces it to the mesh only when it is certain (`node`).
+        // A peer's node is unknown until its HELLO, so at first the exclusion is uncertain. The engine applies it as
+        // soon as it is possible (`may_exclude`), but announces it to the mesh only when it is certain (`node`).
         let may_exclude = cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node));
         cx.gossip.handle_placement(may_exclude, node, now);
     }

@@ -1,7 +1,8 @@
 //! Decodes the payload of a START, the frame that opens a stream, and classifies it for admission.
 //!
 //! The payload is JSON, and the frame's [`AppProto`] says which operations are allowed. For example, `put` is valid
-//! only with [`AppProto::OBJECTS`]. Three wire types describe the operations, and [`StartRequest`] unites them.
+//! only with [`AppProto::OBJECTS`]. On the wire, an operation is an `Operation`, a `LaterOperation` or a
+//! `values::Request`. [`StartRequest`] unites the three.
 
 use super::request_kind::RequestKind;
 use crate::control::{Follow, LastMessage, LaterOperation, Operation, parse_start};
@@ -27,9 +28,13 @@ const NO_VALUE_REQUEST: Rejection =
 pub(super) enum StartRequest {
     Publish {
         topic: Topic,
+        /// Identifies the publisher across streams. Without it, the stream is a publisher of its own.
         nonce: Option<PublisherNonce>,
+        /// The publisher's last accepted message on this topic.
         after: Option<LastMessage>,
     },
+    /// A subscription to messages. `Follow` says which topics, and where to begin. The kind says whether the subscriber
+    /// is also told its position, and whether it may be missing messages.
     Subscribe(Follow, SubscriptionKind),
     /// Continues the open stream with the id `stream` under a new token.
     Renew {
@@ -40,11 +45,13 @@ pub(super) enum StartRequest {
     /// A peer, identified by its incarnation, opens a stream for transfers of objects.
     Transfer(Incarnation),
     Status,
+    /// A client's request about objects, such as a put or a get.
     Objects(Purpose),
     Values(values::Request),
 }
 
 impl StartRequest {
+    /// Decodes a START. Rejects a payload that is malformed, or is not an operation of the frame's protocol.
     pub(super) fn decode(start: &Frame) -> Result<Self, Rejection> {
         if start.app == AppProto::VALUES {
             if start.flags.has(Flags::END) {
@@ -94,6 +101,7 @@ impl StartRequest {
         })
     }
 
+    /// The class under which the daemon admits and counts this request.
     pub(super) fn kind(&self) -> RequestKind {
         match self {
             Self::Publish { .. } => RequestKind::Publish,
@@ -117,14 +125,17 @@ fn object_kind(purpose: &Purpose) -> RequestKind {
     }
 }
 
-/// Classifies a request for values. A write of single keys stays unclassified until its first batch of entries arrives.
+/// Classifies a request for values. The START of a write of single keys does not show whether it sets or deletes them,
+/// so that write stays unclassified until its first batch of entries arrives.
 fn value_kind(request: &values::Request) -> RequestKind {
     use values::Request::{Begin, Commit, Copy, Read, Watch, Write};
     match request {
         Read { .. } => RequestKind::ValueRead,
+        // `Copy` is a watch whose keys the client adds and removes later.
         Watch { .. } | Copy => RequestKind::ValueWatch,
         Commit { scope: Scope::Keys, .. } | Write { complete: None, .. } => RequestKind::UnclassifiedWrite,
         Commit { scope: Scope::Delete(_), .. } => RequestKind::ValueDelete,
+        // A complete write and a replace both supply all the keys under a prefix.
         Commit { scope: Scope::Complete(_) | Scope::Replace(_), .. }
         | Write { complete: Some(_), .. }
         | Begin { .. } => RequestKind::ValueWrite,

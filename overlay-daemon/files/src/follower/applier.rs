@@ -1,5 +1,7 @@
 //! Decides the next action of one follower. Performs no I/O, and times are durations since the follower began.
 //!
+//! A follower keeps the value of a key at a *path*, a file or folder that the user's *program* reads.
+//!
 //! A key may change faster than the program reloads. If each write restarted the work, the program would never get a
 //! version. So actions come in *rounds*, and a round runs to its end before the next download begins:
 //!
@@ -9,6 +11,9 @@
 //!               refused ▼  │
 //!                     RollBack
 //! ```
+//!
+//! A round downloads the files, puts them in place, and notifies the program. It then records that the program has
+//! accepted them, or restores earlier files after a refusal. `Inspect` checks that the files in place are intact.
 //!
 //! This file decides when a round begins. `round` has the steps within a round.
 //!
@@ -60,11 +65,13 @@ pub(crate) struct Applier {
     newest_believed: Option<Version>,
     /// The revision that should be in place. None while the watch has no value that is believed.
     wanted: Option<Attempts>,
+    /// What is at the path, and when to inspect it or notify the program next.
     files: PathState,
     /// The next action of the round that is under way.
     next: Option<Action>,
     /// The program's refusal in this round. It is reported at the end, when the good version is in use again.
     refusal: Option<Setback>,
+    /// The outcome to report to the mesh, and the failure to log.
     reporting: Reporting,
     seed: u64,
 }
@@ -188,6 +195,7 @@ impl Applier {
         }
     }
 
+    /// Whether a run with `--once` can end although the watch has no value that is believed.
     fn completion_without_value(&self) -> Completion {
         let will_believe_value = self.believed_from().is_some();
         // The program gets one notification of an earlier run's unaccepted files before the run ends. Only that first
@@ -225,14 +233,15 @@ impl Applier {
             return Some(due);
         }
         // After a rollback, a retry waits until the program accepts the restored files. If the program has never run
-        // those files, that may not happen, so the retry waits only for the grace period.
+        // those files, that may not happen, so the retry waits only until the program has had time to start.
         let has_run_restored_files = self.files.in_place.is_some_and(|in_place| in_place.is_fallback);
         if has_run_restored_files { None } else { Some(due.max(self.files.grace_until)) }
     }
 
     /// When the next notification is due.
     fn notify_at(&self) -> Option<Duration> {
-        // The files of an earlier run may have ended that run. So the watch first gets a chance to replace them.
+        // Files that an earlier run left unaccepted may have crashed the program. So wait for the watch's first state,
+        // which may replace them.
         let has_heard_watch = self.watched.health != WatchHealth::Awaited;
         if self.files.awaits_acceptance() && has_heard_watch { self.files.notification.due() } else { None }
     }

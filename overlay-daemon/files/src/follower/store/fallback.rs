@@ -60,8 +60,8 @@ pub(super) fn becomes_fallback(replaced: Acceptance, fallback: Option<Acceptance
         (Acceptance::Unasked, Listener::NextFollower) => fallback.is_some(),
         // The program has probably started with this version, but an accepted fallback is safer.
         (Acceptance::Unasked, _) => fallback != Some(Acceptance::Accepted),
-        // If the replaced version has killed the program, a command fails on the correction too. The rollback would
-        // then restore the fatal version.
+        // An unaccepted version is better than no fallback, but only with an endpoint. If that version has killed the
+        // program, a command fails on the correction too, and the rollback would restore the fatal version.
         (Acceptance::Asked, _) => listener == Listener::Endpoint && fallback.is_none(),
     }
 }

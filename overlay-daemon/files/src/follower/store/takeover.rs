@@ -36,6 +36,7 @@ impl<'a> OldState<'a> {
     pub(super) fn open(path: &'a Path, kind: PathKind) -> io::Result<Self> {
         let old = Self { path, kind };
         if let Ok(lock) = File::open(old.state_file("lock")) {
+            // This only tests the lock, and releases it at once.
             disk::lock(lock)?;
         }
         Ok(old)
@@ -57,6 +58,9 @@ impl<'a> OldState<'a> {
     }
 
     /// Saves the last good version as the fallback. The old files stay, so this can be repeated after a crash.
+    ///
+    /// Returns None if there is no such version. `keep_previous` is the user's choice of whether a replaced version
+    /// stays in the program's folder. Without a choice, only a large version stays.
     pub(super) fn save_fallback(
         &self,
         state: &StateFolder,

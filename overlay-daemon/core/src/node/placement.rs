@@ -7,7 +7,7 @@
 //! B, the peer on A may confirm too.
 //!
 //! Other daemons rely on the exclusion, even if this daemon restarts while its node is cut off. So until a peer's HELLO
-//! arrives, the daemon assumes that the peer is on a separate node.
+//! arrives, the daemon assumes that the peer is on a separate node. HELLO begins a session, and names the peer's node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,12 +44,14 @@ impl Placement {
         self.unseen.retain(|peer| is_configured(*peer));
     }
 
-    /// Whether a peer is on the node `own`, and is known to be excluded. This is announced to other daemons.
+    /// Whether the exclusion is certain: HELLOs have shown peers on the node `own` and on at least two other nodes.
+    /// Only then is it announced to other daemons.
     pub(super) fn excludes(&self, own: &str) -> bool {
         self.excludes_with(own, 0)
     }
 
-    /// Like [`Self::excludes`], but assumes that each unseen peer is on a separate node.
+    /// Like [`Self::excludes`], but assumes that each unseen peer is on a separate node. For messages, the daemon
+    /// applies the exclusion as soon as this holds.
     pub(super) fn may_exclude(&self, own: &str) -> bool {
         self.excludes_with(own, self.unseen.len())
     }

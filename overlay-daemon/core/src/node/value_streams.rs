@@ -1,7 +1,7 @@
 //! Connects streams to the value engine, [`crate::values`].
 //!
 //! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
-//! its START alone. On two kinds of streams, the client sends further frames:
+//! its START alone, the frame that opens a stream. On two kinds of streams, the client sends further frames:
 //!
 //! - A *write* sends batches of entries, and then a frame that commits them.
 //! - A *copy* keeps values up to date in the client's memory. Each frame adds keys to the copy or removes keys.
@@ -36,6 +36,7 @@ impl Node {
         grant: &Grant,
         time: Time,
     ) -> Result<Turn, Rejection> {
+        // The answer to a read is queued at once. So when memory is short, a client must first read earlier answers.
         if matches!(request, Request::Read { .. }) {
             admission::admit_answer(&self.cx, id)?;
         }
@@ -43,6 +44,7 @@ impl Node {
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
         let kind = admission::admit_stream(&self.cx, kind)?;
+        // `BeforeCommits` is a client of version 0.3, to which the engine sends only what that version understands.
         let version = match self.cx.sessions.get(id).and_then(|state| state.records.as_ref()) {
             Some(ClientRecords::Current) => ClientVersion::Current,
             _ => ClientVersion::BeforeCommits,
@@ -50,6 +52,7 @@ impl Node {
         let caller = Caller { stream: stream_id(id, start.corr_id), grant, version };
         self.cx.values.handle_start(start.tenant, request, caller, time)?;
         self.cx.sessions.add_stream(id, start, kind);
+        // Track when the stream's token expires.
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
         Ok(if has_more_frames { Turn::Client } else { Turn::Daemon })
     }
@@ -64,6 +67,7 @@ impl Node {
         if let Err(rejection) = result {
             self.streams.reset_stream(&mut self.cx, id, frame.corr_id, rejection);
         }
+        // The frame may have changed how much memory the values take, and so how much is left for sessions.
         self.update_other_memory();
         self.carry_out_value_commands();
     }
@@ -121,6 +125,7 @@ impl Node {
         }
     }
 
+    /// Does what the engine has asked for since the last call: sends its answers, and finishes or rejects streams.
     pub(super) fn carry_out_value_commands(&mut self) {
         for command in self.cx.values.take_commands() {
             self.streams.handle_command(&mut self.cx, command);

@@ -6,6 +6,8 @@
 //!
 //! Terms:
 //!
+//! - The *stable* version is the last one that was rolled out successfully. *Canaries* are the pods that try the latest
+//!   version first.
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
 //!   report's `selection` has the version at the pod's start (`initial`), and any version that the pod keeps instead of
 //!   the stable version (`pinned`).
@@ -48,6 +50,8 @@ pub(super) fn reports_about_latest<'a>(
     if !plan.followed_keys().contains(key) {
         return Ok(&[]);
     }
+    // `key` keeps the stable version, so the latest version goes to a second key. `source` is the result of the
+    // operator's write to that key, and `read_back` is what the operator sees there.
     let new_version_key = TopicFilter::from(&plan.new_version_key(key).ok_or(NoReports::NotWritten)?);
     let source = observed.sources.get(&new_version_key).ok_or(NoReports::NotWritten)?;
     let read_back = observed.keys.get(&new_version_key).ok_or(NoReports::NotWritten)?;
@@ -55,6 +59,7 @@ pub(super) fn reports_about_latest<'a>(
         return Err(NoReports::MeshTrouble(trouble.clone()));
     }
 
+    // The write must come from this `resource_version`, and the mesh must show that write and not an earlier one.
     let written = source.written.as_ref().ok_or(NoReports::NotWritten)?;
     let is_latest = resource_version == Some(written.stamp.as_str());
     let is_read_back = !written.is_ahead_of(&new_version_key, read_back)
@@ -84,9 +89,11 @@ impl RolloutEvidence<'_> {
         Some(pods)
     }
 
+    /// Describes the pods of one application, each from its state in Kubernetes and the report of its follower.
     fn pods_of(&self, application: &PlannedApplication, listed: &Pods) -> Vec<Pod> {
         let about_latest = reports_by_name(self.about_latest, &application.name);
         let about_stable = reports_by_name(self.about_stable, &application.name);
+        // A pod is being replaced if its workload has pods of a later revision. `|_| false` counts stuck revisions too.
         let live = listed.values().filter(|pod| !pod.has_failed);
         let superseded = superseded(live.map(|pod| (&pod.revision, pod.created)), |_| false);
         let qualified = |name: &str| names::application(self.plan.namespace(), &application.namespace, name);
@@ -134,9 +141,10 @@ impl RolloutEvidence<'_> {
         let started_with_latest =
             facts.mounts_latest && report.is_some_and(|report| report.selection.initial == Some(self.latest));
         match pod.uses.get(&self.config_map.destination) {
-            // The pod is older than its item of `files`. If it reports anyway, an earlier item has the same key.
+            // The pod was created before the application's `files` got their present item for this key. It counts only
+            // if it reports, which means that it follows the key through an earlier item.
             None => report.is_some().then_some(facts),
-            // `is_unmounted` is only about the follower's volume. This program mounts it, so the report is valid.
+            // The usual case: the program mounts the follower's volume, so it has the files that the follower reports.
             Some(volume) if !volume.is_unmounted => Some(facts),
             // The program lacks the follower's volume, but mounts the ConfigMap itself with subPath. It keeps the
             // version from the pod's start, here the latest, whatever the follower reports later. So `report` and

@@ -13,6 +13,10 @@
 //!
 //! The copy also has the saved [`State`] of the rollout. It is *intact* if its files are that state's stable version.
 //! An intact copy that agrees with the user's ConfigMap is right in any case.
+//!
+//! A version is named by the hash of its files, so it can be known although the files are lost. `desired` is the user's
+//! ConfigMap, or None if that is missing. Its *request* has the *latest* version, and the hash of the annotation
+//! `skip-rollout`. A new value of that annotation makes the latest version stable at once.
 
 use futures::TryStreamExt;
 use hyper::body::Bytes;
@@ -30,6 +34,7 @@ const LOST: &str = "the stable content was lost, so the ConfigMap's content has 
 
 /// The knowledge about a rollout that survives the loss of its stable copy.
 pub(super) struct Recovery {
+    /// The stable, the new and the failed version, according to the last saved state, the status or the pods.
     known: KnownVersions,
     /// The last saved state, for a copy that must be restored.
     last_state: Option<State>,
@@ -45,7 +50,7 @@ impl Recovery {
         Self { known, last_state: None, first_request: None, warning: None }
     }
 
-    /// Remembers a state that has been saved.
+    /// Remembers a state that has been saved. Clears `warning` once another version is tried or has become stable.
     pub(super) fn remember(&mut self, state: &State) {
         if state.new_version().is_some() || self.known.stable != Some(state.stable()) {
             self.warning = None;
@@ -109,7 +114,7 @@ impl Recovery {
         let saved = stored.and_then(|stored| stored.state.as_ref());
         let of_copy = saved.map(State::stable).or(stored.map(|stored| stored.content));
         let Some(Desired { request, .. }) = desired else { return self.known.stable.or(of_copy) };
-        // In both cases, the user wants all pods to get the ConfigMap as it is.
+        // With `rollout` turned off or skipped, the user wants all pods to get the ConfigMap as it is.
         if context.config_map.rollout.is_none() || self.is_skipped(saved, request) {
             return Some(request.content);
         }

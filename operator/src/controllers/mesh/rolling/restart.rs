@@ -109,6 +109,7 @@ struct Pacer<'a> {
 #[derive(Default)]
 struct Plan {
     partition: usize,
+    /// Somebody else has started this restart, for example with `kubectl rollout restart`.
     is_foreign: bool,
     blocks_evictions: bool,
     /// Every ordinal has a pod, and none of these pods is outdated.
@@ -117,6 +118,8 @@ struct Plan {
 }
 
 impl Pacer<'_> {
+    /// Decides how far the restart may go now. The `cached` StatefulSet only tells whether there may be work. The plan
+    /// is made from the live one, because the cache may not show the previous step yet.
     async fn plan(&self, cached: Option<&StatefulSet>) -> Result<Plan, Problem> {
         // Only a survey of the daemons can show that evictions are safe again, so a plan without one keeps the block.
         let idle = Plan { blocks_evictions: self.blocked_evictions, ..Plan::default() };
@@ -141,6 +144,7 @@ impl Pacer<'_> {
             return Ok(Plan { partition, is_foreign, ..polling });
         };
 
+        // The survey pairs each pod with the report of its daemon.
         let members = survey::members(self.reader, self.node, replicas).await?;
         let is_updated = |(ordinal, member): (usize, &Member)| match &member.pod {
             Some(pod) => self.is_updated(pod, revision),
@@ -207,6 +211,7 @@ impl Pacer<'_> {
         has_latest_template && !has_old_certificate
     }
 
+    /// Sets the partition, and the annotations that later reconciliations read. Sends no request.
     fn write_stateful_set(&self, plan: &Plan, set: &mut StatefulSet) {
         let annotations = set.annotations_mut();
         annotations.insert(TEMPLATE_DIGEST.to_owned(), self.template_digest.clone());
@@ -226,6 +231,7 @@ impl Pacer<'_> {
         }
     }
 
+    /// Tightens the disruption budget, so that draining a node does not evict a daemon whose data would be lost.
     fn write_budget(&self, plan: &Plan, budget: &mut PodDisruptionBudget) {
         let Some(spec) = &mut budget.spec else { return };
         if plan.blocks_evictions {

@@ -2,6 +2,9 @@
 //!
 //! A *slot* is one unit of the limits on requests in flight. A *pending* request waits for the value or object engine.
 //!
+//! A *share* is an application's part of the daemon's quota, and an *outbox* is a session's queue of unsent frames.
+//! `corr_id` identifies a stream within its session.
+//!
 //! A write takes a slot when it starts, because it must not be refused halfway. But an upload can take minutes, and a
 //! few slow uploads must not block all other requests. So a write whose client is still sending after a second or two
 //! gives its slot back. When the write is complete, it takes a slot again, even beyond the limit.
@@ -74,7 +77,8 @@ impl SessionTable {
         Ok(())
     }
 
-    /// The utilization that decides whether an application may exceed its share.
+    /// The utilization that decides whether an application may exceed its share, in percent. It is 0 if no application
+    /// is configured, because all clients are then in one share.
     fn shared_utilization(&self) -> u8 {
         if self.quota.is_divided() { self.quota.total().utilization().max(self.outbox_utilization()) } else { 0 }
     }
@@ -97,7 +101,7 @@ impl SessionTable {
     }
 
     /// The utilization of the queues that delay writes, in percent: the higher of the stalled requests in flight and
-    /// the outboxes of peers.
+    /// the outboxes of peers. The requests count as stalled once one of them has waited for a whole tick.
     pub(in crate::node) fn queue_utilization(&self) -> u8 {
         self.quota.stalled_utilization().max(self.outbox_utilization())
     }
@@ -166,16 +170,18 @@ impl SessionTable {
     /// Records a further frame of a pending request. `turn` says which side acts next.
     pub(in crate::node) fn continue_pending(&mut self, id: SessionId, corr_id: u64, turn: Turn, received_at: Duration) {
         let Some(mut pending) = self.pending.remove(&(id, corr_id)) else { return };
+        // Latency is measured from the latest frame, so that it excludes the time of an upload.
         pending.request.received_at = received_at;
         self.store_pending(id, corr_id, PendingRequest { turn, ..pending });
     }
 
-    /// Marks a write as waiting for its client again, after the value engine has sent an interim answer with a clock.
+    /// Marks a write as waiting for its client again, after the value engine has sent an answer that is not final.
     pub(in crate::node) fn return_turn(&mut self, id: SessionId, corr_id: u64) {
         let Some(pending) = self.pending.remove(&(id, corr_id)) else { return };
         self.store_pending(id, corr_id, PendingRequest { turn: Turn::Client, ..pending });
     }
 
+    /// Ends the stream's pending request, if it has one, and frees its slot.
     pub(in crate::node) fn end_pending(&mut self, id: SessionId, corr_id: u64) {
         if let Some(pending) = self.pending.remove(&(id, corr_id)) {
             self.end_request(id, pending.request);

@@ -11,7 +11,8 @@
 //! | `NAME` | a link to `..data/NAME`, for each entry of the present version |
 //! | `..previous` | a link to the version before it, if that is kept. The kubelet has no such link |
 //!
-//! A *retained* version is a subfolder that stays for a rollback.
+//! A *retained* version is a subfolder that stays for a rollback. The *previous* version stays for slow readers that
+//! are still in it. `staging` is the folder in which a new version waits for its switch.
 
 use std::fs::{self, File};
 use std::io;
@@ -65,6 +66,7 @@ fn entry_names(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl FolderLayout {
+    /// Locks the folder at `path`. `keep_previous` is the user's setting. Without it, only large versions are kept.
     pub(super) fn open(path: &Path, state: &StateFolder, keep_previous: Option<bool>) -> io::Result<Self> {
         let layout = Self { path: path.to_owned(), trash: state.trash(), lock: disk::lock(File::open(path)?)? };
         // Release a previous version that an earlier run has kept, unless this run would keep it too.
@@ -109,6 +111,7 @@ impl FolderLayout {
         Ok(())
     }
 
+    /// Gives each of `names` its link to `..data/NAME`, and replaces a file that is in the way.
     fn link_entries(&self, names: &[PathBuf]) -> io::Result<()> {
         for name in names.iter().filter(|name| self.lacks_link(name)) {
             let target = Path::new(DATA).join(name);
@@ -156,6 +159,7 @@ impl Layout for FolderLayout {
         Ok(intact_version(&self.path))
     }
 
+    /// Adds the links that a crash within a switch has left out. Returns whether that has worked.
     fn mend(&self) -> bool {
         entry_names(&self.path.join(DATA)).and_then(|names| self.link_entries(&names)).is_ok()
     }
@@ -164,6 +168,7 @@ impl Layout for FolderLayout {
         Ok(Inventory::scan(staging))
     }
 
+    /// Whether the locked folder is still at its path. Somebody may have removed it.
     fn is_attached(&self) -> bool {
         disk::is_at(self.lock.file(), &self.path)
     }
@@ -180,6 +185,7 @@ impl Layout for FolderLayout {
         self.switch_to(&version, &names, previous)
     }
 
+    /// Returns the name of the present version's subfolder, which stays for as long as `tidy` is given that name.
     fn retain(&self) -> io::Result<String> {
         link_target(&self.path, DATA).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
@@ -201,6 +207,7 @@ impl Layout for FolderLayout {
         disk::remove(&self.path.join(PREVIOUS))
     }
 
+    /// Removes unneeded versions and our dangling links. Goes on if a version cannot be deleted, and fails at the end.
     fn tidy(&self, retained: Option<&str>) -> io::Result<()> {
         // A retained version displaces the previous version. With the next version, the folder then has at most three.
         let old_version = retained.map(str::to_owned).or_else(|| link_target(&self.path, PREVIOUS));

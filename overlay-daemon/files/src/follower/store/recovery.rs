@@ -5,7 +5,9 @@
 //! again. Damaged files count as no version, and are fetched again.
 //!
 //! The *record* is the follower's saved state. The *inventory* is a saved list of the files, with their sizes and
-//! times. The *view* is the folder that the program reads, and `content` is a version's hash.
+//! times. The *view* is the folder that the program reads, and `content` is a version's hash. The *fallback* is
+//! the version that a rollback restores. A *reload* is the user's command that notifies the program, and it may edit
+//! the files.
 
 use std::io;
 
@@ -19,7 +21,8 @@ use super::takeover::OldState;
 use super::{PathKind, Present, Store};
 
 impl Store {
-    /// Sets `present` and `record`. `old_state` is the state that release 0.4 may have left.
+    /// Finds out which version is in place, corrects the record, and cleans up after an interrupted switch.
+    /// `old_state` is the state that release 0.4 may have left, which is moved into the record.
     pub(super) fn recover(&mut self, old_state: &OldState<'_>) -> io::Result<()> {
         let record = self.state.read()?;
         let expected = record.as_ref().and_then(|record| record.content);
@@ -31,9 +34,11 @@ impl Store {
         if record.key != self.options.key.as_str() {
             record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
         }
+        // Release 0.4 stopped before the program had accepted the files, so its last good version may still be needed.
         if old_state.is_unconfirmed() {
             record.fallback = old_state.save_fallback(&self.state, self.options.keep_previous)?;
         }
+        // `Asked` means that the program has yet to accept the files in place, so it is notified again.
         if old_state.is_unconfirmed() || record.content != self.present.content {
             record.acceptance = Acceptance::Asked;
         }
@@ -57,8 +62,9 @@ impl Store {
     /// Sets `present` to the version that is in place. `expected` is the version that the record names.
     fn load_present(&mut self, expected: Option<ObjectName>) -> io::Result<()> {
         let saved = self.state.read_inventory();
-        // Usually, the saved inventory has the answer. But a power loss can leave zeros in a single file, so such a
-        // file is hashed unless a reload has edited it.
+        // Trust an inventory that still fits the files in two cases: a folder's link `..data` names the same version,
+        // or a reload has edited a single file, whose hash then no longer tells its version. Any other single file is
+        // hashed below, because a power loss can leave zeros in it.
         let is_conclusive = |saved: &FileSet| {
             let is_linked = linked_version(&self.view, DATA).is_some_and(|version| version.content == saved.content);
             let is_edited_file = self.kind == PathKind::File && saved.inventory.is_edited;
@@ -96,8 +102,9 @@ impl Store {
         Ok(())
     }
 
-    /// The record for a path that has none. If this follower notifies the program, files that predate records count as
-    /// accepted. Files whose record was lost do not.
+    /// The record for a path that has none. The files count as accepted if the program answers notifications, and they
+    /// seem to come from a release that kept no records. If the name of their subfolder shows that there was a record,
+    /// the program's answer was lost with it.
     fn first_record(&self) -> Record {
         let had_record = linked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
         let acceptance =

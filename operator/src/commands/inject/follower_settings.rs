@@ -5,6 +5,9 @@
 //!
 //! The *follower* is the injected container that writes an application's `files` from the mesh into volumes. In a
 //! *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
+//!
+//! A pod must start even while the mesh is down, so the follower mounts a ConfigMap too. With a rollout, that is the
+//! operator's copy of the *stable* version, the last that has passed. The user's ConfigMap has the *latest* version.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -18,6 +21,7 @@ pub(super) struct TakeoverSettings<'a> {
     /// Whether any of the user's containers mounts the follower's files.
     /// If none does, the follower treats the item as optional, and does not ask the program to reload.
     pub(super) is_mounted: bool,
+    /// None if no volume is taken over, and the pod does not mount the ConfigMap with `subPath` either.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) volume: Option<VolumeSettings<'a>>,
 }
@@ -28,17 +32,19 @@ pub(super) struct TakeoverSettings<'a> {
 pub(super) struct VolumeSettings<'a> {
     /// Where the follower mounts `config_map`.
     pub(super) path: String,
+    /// The user's ConfigMap or, with a rollout, the operator's copy of the stable version.
     pub(super) config_map: &'a str,
     pub(super) optional: bool,
     pub(super) default_mode: u64,
     pub(super) items: Vec<Item<'a>>,
-    /// The relative paths at which other volumes are mounted within the user's volume.
+    /// The relative paths at which other volumes are mounted within the user's volume. The follower creates them,
+    /// since the program's mount is read-only.
     pub(super) mount_points: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) latest: Option<LatestSettings>,
 }
 
-/// One of the `items` of the user's volume. An invalid key or path is copied too, since the API server refuses the pod.
+/// One of the `items` of the user's volume. Key and path are copied unchecked: the API server validates that volume.
 #[derive(Serialize)]
 pub(super) struct Item<'a> {
     pub(super) key: &'a Value,
@@ -46,7 +52,8 @@ pub(super) struct Item<'a> {
     pub(super) mode: u64,
 }
 
-/// The additional settings for `rollout.newTemplates: Latest`.
+/// The additional settings for `rollout.newTemplates: Latest`, with which the pods of a new pod template start with the
+/// latest version. Their image may not work with the stable version.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LatestSettings {

@@ -7,6 +7,9 @@
 //! Most groups have a single member, and never wait. Each member has an [`Applier`], which proposes its next action,
 //! and [`LateInputs`], which schedules the retries of a refused version.
 //!
+//! A version passes three phases: `Fetch` downloads it and runs the user's check, `Install` puts it in place, and
+//! `Notify` asks the program to load it. A retry begins again with `Fetch`.
+//!
 //! An input is *late* if the kubelet delivers it after the mesh has delivered the version that needs it. For example, a
 //! configuration names a new certificate, whose Secret reaches the pod up to 90 s later. So a refused version is
 //! retried. A signal gets no answer and shows no refusal, so it is repeated instead.
@@ -158,6 +161,8 @@ impl Group {
     }
 
     /// Handles the result of a member's action. Returns the member's applied version if the action has changed it.
+    ///
+    /// `in_place` is the version at the member's path after the action. None if it has no intact files.
     pub(crate) fn handle_done(
         &mut self,
         index: usize,
@@ -173,8 +178,9 @@ impl Group {
         }
         let Member { applier, late_inputs } = &mut self.members[index];
 
-        // Record a refusal for the retry timer. A retry that fails its check counts too, or it would repeat without a
-        // pause.
+        // The retry timer starts when the notification of the wanted version fails, not that of restored files. A retry
+        // may already fail in `Fetch`, on the user's check or on a write to the disk (`Failure::Volume`). That must
+        // advance the timer too, or the retry would stay due and repeat without a pause.
         let is_retry = matches!(action, Action::Fetch(_)) && !late_inputs.is_first_attempt();
         if let Some(wanted) = applier.wanted_revision()
             && matches!(result, Err(Failure::Refused(_) | Failure::Volume(_)))

@@ -1,4 +1,9 @@
 //! The settings of a follower. They come from the flags of `value follow`, or from the operator.
+//!
+//! The *program* is the process that reads the files. A *rollout* tries the *latest* version of a ConfigMap on a few
+//! pods before it becomes the *stable* version for all. With `newTemplates: Latest`, the pods of a new pod template
+//! start with the latest version. Only with that setting do followers switch several ConfigMaps together, or know
+//! whether the pod has *other inputs*: Secrets and ConfigMaps that only the kubelet updates.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -78,7 +83,10 @@ impl FollowOptions {
         }
     }
 
-    /// Whether both followers switch their files together, and notify the program once.
+    /// Whether both followers switch their files together, and notify the program once. The program may refuse either
+    /// change without the other.
+    ///
+    /// One run of a command can't serve both, because its environment names a single key and path.
     pub(super) fn switches_with(&self, other: &Self) -> bool {
         let is_command = matches!(self.reload, Some(Reload::Exec(_)));
         let both_have_latest = self.latest_volumes().is_some() && other.latest_volumes().is_some();

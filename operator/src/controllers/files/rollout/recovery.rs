@@ -4,19 +4,23 @@
 //! again without its status. For example, version B is rolled back to A, and then somebody deletes the copy. The user's
 //! ConfigMap still has B, so simply copying it again would bring B to all pods.
 //!
-//! So the stable version comes from the first of these sources that knows it:
+//! So recovery first decides which version is stable, and then looks for its files. The first of these sources that
+//! knows the version decides:
 //!
 //! 1. the memory of this process, or the status;
 //! 2. the running pods, which report the stable version that the operator has last announced;
-//! 3. the copy;
+//! 3. the copy, unless it is left over from an earlier time in this OverlayNode's spec;
 //! 4. the user's ConfigMap.
 //!
 //! The copy also has the saved [`State`] of the rollout. It is *intact* if its files are that state's stable version.
 //! An intact copy that agrees with the user's ConfigMap is right in any case.
 //!
-//! A version is named by the hash of its files, so it can be known although the files are lost. `desired` is the user's
-//! ConfigMap, or None if that is missing. Its *request* has the *latest* version, and the hash of the annotation
-//! `skip-rollout`. A new value of that annotation makes the latest version stable at once.
+//! A version is named by the hash of its files, so it can be known although the files are lost. A *substitute* then
+//! becomes stable: the version of an intact copy, or else the user's ConfigMap, unless that is known to have failed.
+//!
+//! `desired` is the user's ConfigMap, or None if that is missing. Its *request* has the *latest* version, and the hash
+//! of the annotation `skip-rollout`. A new value of that annotation overrides all sources, and makes the latest version
+//! stable at once. A value is new if the state, which lists the recent values, lacks it.
 
 use futures::TryStreamExt;
 use hyper::body::Bytes;
@@ -91,13 +95,14 @@ impl Recovery {
         };
 
         // Reuse a state only if it belongs to this version. Any other state would mistake an old value of
-        // `skip-rollout` for a new request.
+        // `skip-rollout` for a new request. `State::new` records the present value as old.
         let saved = stored.and_then(|stored| stored.state.as_ref());
         let mut states = saved.into_iter().chain(&self.last_state);
         let kept = if stable == expected { states.find(|state| state.stable() == stable).cloned() } else { None };
         let state = kept.unwrap_or_else(|| State::new(stable, &request(desired, stable)));
         copy.save(context, Some(&state), files).await?;
-        // Otherwise `remember` would take a substitute for the next version, and clear its warning at once.
+        // The caller passes this state to `remember`, which clears `warning` if the stable version is not the known
+        // one. The warning about a substitute must survive that call.
         self.known.stable = Some(stable);
         Ok(state)
     }
@@ -154,7 +159,7 @@ impl Recovery {
         }
         let latest = desired.ok_or(RolloutError::Missing)?.request.content;
         // Only the user's ConfigMap is left, and it must not be a version that has failed. Ask the pods, because the
-        // status does not show a failure while a rolling update may still end it.
+        // status does not show a failure while a rolling update may still replace the pods that have failed.
         if self.last_state.is_none() && self.known.failed.is_none() {
             let reported = KnownVersions::of_pods(context, EarlierCopy::Existed).await;
             self.known.failed = reported.and_then(|reported| reported.failed);

@@ -63,7 +63,8 @@ impl FilesStatus {
     pub(crate) fn unknown(plan: &Plan, previous: &Self, reason: &str) -> Self {
         // Without pods, the time does not matter.
         let mut status = Self::compute(plan, &Observed::default(), previous, Timestamp::UNIX_EPOCH);
-        // A trial is an unfinished or failed rollout. Without observations, only a rollback is kept from `previous`.
+        // A trial is an unfinished or failed rollout. Without observations, the only trials are the rollbacks that
+        // `compute` has kept from `previous`, so this filter spares their messages.
         for config_map in status.config_maps.iter_mut().filter(|config_map| config_map.trial().is_none()) {
             config_map.message = Some(reason.to_owned());
         }

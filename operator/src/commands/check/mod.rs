@@ -1,6 +1,6 @@
 //! `overlay-operator check`: examines an installation and its meshes, and says what to do about each problem.
 //!
-//! The command first reads everything that it needs into [`Facts`]. The checks then turn these facts into a [`Report`],
+//! The command first reads everything that it needs into `Facts`. The checks then turn these facts into a `Report`,
 //! without I/O. A fact may be unknown: if the user may not read Secrets, for example, the checks of the keys are
 //! skipped, and the other checks still run.
 //!

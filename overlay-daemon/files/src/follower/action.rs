@@ -8,11 +8,14 @@
 //! [`Revision`] has both.
 
 use overlay_client::{ObjectName, Version};
-use serde::{Deserialize, Serialize};
 
+use super::selector_state::SelectorState;
 use crate::content::Revision;
 
 /// One step of a follower.
+///
+/// A new version takes `Fetch`, `Install`, `Notify`, `Confirm` and `Tidy`, in that order. If the program that reads the
+/// files refuses the version, `RollBack` and a second `Notify` follow the first `Notify`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Download the version into the staging folder, and run the user's check.
@@ -55,7 +58,7 @@ pub(crate) struct InPlace {
     pub(crate) has_fallback: bool,
     /// Whether this version is itself the fallback.
     pub(crate) is_fallback: bool,
-    /// Whether the pod got this version as a canary, and the rollout has not made the version stable.
+    /// Whether a rollout is trying this version on a few pods, including this one, and may still reject it.
     pub(crate) is_on_trial: bool,
 }
 
@@ -64,34 +67,11 @@ pub(crate) struct InPlace {
 pub(crate) struct Stored {
     /// None if the path has no version, or its files are damaged.
     pub(crate) in_place: Option<InPlace>,
-    /// Whether the path is a single file that somebody else has changed. Only `--once` makes do with such a file.
+    /// Whether the path is a single file that somebody else has changed. It counts as damaged, but a run with `--once`
+    /// still succeeds with it if the mesh has no usable value.
     pub(crate) has_edited_file: bool,
     /// The key version of the last write that a follower of this path has set out to apply.
     pub(crate) newest: Option<Version>,
+    /// Saved for the selector, which chooses the wanted version. The applier does not read it.
     pub(crate) selector_state: SelectorState,
-}
-
-/// What a follower must remember across a restart to select the right version. The hashes are reported to the operator.
-///
-/// A pod gets its ConfigMap both from the mesh and from a volume that the kubelet updates, and either may lag. So the
-/// operator writes a *target*, which says which version the pod should have. In a rollout, a few pods, the *canaries*,
-/// try a new version. It is then rolled back, or becomes the *stable* version for all pods.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct SelectorState {
-    /// The version in the kubelet's volume at the pod's start.
-    pub(crate) initial: Option<ObjectName>,
-    /// The pod's first version. None if that is `initial`.
-    pub(crate) first: Option<ObjectName>,
-    /// The version that this pod keeps instead of the stable version. With `newTemplates: Latest`, a pod of a new
-    /// template starts with the latest version, since its image may not work with older files.
-    pub(crate) pinned: Option<ObjectName>,
-    /// The stable version, according to the last target.
-    pub(crate) stable: Option<ObjectName>,
-    /// The version that was rolled back, according to the last target.
-    pub(crate) failed: Option<ObjectName>,
-    /// Whether the last target has named a different ConfigMap from the one that the kubelet mounts.
-    pub(crate) is_superseded: bool,
-    /// Whether any target has called the mounted ConfigMap immutable. The kubelet then never updates the volume again.
-    pub(crate) is_frozen: bool,
 }

@@ -15,7 +15,8 @@
 //! A round downloads the files, puts them in place, and notifies the program. It then records that the program has
 //! accepted them, or restores earlier files after a refusal. `Inspect` checks that the files in place are intact.
 //!
-//! This file decides when a round begins. `round` has the steps within a round.
+//! This file decides when a round begins. `round` has the steps within a round, `refusal` and `repair` handle its
+//! failures, and `completion` ends a run with `--once`.
 //!
 //! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
 //! [`Revision`] has both. The watch's value is *believed* once it can't be a stale value from a lagging daemon: see
@@ -25,6 +26,9 @@ mod attempts;
 mod path_state;
 mod reporting;
 mod round;
+mod refusal;
+mod repair;
+mod completion;
 
 use std::time::Duration;
 
@@ -38,20 +42,8 @@ use attempts::Attempts;
 use path_state::PathState;
 use reporting::Reporting;
 
+pub(crate) use completion::Completion;
 pub(crate) use reporting::Setback;
-
-/// Whether a run with `--once` can end, and how.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Completion {
-    /// The run must continue.
-    Working,
-    /// The path has the key's version. Or the mesh has no usable value, and the path has the files of an earlier run.
-    HasFiles,
-    /// There are no files, and a current daemon has no value.
-    NoValue,
-    /// The version with this hash was refused.
-    Refused(ObjectName),
-}
 
 /// The state machine of one follower.
 ///
@@ -103,7 +95,13 @@ impl Applier {
             return;
         }
         self.wanted = None;
-        let Some(revision) = believed else { return };
+        if let Some(revision) = believed {
+            self.set_wanted(revision, now);
+        }
+    }
+
+    /// Begins the attempts at a new write of the key.
+    fn set_wanted(&mut self, revision: Revision, now: Duration) {
         self.wanted = Some(Attempts::new(revision, now, self.seed));
         self.newest_believed = Some(revision.key_version);
         // The path may already have these files. An inspection then records the new write without a download.
@@ -145,22 +143,6 @@ impl Applier {
         }
     }
 
-    /// Whether the program has refused the wanted version, and the applier plans no further attempt.
-    pub(super) fn is_refused(&self) -> bool {
-        // `refusals` counts only the program's refusals. It stays zero if the user's check or a size limit has refused
-        // the version.
-        self.next.is_none() && self.wanted.as_ref().is_some_and(|wanted| wanted.refusals > 0 && wanted.is_refused())
-    }
-
-    /// Makes another attempt at a version that the program has refused.
-    pub(super) fn retry_refused(&mut self) {
-        if self.is_refused()
-            && let Some(wanted) = &mut self.wanted
-        {
-            wanted.fetch.reset();
-        }
-    }
-
     pub(super) fn has_files(&self) -> bool {
         self.files.in_place.is_some()
     }
@@ -178,36 +160,6 @@ impl Applier {
     /// Whether the watch shows an older write than this path has already seen.
     pub(crate) fn is_ahead_of_watch(&self) -> bool {
         self.watched.value.is_some_and(|value| Some(value.key_version) < self.newest_believed)
-    }
-
-    /// Whether a run with `--once` can end now.
-    pub(crate) fn completion(&self) -> Completion {
-        if self.next.is_some() {
-            return Completion::Working;
-        }
-        let Some(Revision { key_version, content, .. }) = self.wanted_revision() else {
-            return self.completion_without_value();
-        };
-        match &self.outcome().problem {
-            Some(problem) if problem.refuses(key_version) => Completion::Refused(content),
-            _ if self.files.applied_key_version() == Some(key_version) => Completion::HasFiles,
-            _ => Completion::Working,
-        }
-    }
-
-    /// Whether a run with `--once` can end although the watch has no value that is believed.
-    fn completion_without_value(&self) -> Completion {
-        let will_believe_value = self.believed_from().is_some();
-        // The program gets one notification of an earlier run's unaccepted files before the run ends. Only that first
-        // attempt is due at time zero.
-        let awaits_first_notification = self.notify_at() == Some(Duration::ZERO);
-        match self.watched.health {
-            WatchHealth::Awaited => Completion::Working,
-            _ if will_believe_value || awaits_first_notification => Completion::Working,
-            _ if self.has_files() || self.files.has_edited_file => Completion::HasFiles,
-            WatchHealth::CurrentSince(_) => Completion::NoValue,
-            WatchHealth::Doubtful => Completion::Working,
-        }
     }
 
     pub(super) fn wanted_revision(&self) -> Option<Revision> {
@@ -229,13 +181,8 @@ impl Applier {
     fn fetch_at(&self) -> Option<Duration> {
         let wanted = self.wanted.as_ref().filter(|wanted| !self.files.has(wanted.revision.content))?;
         let due = wanted.fetch.due()?;
-        if wanted.refusals == 0 || !self.files.awaits_acceptance() {
-            return Some(due);
-        }
-        // After a rollback, a retry waits until the program accepts the restored files. If the program has never run
-        // those files, that may not happen, so the retry waits only until the program has had time to start.
-        let has_run_restored_files = self.files.in_place.is_some_and(|in_place| in_place.is_fallback);
-        if has_run_restored_files { None } else { Some(due.max(self.files.grace_until)) }
+        let is_after_rollback = wanted.refusals > 0 && self.files.awaits_acceptance();
+        if is_after_rollback { self.retry_time_after_rollback(due) } else { Some(due) }
     }
 
     /// When the next notification is due.
@@ -244,6 +191,17 @@ impl Applier {
         // which may replace them.
         let has_heard_watch = self.watched.health != WatchHealth::Awaited;
         if self.files.awaits_acceptance() && has_heard_watch { self.files.notification.due() } else { None }
+    }
+
+    /// The attempts at this version. None if the version is not wanted any more.
+    fn attempts_at(&mut self, content: ObjectName) -> Option<&mut Attempts> {
+        self.wanted.as_mut().filter(|wanted| wanted.revision.content == content)
+    }
+
+    /// Queues a failure for the log, and reports it if it concerns the wanted version.
+    fn record_setback(&mut self, setback: Setback) {
+        let wanted = self.wanted_revision();
+        self.reporting.handle_setback(setback, wanted);
     }
 }
 

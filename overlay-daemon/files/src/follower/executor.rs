@@ -15,11 +15,12 @@ use std::path::{Path, PathBuf};
 
 use overlay_client::{ObjectName, Value, Values};
 
-use super::action::{DiskAction, SelectorState, Stored};
+use super::action::{DiskAction, Stored};
 use super::command::ShellCommand;
 use super::download::download;
 use super::failure::{Failure, FollowError};
 use super::options::{FollowOptions, Reload};
+use super::selector_state::SelectorState;
 use super::signal::Signaller;
 use super::store::{Listener, PathKind, Store};
 use super::turns::Turns;

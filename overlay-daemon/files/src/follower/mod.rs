@@ -19,8 +19,8 @@
 //!
 //! | Modules | Purpose |
 //! | --- | --- |
-//! | `options`, `failure` | settings and errors |
-//! | `freshness`, `kubelet`, `selector` | select the wanted version, without I/O |
+//! | `options`, `related_changes`, `failure` | settings and errors |
+//! | `freshness`, `kubelet`, `selector_state`, `selector` | select the wanted version, without I/O |
 //! | `action`, `applier`, `late_inputs`, `group` | decide the next action, without I/O |
 //! | `own_volume`, `tracker` | read the kubelet's volumes and the mesh |
 //! | `disk`, `store` | keep versions on the disk, and switch between them |
@@ -36,6 +36,8 @@ pub(crate) mod kubelet;
 mod own_volume;
 pub(crate) mod late_inputs;
 mod options;
+mod related_changes;
+mod selector_state;
 pub(crate) mod action;
 pub(crate) mod freshness;
 pub(crate) mod selector;

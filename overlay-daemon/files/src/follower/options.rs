@@ -1,18 +1,14 @@
 //! The settings of a follower. They come from the flags of `value follow`, or from the operator.
 //!
-//! The *program* is the process that reads the files. A *rollout* tries the *latest* version of a ConfigMap on a few
-//! pods before it becomes the *stable* version for all. With `newTemplates: Latest`, the pods of a new pod template
-//! start with the latest version. Only with that setting do followers switch several ConfigMaps together, or know
-//! whether the pod has *other inputs*: Secrets and ConfigMaps that only the kubelet updates.
+//! The *program* is the process that reads the files.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use overlay_client::{Token, Topic};
 
-use super::late_inputs::RetryPolicy;
 use super::notify::NotifyUrl;
-use super::own_volume::{LatestVolumes, OwnVolume};
+use super::own_volume::OwnVolume;
 use super::signal::ProcessSignal;
 use super::unpack::Limits;
 
@@ -41,7 +37,8 @@ pub struct FollowOptions {
     /// Whether to retry when the program refuses a version, and when the mesh refuses the token. Pods set this.
     /// Otherwise, a token that is refused at the start ends the follower.
     pub retries_refusals: bool,
-    /// The pod's ConfigMap volume that the path replaces.
+    /// The kubelet's volume of the same ConfigMap. The program mounts `path` instead, and the follower reads this
+    /// volume at its start and when the mesh is unavailable.
     pub own_volume: Option<OwnVolume>,
 }
 
@@ -63,34 +60,6 @@ impl FollowOptions {
             retries_refusals: false,
             own_volume: None,
         }
-    }
-
-    /// The extra volumes from which a pod may start with a version that is not stable yet. None unless the ConfigMap's
-    /// rollout has `newTemplates: Latest`.
-    pub(super) fn latest_volumes(&self) -> Option<&LatestVolumes> {
-        self.own_volume.as_ref()?.latest.as_ref()
-    }
-
-    /// How to allow for the program's other files, which the kubelet may deliver later than the mesh delivers this key.
-    pub(super) fn retry_policy(&self) -> RetryPolicy {
-        let has_other_inputs = self.latest_volumes().is_some_and(|latest| latest.has_other_inputs);
-        match self.reload {
-            // A signal gets no answer, so there would be no refusal to retry.
-            Some(Reload::Signal(_)) if has_other_inputs => RetryPolicy::RepeatSignal,
-            _ if has_other_inputs => RetryPolicy::Patient,
-            _ if self.retries_refusals => RetryPolicy::Once,
-            _ => RetryPolicy::Never,
-        }
-    }
-
-    /// Whether both followers switch their files together, and notify the program once. The program may refuse either
-    /// change without the other.
-    ///
-    /// One run of a command can't serve both, because its environment names a single key and path.
-    pub(super) fn switches_with(&self, other: &Self) -> bool {
-        let is_command = matches!(self.reload, Some(Reload::Exec(_)));
-        let both_have_latest = self.latest_volumes().is_some() && other.latest_volumes().is_some();
-        both_have_latest && self.reload == other.reload && !is_command
     }
 }
 

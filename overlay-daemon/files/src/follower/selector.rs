@@ -4,10 +4,7 @@
 //! needs no operator, but lags. If the key has version A and the volume has B, either may be the newer one. So the
 //! operator keeps writing a [`Target`] that names the right version. A target *lapses* after [`LAPSE`].
 //!
-//! With a rollout, most pods have the *stable* version, while a few, the *canaries*, try the *new* version. The
-//! *latest* version is whatever the user's ConfigMap has now, tried or not. A Deployment that changes together with its
-//! ConfigMap may need that version. So the operator can *list* the pod templates that start with the stable version,
-//! and any other template counts as new.
+//! With a rollout, most pods have the *stable* version, while a few, the *canaries*, try the *new* version.
 //!
 //! The comments below refer to these rules:
 //!
@@ -18,24 +15,28 @@
 //! 4. Once the last target has lapsed, the follower follows the kubelet's volume.
 //! 5. The follower uses the key instead if the volume is missing, is immutable, or mounts a different ConfigMap from
 //!    the one in the last target.
-//! 6. With `newTemplates: Latest`, a pod whose template the operator has not listed starts with the latest
-//!    version, and is *pinned* to it. The pinned version replaces the stable version, even in an outage,
-//!    until a target says otherwise.
+//! 6. A pod may be *pinned* to a version, which then replaces the stable version. `pinning` says when.
+//!
+//! This file records the events, and `choice` derives the version from them.
 //!
 //! A watch is *current* while its daemon has no reason to think that it misses a write. Versions are identified by
 //! their hash, an [`ObjectName`]. Points in time are durations since the follower started.
 
+mod pinning;
+mod choice;
+
 use std::time::Duration;
 
-use overlay_client::{ObjectName, Version};
+use overlay_client::ObjectName;
 
-use super::action::{SelectorState, Stored};
+use super::action::Stored;
 use super::freshness::{WatchHealth, Watched};
 use super::kubelet::KubeletVolumes;
+use super::selector_state::SelectorState;
 use crate::content::Revision;
 use crate::report::{SelectionReport, Targets};
 use crate::target::{FollowerId, Target, TemplateHash};
-use crate::timing::{GROUP_TARGET_SKEW, LAPSE};
+use crate::timing::LAPSE;
 
 /// The versions that the last target has assigned to this follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +47,11 @@ struct Assignment {
     lapses_at: Duration,
 }
 
-/// Call the `handle_*` methods as things happen, and give [`VersionSelector::choose`] to the applier.
+/// Collects what the mesh and the kubelet say about one ConfigMap.
+///
+/// 1. Call [`Self::expect_targets`] if the follower's token permits reading targets.
+/// 2. Call the `handle_*` methods as things happen. A target counts only after [`Self::handle_current`].
+/// 3. After each event, and at [`Self::poll_timeout`], apply [`Self::choose`] and save [`Self::state`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VersionSelector {
     // From the mesh.
@@ -64,7 +69,7 @@ pub(crate) struct VersionSelector {
     // From the pod and the kubelet.
     /// The ConfigMap of the volume with the stable version.
     config_map: Option<String>,
-    /// The pod's template. None unless the pod mounts the latest version too.
+    /// The hash of the pod's template. None if the pod can't be pinned.
     template: Option<TemplateHash>,
     volumes: Option<KubeletVolumes>,
 
@@ -121,14 +126,7 @@ impl VersionSelector {
     pub(crate) fn handle_volumes(&mut self, volumes: KubeletVolumes) {
         // The first usable read in the pod's life decides the version with which the pod starts (rules 1 and 6).
         if self.state.initial.is_none() {
-            self.state.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
-            if let Some(first) = self.state.pinned.or(volumes.stable(None)) {
-                // The operator needs both to tell whether the pod must restart: mounts with `subPath` keep `initial`
-                // for ever, and init containers read `first`. `first` is recorded only if it differs.
-                let initial = volumes.of_sub_paths();
-                self.state.initial = Some(initial);
-                self.state.first = (first != initial).then_some(first);
-            }
+            self.record_start(&volumes);
         }
         self.volumes = Some(volumes);
     }
@@ -151,79 +149,6 @@ impl VersionSelector {
         self.targets = Some(Targets::Heard);
     }
 
-    /// The pinned version once `target` is obeyed. Listing a template unpins its pods. Of the other pods, those that
-    /// are still starting move on to the latest version, and the running ones keep theirs.
-    fn pinned_after(&self, target: &Target, follower: FollowerId) -> Option<ObjectName> {
-        let new_templates = target.new_templates.as_ref()?;
-        if new_templates.listed.contains(&self.template?) {
-            None
-        } else if new_templates.starting.contains(&follower) {
-            Some(new_templates.latest)
-        } else {
-            self.state.pinned
-        }
-    }
-
-    /// The value that the follower should have. If the result has no value, the files stay as they are.
-    pub(crate) fn choose(&self, now: Duration) -> Watched {
-        let assignment = self.assignment.filter(|assignment| now < assignment.lapses_at);
-
-        // A canary takes the new version, as soon as the mesh has exactly that version.
-        if let Some(content) = assignment.and_then(|assignment| assignment.new_version) {
-            return self.vouch(self.new_version.filter(|new_version| new_version.content == content));
-        }
-
-        // Rule 6.
-        if let Some(pinned) = self.state.pinned {
-            // If neither the mesh nor a volume has this version any more, the store's fallback has it.
-            let of_mesh = self.key.value.into_iter().chain(self.new_version).find(|value| value.content == pinned);
-            let key_version = of_mesh.map(|value| value.key_version).unwrap_or_default();
-            return self.vouch(Some(Revision::new(key_version, pinned)));
-        }
-
-        // Rules 3 to 5.
-        let content = match (assignment, self.trusted_volume(), self.inherited) {
-            (Some(assignment), ..) => assignment.stable,
-            (None, Some(_), Some(inherited)) if now < LAPSE => inherited,
-            (None, Some(of_kubelet), _) => of_kubelet,
-            (None, None, _) => return self.follow_key(),
-        };
-        // If both have the files, prefer the key: a status counts a report only if it names the key version.
-        let of_key = self.key.value.filter(|key| key.content == content);
-        let of_kubelet = self.is_mounted(content).then(|| Revision::new(Version::default(), content));
-        self.vouch(of_key.or(of_kubelet))
-    }
-
-    /// Rule 5: chooses the key's value, whichever version that is.
-    fn follow_key(&self) -> Watched {
-        // After a rollback, the key's write is older than the canary's files. The applier takes an older write at once
-        // only if a target has named its version.
-        let is_named =
-            self.key.value.zip(self.assignment).is_some_and(|(key, assignment)| key.content == assignment.stable);
-        Watched { is_vouched: is_named, ..self.key }
-    }
-
-    /// The time to pass to [`Self::choose`] for followers that switch their files together.
-    ///
-    /// Their last targets arrived some seconds apart, but must lapse together. Otherwise a canary would have the new
-    /// version of one ConfigMap without that of the other. So when the first target lapses, the result jumps ahead far
-    /// enough for the other targets to lapse too.
-    pub(crate) fn time_of_group<'a>(selectors: impl Iterator<Item = &'a Self>, now: Duration) -> Duration {
-        let of_canaries =
-            selectors.filter_map(|selector| selector.assignment).filter(|assignment| assignment.new_version.is_some());
-        match of_canaries.map(|assignment| assignment.lapses_at).min() {
-            Some(first_lapse) if first_lapse <= now => now.max(first_lapse + GROUP_TARGET_SKEW),
-            _ => now,
-        }
-    }
-
-    /// When the choice may change without an event.
-    pub(crate) fn poll_timeout(&self, now: Duration) -> Option<Duration> {
-        // Without a target, the `inherited` version lapses, as if a target had named it at time zero.
-        let lapses_at = self.assignment.map_or(LAPSE, |assignment| assignment.lapses_at);
-        (now < lapses_at).then_some(lapses_at)
-    }
-
     /// Whether a kubelet's volume has this version, so that no download is needed.
     pub(crate) fn is_mounted(&self, content: ObjectName) -> bool {
         self.volumes.as_ref().is_some_and(|volumes| volumes.has(content))
@@ -240,30 +165,15 @@ impl VersionSelector {
         SelectionReport { targets: self.targets, initial, first, pinned, stable, failed }
     }
 
-    /// The kubelet's stable version, if the follower may fall back to it. A follower without targets only starts from
-    /// it.
-    fn trusted_volume(&self) -> Option<ObjectName> {
-        let is_starting = self.inherited.is_none() && !self.has_seen_key;
-        // Rule 5: the volume mounts a different ConfigMap (superseded), or is immutable (frozen).
-        let is_outdated = self.state.is_superseded || self.state.is_frozen;
-        if is_outdated || (self.targets.is_none() && !is_starting) {
-            return None;
-        }
-        self.volumes.as_ref()?.stable(self.state.failed)
-    }
-
     fn is_current(&self) -> bool {
         matches!(self.key.health, WatchHealth::CurrentSince(_))
-    }
-
-    /// Marks a value so that the applier takes it at once, even if it has seen a later write, as after a rollback.
-    fn vouch(&self, value: Option<Revision>) -> Watched {
-        Watched { value, health: self.key.health, is_vouched: true }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use overlay_client::Version;
+
     use super::*;
 
     const OLD: ObjectName = ObjectName([1; 32]);

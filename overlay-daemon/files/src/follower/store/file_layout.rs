@@ -20,12 +20,15 @@ use crate::follower::disk;
 /// The name in the follower's saved state for a fallback that is the file itself, and not an archive.
 pub(super) const RETAINED_FILE: &str = "file";
 
+/// Replaces one file. For a new version, the store calls `scan`, `retain` if it keeps the old file, and `switch`. It
+/// calls `restore` if the program refuses the version, and `tidy` at the end.
 pub(super) struct FileLayout {
     path: PathBuf,
     /// Where the retained fallback is, in the state folder.
     fallback: PathBuf,
 }
 
+/// The hash of a file's bytes.
 pub(super) fn hash(file: &File) -> io::Result<ObjectName> {
     Ok(ObjectName(blake3::Hasher::new().update_reader(file)?.finalize().into()))
 }
@@ -82,28 +85,32 @@ impl Layout for FileLayout {
         self.path.parent().is_some_and(Path::is_dir)
     }
 
-    fn switch(&self, staging: &Path, _: &FileSet, _: Previous) -> io::Result<()> {
+    /// Moves the new file from the folder `staging` over the old file.
+    fn switch(&self, staging: &Path, _files: &FileSet, _previous: Previous) -> io::Result<()> {
         self.replace_with(&staging.join(self.name()))
     }
 
+    /// Keeps the present file as the fallback. There is only one such file, so its name is a constant.
     fn retain(&self) -> io::Result<String> {
         fs::hard_link(&self.path, &self.fallback)?;
         Ok(RETAINED_FILE.to_owned())
     }
 
-    fn restore(&self, _: &str) -> io::Result<Inventory> {
+    /// Moves the retained file back into place.
+    fn restore(&self, _retained: &str) -> io::Result<Inventory> {
         // Some programs ignore a file that is older than the last one they have read.
         disk::touch(&self.fallback);
         self.replace_with(&self.fallback)?;
         Ok(Inventory::of_file(self.name(), &fs::metadata(&self.path)?))
     }
 
+    /// Does nothing: only a folder keeps its replaced version for slow readers.
     fn release_previous(&self) -> io::Result<()> {
         Ok(())
     }
 
     /// Removes the copy that an interrupted switch may have left.
-    fn tidy(&self, _: Option<&str>) -> io::Result<()> {
+    fn tidy(&self, _retained: Option<&str>) -> io::Result<()> {
         disk::remove(&self.scratch())
     }
 }

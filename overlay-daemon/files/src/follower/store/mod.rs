@@ -5,20 +5,14 @@
 //! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. The *layout*
 //! arranges the view. It may keep an old version there for slow readers, by default only for a large folder.
 //!
-//! The fallback is normally an *archive* in the state folder, so that the old files can be deleted as the kubelet
-//! deletes them. Where an old version may stay, the fallback is *retained* instead: its files are kept, which saves the
-//! copy.
-//!
-//! The *check* is the user's `--check` command, such as `nginx -t`. It may refuse the staged version before the program
-//! sees it.
-//!
 //! | Modules | Purpose |
 //! | --- | --- |
 //! | `permissions`, `inventory` | describe the files of a version |
 //! | `fallback`, `state_folder`, `staging` | hold the state that the program must not see |
 //! | `layout`, `file_layout`, `version_folder`, `folder_layout`, `path_kind` | arrange the view |
 //! | `takeover`, `recovery` | continue from an earlier release or run |
-//! | `switching` | installs, confirms and rolls back |
+//! | `preparation`, `backup`, `switching` | stage a version, save the fallback, and install or roll back |
+//! | `upkeep` | looks after the files in place between switches |
 
 mod permissions;
 mod inventory;
@@ -32,26 +26,26 @@ mod folder_layout;
 mod path_kind;
 mod takeover;
 mod recovery;
+mod preparation;
+mod backup;
 mod switching;
+mod upkeep;
 
-use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::time::SystemTime;
 
 use overlay_client::ObjectName;
 
-use super::action::{DiskAction, InPlace, SelectorState, Stored};
+use super::action::{DiskAction, InPlace, Stored};
 use super::disk;
 use super::options::FollowOptions;
-use crate::content::{Mode, Revision};
+use super::selector_state::SelectorState;
 use crate::log::{LastWarning, Log};
 use fallback::Acceptance;
 use file_layout::FileLayout;
 use folder_layout::FolderLayout;
 use inventory::Inventory;
-use layout::{FileSet, Layout};
-use permissions::{Permissions, chosen_mode, inherited_group};
+use layout::{FileSet, Layout, Previous};
 use staging::StagingFolder;
 use state_folder::{Record, StateFolder};
 use takeover::OldState;
@@ -80,8 +74,13 @@ impl From<FileSet> for Present {
 
 /// A path that this follower has locked. Every method blocks.
 ///
-/// For a new version, call `begin_staging`, write the files, call `finish_staging`, and carry out the applier's
-/// actions.
+/// A new version takes these calls:
+///
+/// 1. [`Self::begin_staging`] returns a folder, into which the caller writes the files.
+/// 2. [`Self::finish_staging`] gives the files their permissions.
+/// 3. [`Self::carry_out`] installs them. Later calls confirm them or roll them back, and then tidy.
+///
+/// After each action, [`Self::stored`] describes the result.
 pub(crate) struct Store {
     // Settings.
     options: FollowOptions,
@@ -185,38 +184,6 @@ impl Store {
         }
     }
 
-    /// Returns an empty folder for the files of a value of this size.
-    pub(crate) fn begin_staging(&mut self, size: u64) -> io::Result<PathBuf> {
-        self.tidy();
-        // The state folder is inside the view if it can't be beside it, as when the view is a volume of its own. The
-        // program could then load staged files that the check is about to refuse, so try to stage in `$TMPDIR`.
-        let would_be_seen = self.options.check.is_some() && self.state.path().starts_with(&self.view);
-        let staging = if would_be_seen && let Ok(temporary) = StagingFolder::create_temporary(&self.options.path, size)
-        {
-            temporary
-        } else {
-            StagingFolder::create(&self.state, size)?
-        };
-        Ok(self.staging.insert(staging).folder())
-    }
-
-    /// Makes the staged files look as they will in the view.
-    pub(crate) fn finish_staging(&mut self) -> io::Result<()> {
-        let staging = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
-        // A single file may refer to files beside it, as `nginx.conf` includes `mime.types`. The check needs links to
-        // those beside the staged file.
-        if self.kind == PathKind::File && self.options.check.is_some() {
-            staging.link_neighbours(&self.view)?;
-        }
-        // The staging folder was private until the files had their permissions. Open it now if it is in the state
-        // folder, whose ancestors protect it as they protect the view. A folder in `$TMPDIR` stays private.
-        if staging.root.starts_with(self.state.path()) {
-            disk::set_mode(&staging.root, Mode::Executable.bits())?;
-        }
-        Ok(())
-    }
-
     pub(crate) fn carry_out(&mut self, action: DiskAction) -> io::Result<()> {
         match action {
             DiskAction::Inspect(wanted) => {
@@ -233,62 +200,11 @@ impl Store {
         }
     }
 
-    /// Updates the record at an inspection. The wanted revision may have changed although the files have not.
-    fn record_wanted(&mut self, wanted: Option<Revision>) -> io::Result<()> {
-        let mut record = self.record.clone();
-        if let Some(wanted) = wanted {
-            // After a restart, this keeps a lagging daemon's older write from undoing a change.
-            record.newest = Some(wanted.key_version.to_string());
-            // A canary's files are *on trial* until the rollout makes their version stable. That is recorded here.
-            if self.present.content == Some(wanted.content) {
-                record.is_on_trial = wanted.is_on_trial;
-            }
-        }
-        // An earlier run, such as one with `--once`, may have installed the files without asking the program. If this
-        // follower asks, its notification follows an inspection, so `Asked` is recorded here. From then on, the files
-        // may have killed the program, and no longer count as a safe fallback.
-        if record.acceptance == Acceptance::Unasked {
-            record.acceptance = self.initial_acceptance();
-        }
-        self.save_record(record)
-    }
-
-    /// Accepts the files as `--exec` has left them, since undoing its edits would cause another reload. `is_edit` says
-    /// whether the command made a change, given the file's modification time, or None for a deleted file.
-    pub(crate) fn adopt_edits(&mut self, is_edit: impl Fn(Option<SystemTime>) -> bool) {
-        if self.present.content.is_none() {
-            return;
-        }
-        let has_edits = self.present.inventory.adopt_changes(&self.view, is_edit);
-        if has_edits {
-            // The files no longer have their version's hash, and the next run must not take that for damage.
-            self.present.inventory.is_edited = true;
-            self.save_inventory();
-        }
-    }
-
     /// Frees space by deleting the previous version, which is only kept for slow readers.
     pub(crate) fn drop_previous(&mut self) -> io::Result<()> {
         self.layout.release_previous()?;
         self.tidy();
         Ok(())
-    }
-
-    /// Gives the files in place the mode that the user has chosen, and the executable bit of `source_mode` if that is
-    /// known.
-    pub(crate) fn update_modes(&mut self, source_mode: Option<Mode>) {
-        let group = inherited_group(&self.view);
-        for name in self.present.inventory.names() {
-            let path = self.view.join(name);
-            let Ok(file) = fs::metadata(&path) else { continue };
-            let present = Permissions::of(&file);
-            let chosen = chosen_mode(&self.options, name, group);
-            let wanted = present.for_file(source_mode.unwrap_or(Mode::of_bits(present.mode)), chosen);
-            if let Err(error) = wanted.give_to(&path) {
-                self.log.warn(format!("{} cannot get the mode {:o}: {error}", path.display(), wanted.mode));
-                break;
-            }
-        }
     }
 
     fn save_record(&mut self, record: Record) -> io::Result<()> {
@@ -318,10 +234,15 @@ impl Store {
         }
     }
 
-    /// The name under which the layout keeps a retained fallback, which tidying must spare. None if there is no
-    /// fallback, or it is an archive.
+    /// The name under which the layout keeps the files of the fallback, which tidying must spare. None if there is no
+    /// fallback, or it is packed into an archive.
     fn retained(&self) -> Option<&str> {
         self.record.fallback.as_ref()?.retained.as_deref()
+    }
+
+    /// Whether a replaced version of this size stays in the view.
+    fn previous_policy(&self, bytes: u64) -> Previous {
+        Previous::decide(self.options.keep_previous, bytes)
     }
 
     /// Removes the staging folder, unused versions and the trash. A failure is only logged, and blocks no version.

@@ -8,6 +8,9 @@
 //! times. The *view* is the folder that the program reads, and `content` is a version's hash. The *fallback* is
 //! the version that a rollback restores. A *reload* is the user's command that notifies the program, and it may edit
 //! the files.
+//!
+//! A folder is arranged like a ConfigMap volume: the link `..data` points to a subfolder with the files. That
+//! subfolder's name contains the version's hash, and shows whether the release that wrote it kept a record.
 
 use std::io;
 
@@ -28,21 +31,8 @@ impl Store {
         let expected = record.as_ref().and_then(|record| record.content);
         self.load_present(expected)?;
 
-        // Correct the record. The newest write and the version for a rollback are useless if they belong to another
-        // key.
-        let mut record = record.unwrap_or_else(|| self.first_record());
-        if record.key != self.options.key.as_str() {
-            record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
-        }
-        // Release 0.4 stopped before the program had accepted the files, so its last good version may still be needed.
-        if old_state.is_unconfirmed() {
-            record.fallback = old_state.save_fallback(&self.state, self.options.keep_previous)?;
-        }
-        // `Asked` means that the program has yet to accept the files in place, so it is notified again.
-        if old_state.is_unconfirmed() || record.content != self.present.content {
-            record.acceptance = Acceptance::Asked;
-        }
-        self.record = record;
+        let record = record.unwrap_or_else(|| self.first_record());
+        self.adopt_record(record, old_state)?;
 
         // Change the view only once the record is safe. On a full volume, the follower starts anyway, and reports the
         // error with the next version.
@@ -59,26 +49,51 @@ impl Store {
         Ok(())
     }
 
+    /// Corrects `record` for the present key and files, and makes it the store's record. Does not write it yet.
+    fn adopt_record(&mut self, mut record: Record, old_state: &OldState<'_>) -> io::Result<()> {
+        // The newest write and the fallback are useless if they belong to another key.
+        if record.key != self.options.key.as_str() {
+            record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
+        }
+        // Release 0.4 stopped before the program had accepted the files, so its last good version may still be needed.
+        if old_state.is_unconfirmed() {
+            record.fallback = old_state.save_fallback(&self.state, self.options.keep_previous)?;
+        }
+        // `Asked` means that the program has yet to accept the files in place, so it is notified again.
+        if old_state.is_unconfirmed() || record.content != self.present.content {
+            record.acceptance = Acceptance::Asked;
+        }
+        self.record = record;
+        Ok(())
+    }
+
     /// Sets `present` to the version that is in place. `expected` is the version that the record names.
     fn load_present(&mut self, expected: Option<ObjectName>) -> io::Result<()> {
-        let saved = self.state.read_inventory();
-        // Trust an inventory that still fits the files in two cases: a folder's link `..data` names the same version,
-        // or a reload has edited a single file, whose hash then no longer tells its version. Any other single file is
-        // hashed below, because a power loss can leave zeros in it.
-        let is_conclusive = |saved: &FileSet| {
-            let is_linked = linked_version(&self.view, DATA).is_some_and(|version| version.content == saved.content);
-            let is_edited_file = self.kind == PathKind::File && saved.inventory.is_edited;
-            (is_linked || is_edited_file) && saved.inventory.is_intact(&self.view)
-        };
-        let saved = match saved {
-            Some(saved) if is_conclusive(&saved) => {
+        match self.state.read_inventory() {
+            Some(saved) if self.is_conclusive(&saved) => {
                 self.present = saved.into();
-                return Ok(());
+                Ok(())
             }
-            saved => saved,
-        };
+            // The inventory is missing or does not fit, as after release 0.4, a crash or a copy.
+            saved => self.load_present_from_files(saved, expected),
+        }
+    }
 
-        // The inventory is missing or does not fit, as after release 0.4, a crash or a copy. Examine the files.
+    /// Whether a saved inventory identifies the version in place. It must still fit the files, and then:
+    ///
+    /// | Path | Conclusive |
+    /// | --- | --- |
+    /// | a folder | if its link `..data` names the same version |
+    /// | a file that a reload has edited | yes, because its hash no longer tells its version |
+    /// | any other file | no, because a power loss can leave zeros in it |
+    fn is_conclusive(&self, saved: &FileSet) -> bool {
+        let is_linked = linked_version(&self.view, DATA).is_some_and(|version| version.content == saved.content);
+        let is_edited_file = self.kind == PathKind::File && saved.inventory.is_edited;
+        (is_linked || is_edited_file) && saved.inventory.is_intact(&self.view)
+    }
+
+    /// Sets `present` by examining the files themselves, and saves a new inventory if they are intact.
+    fn load_present_from_files(&mut self, saved: Option<FileSet>, expected: Option<ObjectName>) -> io::Result<()> {
         let Some(found) = self.layout.find()? else {
             // There is no intact version. Keep the inventory, so that restored files get their permissions back.
             self.present.inventory = saved.map(|saved| saved.inventory).unwrap_or_default();

@@ -25,8 +25,8 @@ use super::fallback::{Acceptance, Fallback};
 use super::inventory::Inventory;
 use super::layout::FileSet;
 use crate::content::short_name;
-use crate::follower::action::SelectorState;
 use crate::follower::disk;
+use crate::follower::selector_state::SelectorState;
 
 /// The format number of [`Record`]. Adding a member does not change the number.
 const FORMAT: u32 = 1;

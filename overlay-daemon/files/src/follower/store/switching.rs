@@ -19,14 +19,13 @@ use std::io;
 use overlay_client::ObjectName;
 
 use super::Store;
-use super::fallback::{Acceptance, Fallback, Listener, becomes_fallback};
+use super::fallback::{Acceptance, Fallback, Listener};
 use super::inventory::{self, Inventory};
-use super::layout::{FileSet, MAX_CONFIG_MAP_BYTES, Previous};
+use super::layout::{FileSet, Previous};
 use super::path_kind::PathKind;
 use super::staging::StagingFolder;
 use super::state_folder::Record;
 use crate::content::Revision;
-use crate::follower::disk;
 
 impl Store {
     /// Puts the staged version in place.
@@ -35,23 +34,9 @@ impl Store {
         let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
         let previous = self.previous_policy(files.inventory.bytes().max(self.present.inventory.bytes()));
 
-        // Save the outgoing version first, if a rollback would need it.
         self.forget_if_damaged();
-        let fallback_acceptance = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
-        // A *pinned* pod runs another version than the stable one, and may be unable to fetch it again. So as a canary,
-        // it saves a fallback even if it notifies no program: `Endpoint` stands for a program that can refuse.
-        let is_pinned_canary = revision.is_on_trial && self.record.selector_state.pinned.is_some();
-        let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
-        // After a rollback, the outgoing version is itself the fallback. It is saved again, since the rollback may have
-        // moved the only retained copy into the view.
-        let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
-        // Any other version is saved if the program most likely runs it, which `becomes_fallback` decides. But a
-        // version on trial is not, or a later rollback could restore a version that the rollout has rejected.
-        if is_fallback && let Some(acceptance) = fallback_acceptance {
-            self.save_fallback(acceptance)?;
-        } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback_acceptance, listener) {
-            self.save_fallback(self.record.acceptance)?;
-        }
+        let listener = self.listener_for_fallback(revision);
+        self.save_outgoing_if_needed(listener)?;
 
         // Write the record before the switch, so that the program is notified even after a crash in between.
         let old_record = self.record.clone();
@@ -62,6 +47,7 @@ impl Store {
             acceptance: self.initial_acceptance(),
             is_on_trial: revision.is_on_trial,
             selector_state: old_record.selector_state,
+            // A program that is never notified refuses nothing, so it needs no fallback.
             fallback: if listener == Listener::Nobody { None } else { old_record.fallback.clone() },
         })?;
         if let Err(error) = self.layout.switch(&folder, &files, previous) {
@@ -74,32 +60,6 @@ impl Store {
         }
         self.finish_switch(files, previous);
         Ok(())
-    }
-
-    /// Saves the present version as the fallback, unless it is damaged.
-    fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
-        let Some(content) = self.present.content else { return Ok(()) };
-        if !self.options.path.exists() {
-            return Ok(());
-        }
-        let archived = Fallback { content, acceptance, retained: None };
-        // `confirm` may have archived this version already. That archive will do, unless the user has changed the
-        // files' permissions since: a rollback must not undo a `chmod`.
-        let has_new_permissions = self.present.inventory.refresh_permissions(&self.view);
-        if self.record.fallback.as_ref() == Some(&archived) && !has_new_permissions {
-            return Ok(());
-        }
-
-        // Drop the old fallback from the record first, so that the record never names a half-written archive.
-        self.save_record(Record { fallback: None, ..self.record.clone() })?;
-        disk::remove(&self.state.fallback())?;
-        let may_stay = self.previous_policy(self.present.inventory.bytes()) == Previous::Keep;
-        let retained = if may_stay { self.layout.retain().ok() } else { None };
-        if retained.is_none() {
-            // Copy instead of linking: a program's watch on a file fires only when the file's last link is deleted.
-            self.present.inventory.pack(&self.view, disk::create_private_file(&self.state.fallback())?)?;
-        }
-        self.save_record(Record { fallback: Some(Fallback { retained, ..archived }), ..self.record.clone() })
     }
 
     /// Puts the fallback in place. The program must then accept it like any other version.
@@ -146,8 +106,14 @@ impl Store {
         if previous == Previous::Delete {
             // Delete the old files before the program is notified. A large folder is tidied afterwards, since that
             // takes long.
-            return self.tidy();
+            self.tidy();
+        } else {
+            self.log_kept_previous();
         }
+    }
+
+    /// Explains once why the previous version stays, unless the user has asked for that.
+    fn log_kept_previous(&mut self) {
         if self.kind == PathKind::Folder && self.options.keep_previous.is_none() && !self.notices.has_mentioned_previous
         {
             self.notices.has_mentioned_previous = true;
@@ -172,19 +138,6 @@ impl Store {
         if self.record.is_on_trial {
             return self.state.write(&self.record);
         }
-        // The fallback is obsolete now, unless it is an archive of this very version.
-        self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
-        self.state.write(&self.record)?;
-        // Save a small version at once, so that there is a fallback even if the files are damaged later.
-        let bytes = self.present.inventory.bytes();
-        if bytes <= MAX_CONFIG_MAP_BYTES && self.previous_policy(bytes) == Previous::Delete {
-            self.save_fallback(Acceptance::Accepted)?;
-        }
-        Ok(())
-    }
-
-    /// Whether a replaced version of this size stays in the view.
-    fn previous_policy(&self, bytes: u64) -> Previous {
-        Previous::decide(self.options.keep_previous, bytes)
+        self.renew_fallback(content)
     }
 }

@@ -1,3 +1,4 @@
+use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -6,6 +7,7 @@ use overlay_client::Version;
 use walkdir::WalkDir;
 
 use super::*;
+use crate::content::Revision;
 
 fn options(path: &Path) -> FollowOptions {
     FollowOptions::new("conf".parse().unwrap(), path.to_owned())

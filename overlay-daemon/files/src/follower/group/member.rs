@@ -1,0 +1,131 @@
+//! One follower in a group, and its retries for late inputs. Performs no I/O.
+//!
+//! An input is *late* if the kubelet delivers it after the mesh has delivered the version that needs it. For example, a
+//! configuration names a new certificate, whose Secret reaches the pod up to 90 s later. So a refused version is
+//! retried. A signal gets no answer and shows no refusal, so it is repeated instead.
+//!
+//! An attempt has three actions: `Fetch` downloads the version and runs the user's check, `Install` puts it in place,
+//! and `Notify` asks the program to load it. Points in time are durations since the follower started.
+
+use std::time::Duration;
+
+use overlay_client::ObjectName;
+
+use crate::follower::action::{Action, InPlace};
+use crate::follower::applier::Applier;
+use crate::follower::failure::Failure;
+use crate::follower::freshness::Watched;
+use crate::follower::late_inputs::{LateInputs, RetryPolicy};
+use crate::report::{ApplyOutcome, ProblemKind, shorten};
+
+#[derive(Debug)]
+pub(super) struct Member {
+    /// Proposes the follower's next action.
+    pub(super) applier: Applier,
+    /// The timers for the next retry and for the repeated signal.
+    late_inputs: LateInputs,
+}
+
+impl Member {
+    pub(super) fn new(applier: Applier, policy: RetryPolicy) -> Self {
+        Self { applier, late_inputs: LateInputs::new(policy) }
+    }
+
+    /// Sets the value that the follower should have, and starts a retry if one is due.
+    pub(super) fn handle_watch(&mut self, watched: Watched, now: Duration) {
+        self.applier.handle_watch(watched, now);
+        if let Some(wanted) = self.applier.wanted_revision() {
+            self.late_inputs.handle_wanted(wanted.content);
+        }
+        if self.retry_at().is_some_and(|time| time <= now) {
+            self.applier.retry_refused();
+        }
+    }
+
+    /// Handles the result of an action. Returns a version's hash if the program has newly accepted it.
+    pub(super) fn handle_done(
+        &mut self,
+        action: Action,
+        result: Result<(), Failure>,
+        in_place: Option<InPlace>,
+        now: Duration,
+    ) -> Option<ObjectName> {
+        if let Err(failure) = &result {
+            self.schedule_retry(action, failure, now);
+        }
+
+        let applied_before = self.applier.outcome().applied;
+        self.applier.handle_done(action, result, in_place, now);
+        let accepted = self.applier.outcome().applied.filter(|applied| applied_before != Some(*applied))?;
+        // A delivered signal counts as an acceptance, although the reload may have failed on a late input. So this
+        // starts the signal timer, if the policy has one. The first version is no change: the program starts with it.
+        if applied_before.is_some() {
+            self.late_inputs.handle_change(now);
+        }
+        Some(accepted)
+    }
+
+    /// Sets the retry timer if a refusal or a disk error has ended an attempt at the wanted version.
+    fn schedule_retry(&mut self, action: Action, failure: &Failure, now: Duration) {
+        let Some(wanted) = self.applier.wanted_revision() else { return };
+        let ends_attempt = match action {
+            // After a rollback, the notification is about the restored version instead.
+            Action::Notify(content) => content == wanted.content,
+            // A retry that fails this early must advance the timer too, or it would repeat without a pause.
+            Action::Fetch(_) => !self.is_first_attempt(),
+            Action::Disk(_) => false,
+        };
+        if ends_attempt && matches!(failure, Failure::Refused(_) | Failure::Volume(_)) {
+            self.late_inputs.handle_refusal(wanted.content, now);
+        }
+    }
+
+    /// Retries a refused version now, if the policy allows retries.
+    pub(super) fn retry_refused(&mut self) {
+        if self.late_inputs.policy != RetryPolicy::Never {
+            self.applier.retry_refused();
+        }
+    }
+
+    /// Whether the program has not refused the wanted version so far.
+    pub(super) fn is_first_attempt(&self) -> bool {
+        self.late_inputs.is_first_attempt()
+    }
+
+    pub(super) fn is_signal_due(&self, now: Duration) -> bool {
+        self.late_inputs.signal_at.is_some_and(|time| time <= now)
+    }
+
+    pub(super) fn clear_signal_timer(&mut self) {
+        self.late_inputs.signal_at = None;
+    }
+
+    /// Whether the follower is about to change the program's files or to notify the program.
+    pub(super) fn needs_turn(&self, now: Duration) -> bool {
+        self.is_signal_due(now) || self.applier.poll_action(now).is_some_and(Action::needs_turn)
+    }
+
+    /// When the earliest timer expires.
+    pub(super) fn poll_timeout(&self) -> Duration {
+        let timers = [self.retry_at(), self.late_inputs.signal_at];
+        timers.into_iter().flatten().fold(self.applier.poll_timeout(), Ord::min)
+    }
+
+    /// The outcome to report. A refusal that may be due to a late input is reported as pending.
+    pub(super) fn outcome(&self) -> ApplyOutcome {
+        let mut outcome = self.applier.outcome().clone();
+        if let Some(problem) = &mut outcome.problem
+            && problem.kind == ProblemKind::Refused
+            && self.late_inputs.reports_refusal_as_pending()
+        {
+            problem.kind = ProblemKind::Pending;
+            let preface = "retrying for two minutes, in case the kubelet is late with another volume";
+            problem.reason = shorten(&format!("{preface}: {}", problem.reason));
+        }
+        outcome
+    }
+
+    fn retry_at(&self) -> Option<Duration> {
+        if self.applier.is_refused() { self.late_inputs.retry_at() } else { None }
+    }
+}

@@ -1,0 +1,29 @@
+//! What a follower must remember across a restart to select the right version. The hashes are reported to the operator.
+//!
+//! A pod gets its ConfigMap both from the mesh and from a volume that the kubelet updates, and either may lag. So the
+//! operator writes a *target*, which says which version the pod should have. In a rollout, a few pods, the *canaries*,
+//! try a new version. It is then rolled back, or becomes the *stable* version for all pods.
+
+use overlay_client::ObjectName;
+use serde::{Deserialize, Serialize};
+
+/// The saved state of the `VersionSelector`. Each [`ObjectName`] is the hash of a version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SelectorState {
+    /// The version in the kubelet's volume at the pod's start. Mounts with `subPath` keep it for ever.
+    pub(crate) initial: Option<ObjectName>,
+    /// The follower's first version, which init containers have read. None if that is `initial`.
+    pub(crate) first: Option<ObjectName>,
+    /// The version that this pod keeps instead of the stable version. A rollout can let the pods of a changed
+    /// Deployment start with a version that is not stable yet, since their image may not work with older files.
+    pub(crate) pinned: Option<ObjectName>,
+    /// The stable version, according to the last target.
+    pub(crate) stable: Option<ObjectName>,
+    /// The version that was rolled back, according to the last target.
+    pub(crate) failed: Option<ObjectName>,
+    /// Whether the last target has named a different ConfigMap from the one that the kubelet mounts.
+    pub(crate) is_superseded: bool,
+    /// Whether any target has called the mounted ConfigMap immutable. The kubelet then never updates the volume again.
+    pub(crate) is_frozen: bool,
+}

@@ -8,8 +8,9 @@
 //! separate from the user's volume, whose `items` and modes could hide files from the follower.
 //!
 //! With a rollout, the kubelet volume has the *stable copy*: the operator's ConfigMap with the last version that
-//! passed. With `newTemplates: Latest`, the follower also mounts the user's ConfigMap and the *template list*. When the
-//! follower starts, that list tells it which of the two versions its pod template gets.
+//! was rolled out successfully. With the setting `newTemplates: Latest`, pods of a changed pod template start with the
+//! *latest* version instead, which is in the user's ConfigMap. The follower then mounts both, and the *template list*,
+//! which tells it which of the two versions its pod template gets.
 //!
 //! `charts/overlay-operator/templates/_takeover.tpl` does the same: change both.
 
@@ -29,6 +30,8 @@ const FOLLOWER: &str = "/spec/initContainers/1";
 const SERVICE_ACCOUNT_VOLUME: &str = "kube-api-access";
 
 /// How the takeover of one ConfigMap applies to one pod.
+///
+/// Make the plans from the unchanged pod, then add the sidecar and the follower, and then call [`apply`].
 pub(super) struct TakeoverPlan<'a> {
     /// From the OverlayNode's status. Its `entry` is the index in the application's `files`, and its `original` is the
     /// ConfigMap of the kubelet volume: the user's, or the stable copy.
@@ -172,13 +175,7 @@ pub(super) fn apply(
     let settings: Vec<_> = plans.iter().map(|plan| plan.settings(pod, plans)).collect();
     let mut undo = Undo::default();
 
-    // With `newTemplates: Stable`, the volumes that stay with the kubelet must have the stable version too.
-    for Takeover { config_map, original: start_config_map, template_list, .. } in &files.takeovers {
-        if start_config_map != config_map && template_list.is_none() {
-            replace_config_map(pod, config_map, start_config_map);
-            undo.config_maps.insert(start_config_map.clone(), config_map.clone());
-        }
-    }
+    mount_stable_copies(pod, files, &mut undo);
     for plan in plans.iter().filter(|plan| plan.needs_kubelet_volume()) {
         plan.redirect_mounts(pod, &mut undo);
         plan.add_volumes(pod);
@@ -187,12 +184,8 @@ pub(super) fn apply(
         let value = follower_settings::encode(&settings)?;
         add_to_follower(pod, "env", json!({ "name": TAKEOVERS, "value": value }));
     }
-    // The follower needs the hash of its pod template to find that template in the template list.
     if plans.iter().any(|plan| plan.needs_kubelet_volume() && plan.takeover.template_list.is_some()) {
-        for (name, label) in TEMPLATE_HASHES {
-            let field = json!({ "fieldPath": format!("metadata.labels['{label}']") });
-            add_to_follower(pod, "env", json!({ "name": name, "valueFrom": { "fieldRef": field } }));
-        }
+        add_template_hashes(pod);
     }
 
     // Each startup probe delays the program by a second. The sidecar needs none if its only client is a follower that
@@ -211,6 +204,25 @@ pub(super) fn apply(
     }
     undo.save(pod);
     Ok(())
+}
+
+/// Points the user's own volumes at the stable copy, so that mounts which stay with the kubelet get no untested
+/// version. With a template list, they keep the user's ConfigMap.
+fn mount_stable_copies(pod: &mut Value, files: &ApplicationFiles, undo: &mut Undo) {
+    for Takeover { config_map, original: start_config_map, template_list, .. } in &files.takeovers {
+        if start_config_map != config_map && template_list.is_none() {
+            replace_config_map(pod, config_map, start_config_map);
+            undo.config_maps.insert(start_config_map.clone(), config_map.clone());
+        }
+    }
+}
+
+/// Gives the follower the hash of its pod template, which it looks up in the template list.
+fn add_template_hashes(pod: &mut Value) {
+    for (name, label) in TEMPLATE_HASHES {
+        let field = json!({ "fieldPath": format!("metadata.labels['{label}']") });
+        add_to_follower(pod, "env", json!({ "name": name, "valueFrom": { "fieldRef": field } }));
+    }
 }
 
 fn add_to_follower(pod: &mut Value, field: &str, item: Value) {

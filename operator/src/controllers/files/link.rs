@@ -33,6 +33,7 @@ use super::plan::Plan;
 use super::rollout::{Director, RolloutContext};
 use super::status::pacing::Pacing;
 use super::status::summary::FilesStatus;
+use super::survey_groups;
 use super::sync::config_maps::{ConfigMapPool, ConfigMaps};
 use super::sync::source::{self, Feed};
 use super::sync::targets::TargetWriter;
@@ -101,7 +102,7 @@ impl Link {
             source_clients.push(credentials.add_client(&plan, permissions).values());
         }
         let mut surveys = Vec::new();
-        for followed in plan.surveys() {
+        for followed in survey_groups::split(&plan) {
             surveys.push(SurveyedKeys::new(&plan, &followed, credentials)?);
         }
         let config_maps = pool.for_mesh(plan.namespace());

@@ -18,7 +18,9 @@
 //! | Module | Does |
 //! | --- | --- |
 //! | `timing` | has the time constants that depend on each other, and asserts their relations |
+//! | `mounts` | chooses the ConfigMap from which a new pod gets its first files |
 //! | `plan` | lists the ConfigMaps and applications of a link |
+//! | `survey_groups` | divides the followed keys among surveys |
 //! | `observed/` | holds the state that the parts of a link share, and watches pods |
 //! | `credentials` | issues the link's certificate and tokens |
 //! | `sync/` | writes ConfigMaps to their keys, and tells followers which version to have |
@@ -28,7 +30,9 @@
 //! | `links` | starts, replaces and stops the links of all meshes |
 
 mod timing;
+mod mounts;
 mod plan;
+mod survey_groups;
 mod observed;
 mod credentials;
 mod sync;

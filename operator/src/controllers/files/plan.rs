@@ -4,12 +4,8 @@
 //! which *follows* that key, so that its pods get the value as files. A link is replaced whenever its plan changes. So
 //! a plan must not depend on the link's own results.
 //!
-//! With a rollout, that key has only the last version that was rolled out successfully. The operator keeps this version
-//! in a ConfigMap of its own, the *stable copy*.
-//!
-//! A new pod gets its first files from a ConfigMap that the kubelet mounts. With a rollout, that should be the stable
-//! copy, since the user's ConfigMap may have an untested version. This module also makes that choice, in
-//! `status.sidecar`.
+//! With a *rollout*, a few pods, the *canaries*, try each new version first. The key then has the *stable* version, the
+//! last one that was rolled out successfully. The operator keeps it in a ConfigMap of its own, the *stable copy*.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +14,9 @@ use kube::runtime::reflector::ObjectRef;
 use overlay_core::identity::{TenantId, Topic, TopicFilter};
 use overlay_files::target::TargetKeys;
 
+use super::mounts::set_mounted_config_maps;
 use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover};
 use crate::build::{self, names};
-
-/// The most followed keys in one group of [`Plan::surveys`]. A key with a rollout adds a second key, for its new
-/// version. A watch of the mesh has at most 64 filters, and the reports need one, which leaves 31 pairs.
-const MAX_SURVEYED_KEYS: usize = 31;
-/// The most bytes that the keys of a survey take in its token, whose size is limited.
-const MAX_SURVEYED_BYTES: usize = 600;
 
 /// The mesh of a link, and its work there.
 #[derive(Clone, Debug, PartialEq)]
@@ -70,10 +61,11 @@ impl Plan {
         sidecar: Option<&SidecarStatus>,
     ) -> Option<Self> {
         let config_maps: Vec<_> = config_maps.iter().filter_map(PlannedConfigMap::of).collect();
-        // Assume that all stable copies exist. Otherwise, creating a copy would change the plan and restart the link.
+        // `sidecar` comes from the status, where it names only those stable copies that exist. Name all of them here.
+        // Otherwise, creating a copy would change the plan and restart the link.
         let mut sidecar = sidecar.cloned();
         if let Some(sidecar) = &mut sidecar {
-            choose_mounted_config_maps(names::name(node), &config_maps, sidecar, &BTreeSet::new());
+            set_mounted_config_maps(names::name(node), &rollout_keys(&config_maps), sidecar, &BTreeSet::new());
         }
         let applications = sidecar.iter().flat_map(|sidecar| &sidecar.applications);
         let applications: Vec<_> = applications.filter_map(|status| PlannedApplication::of(node, status)).collect();
@@ -97,31 +89,6 @@ impl Plan {
     /// The keys that any application follows.
     pub(super) fn followed_keys(&self) -> BTreeSet<&TopicFilter> {
         self.applications.iter().flat_map(|application| &application.entries).map(|entry| &entry.key).collect()
-    }
-
-    /// Splits the followed keys into groups that each fit into one token. Each group gets a *survey*, which reads the
-    /// pods' reports about its keys. Most meshes need only one.
-    pub(super) fn surveys(&self) -> Vec<Vec<TopicFilter>> {
-        let mut surveys: Vec<Vec<TopicFilter>> = Vec::new();
-        for key in self.followed_keys() {
-            match surveys.last_mut() {
-                Some(survey) if self.has_capacity(survey, key) => survey.push(key.clone()),
-                _ => surveys.push(vec![key.clone()]),
-            }
-        }
-        surveys
-    }
-
-    fn has_capacity(&self, survey: &[TopicFilter], next: &TopicFilter) -> bool {
-        // The token has the keys as a JSON array. Only the user's key may need escapes.
-        const QUOTES: usize = 2;
-        const COMMA: usize = 1;
-        let json_bytes = |key: &TopicFilter| {
-            let new_version_bytes = self.new_version_key(key).map_or(0, |key| key.as_str().len() + QUOTES + COMMA);
-            serde_json::json!(key).to_string().len() + COMMA + new_version_bytes
-        };
-        let bytes: usize = survey.iter().chain([next]).map(json_bytes).sum();
-        survey.len() < MAX_SURVEYED_KEYS && bytes <= MAX_SURVEYED_BYTES
     }
 
     /// The key from which canaries get the new version, while `key` has the stable version. None without a rollout.
@@ -150,7 +117,7 @@ impl Plan {
     }
 
     /// The name of the *list of templates*: the ConfigMap that says which pod templates start with the stable version.
-    /// Pods of other templates start with the user's ConfigMap. Only `newTemplates: Latest` uses the list.
+    /// Pods of other templates start with the user's ConfigMap. The setting `newTemplates: Latest` turns this on.
     pub(super) fn template_list(&self, config_map: &PlannedConfigMap) -> String {
         names::template_list(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
@@ -158,33 +125,14 @@ impl Plan {
     /// Makes new pods mount the user's ConfigMap for the keys in `missing`, and the stable copy for other rollouts.
     /// `missing` has the keys whose stable copy does not exist: a pod that had to mount it could not start.
     pub(crate) fn avoid_missing_copies(&self, sidecar: &mut SidecarStatus, missing: &BTreeSet<TopicFilter>) {
-        choose_mounted_config_maps(&self.node.name, &self.config_maps, sidecar, missing);
+        set_mounted_config_maps(&self.node.name, &rollout_keys(&self.config_maps), sidecar, missing);
     }
 }
 
-/// Chooses the ConfigMap from which a new pod gets its first files.
-///
-/// A *takeover* is an item of `files` that replaces a ConfigMap volume of the pod. Its `config_map` is the user's
-/// ConfigMap, and its `original`, which is set here, is the one that the kubelet mounts.
-///
-/// A volume with a list of templates is left alone: there the stable copy is optional, and the pod chooses at its
-/// start.
-fn choose_mounted_config_maps(
-    mesh: &str,
-    config_maps: &[PlannedConfigMap],
-    sidecar: &mut SidecarStatus,
-    missing: &BTreeSet<TopicFilter>,
-) {
-    for files in sidecar.applications.iter_mut().flat_map(|application| &mut application.files) {
-        for takeover in files.takeovers.iter_mut().filter(|takeover| takeover.template_list.is_none()) {
-            let Some(FileEntry { key, .. }) = files.entries.get(takeover.entry) else { continue };
-            if missing.contains(key) {
-                takeover.original.clone_from(&takeover.config_map);
-            } else if config_maps.iter().any(|config_map| config_map.rolls_out(key)) {
-                takeover.original = names::stable_copy(mesh, &takeover.config_map, key.as_str());
-            }
-        }
-    }
+/// The keys of the ConfigMaps that have a rollout.
+fn rollout_keys(config_maps: &[PlannedConfigMap]) -> BTreeSet<TopicFilter> {
+    let with_rollout = config_maps.iter().filter(|config_map| config_map.rollout.is_some());
+    with_rollout.map(|config_map| config_map.destination.clone()).collect()
 }
 
 impl PlannedConfigMap {

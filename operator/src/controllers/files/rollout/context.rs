@@ -3,6 +3,7 @@
 use overlay_client::{TopicFilter, Values};
 use tokio::sync::watch;
 
+use crate::api::Rollout;
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::files::sync::config_maps::ConfigMaps;
@@ -25,5 +26,11 @@ impl RolloutContext<'_> {
     /// The key in the mesh that has the stable version: the last version that was rolled out successfully.
     pub(crate) fn key(&self) -> &TopicFilter {
         &self.config_map.destination
+    }
+
+    /// Whether the rollout has `newTemplates: Latest`, with which pods of a changed pod template start with the user's
+    /// ConfigMap. Pods then need a list of the templates that start with the stable version.
+    pub(super) fn needs_list(&self) -> bool {
+        self.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }
 }

@@ -1,5 +1,5 @@
-//! The *director* runs the rollout of one ConfigMap: it reads the ConfigMaps, asks the [`Judge`] for a decision, and
-//! saves that decision in the *stable copy*, the operator's ConfigMap with the stable version.
+//! The *director* runs the rollout of one ConfigMap: it reads the ConfigMaps, gets a decision from the [`Decider`], and
+//! saves it in the *stable copy*, the operator's ConfigMap with the last version that was rolled out successfully.
 //!
 //! The operator may stop at any moment. If canaries got a new version before that was saved, for example, the next
 //! leader would not know which pods to judge. So the director saves each decision first, and only then publishes it in
@@ -13,28 +13,26 @@
 //! Terms:
 //!
 //! - A *step* gives the new version to more pods, the canaries, and passes if they stay healthy for some time.
-//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
-//!   `newTemplates: Latest` needs it.
+//! - With the setting `newTemplates: Latest`, pods of a changed pod template start with the user's ConfigMap. The *list
+//!   of templates* is a ConfigMap that names the other pod templates, which start with the stable copy.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 
-use k8s_openapi::jiff::Timestamp;
-use overlay_files::rollout::{Decision, Facts, Judge, Outcome, Request, State};
+use overlay_files::rollout::State;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::context::RolloutContext;
-use super::desired::{Desired, request};
+use super::decider::Decider;
+use super::desired::Desired;
 use super::error::{Purpose, RolloutError};
 use super::known_versions::KnownVersions;
 use super::owned::{NewFiles, OwnedConfigMap};
 use super::recovery::Recovery;
 use super::template_list::TemplateListWriter;
-use super::{evidence, hanging, partners};
-use crate::api::{Rollout, RolloutStatus};
-use crate::controllers::files::observed::{Observed, ObservedRollout, Pods, pods};
+use crate::api::RolloutStatus;
+use crate::controllers::files::observed::{Observed, ObservedRollout};
 use crate::controllers::files::sync::source::MISSING;
 use crate::controllers::files::sync::watches::ConfigMapChanges;
 use crate::controllers::files::timing::{
@@ -65,9 +63,7 @@ pub(crate) struct Director<'a> {
     copy: OwnedConfigMap,
     list: TemplateListWriter,
     recovery: Recovery,
-    judge: Judge,
-    /// When the director was created. The judge gets each time as a `Duration` since this instant.
-    clock_origin: Instant,
+    decider: Decider,
     /// The number of errors since the last successful decision.
     failures: u64,
 }
@@ -78,8 +74,7 @@ impl<'a> Director<'a> {
             copy: OwnedConfigMap::new(Purpose::StableCopy, context.plan.stable_copy(context.config_map)),
             list: TemplateListWriter::new(context.plan.template_list(context.config_map)),
             recovery: Recovery::new(status.map(KnownVersions::of_status).unwrap_or_default()),
-            judge: Judge::default(),
-            clock_origin: Instant::now(),
+            decider: Decider::new(),
             failures: 0,
             context,
         }
@@ -94,17 +89,7 @@ impl<'a> Director<'a> {
             }
             self.failures += 1;
             if self.failures > TOLERATED_FAILURES {
-                // The pods' health was unknown meanwhile, so the step's time begins again.
-                self.judge = Judge::default();
-                // If the copy is still missing, new pods now mount the user's ConfigMap, so that they can start. Before
-                // the first successful read, it is unknown whether the copy is missing.
-                if self.copy.is_read {
-                    self.publish_whether_copy_exists();
-                }
-                self.publish(ObservedRollout {
-                    failure: Some(quote(&error.to_string())),
-                    ..ObservedRollout::default()
-                });
+                self.handle_lasting_failure(&error);
             }
             sleep(FAILURE_PAUSE).await;
         }
@@ -114,6 +99,18 @@ impl<'a> Director<'a> {
             observed.rollouts.remove(self.context.key());
         });
         pending().await
+    }
+
+    /// Restarts the step, and publishes an error that retries have not cured.
+    fn handle_lasting_failure(&mut self, error: &RolloutError) {
+        // The pods' health was unknown meanwhile, so the step's time begins again.
+        self.decider.reset_timers();
+        // If the copy is still missing, new pods now mount the user's ConfigMap, so that they can start. Before
+        // the first successful read, it is unknown whether the copy is missing.
+        if self.copy.is_read {
+            self.publish_whether_copy_exists();
+        }
+        self.publish(ObservedRollout { failure: Some(quote(&error.to_string())), ..ObservedRollout::default() });
     }
 
     /// Runs the rollout until an error occurs. Returns `Ok` only if there is neither `rollout` nor a stable copy.
@@ -158,12 +155,11 @@ impl<'a> Director<'a> {
         // The OverlayNode and the user's ConfigMap own the copy. Either has a new UID if it was created again.
         self.copy.plan_owners(&self.context, desired);
         let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
-        self.recovery.remember(&state);
         self.publish_whether_copy_exists();
         self.copy.correct_owners(&self.context).await?;
 
         // A list that is neither wanted nor present needs no polling: the watch reports it if it appears.
-        let has_list = self.needs_list() || self.list.resource_version().is_some();
+        let has_list = self.context.needs_list() || self.list.resource_version().is_some();
         if has_list || self.list.failure().is_some() || cause == ReadCause::Change {
             self.list.read(&self.context, desired).await?;
         }
@@ -178,7 +174,7 @@ impl<'a> Director<'a> {
         watches: &mut Watches,
     ) -> Result<ReadCause, RolloutError> {
         let read_at = Instant::now();
-        let needs_list = self.needs_list();
+        let needs_list = self.context.needs_list();
         let resource_version = desired.map(|desired| desired.resource_version.as_str());
         loop {
             state = self.advance(&state, desired).await?;
@@ -213,7 +209,7 @@ impl<'a> Director<'a> {
 
     /// Makes one decision, saves it, and publishes it. Returns the saved state.
     async fn advance(&mut self, state: &State, desired: Option<&Desired>) -> Result<State, RolloutError> {
-        let decision = self.decide_and_confirm(state, desired).await?;
+        let decision = self.decider.decide_and_confirm(&self.context, state, desired).await?;
 
         let next = decision.state.clone();
         if next != *state {
@@ -224,7 +220,7 @@ impl<'a> Director<'a> {
         }
         // A new or restored state may not know the templates yet. The stored list must not be emptied meanwhile.
         let list = next.template_list();
-        let awaits_list = self.needs_list() && list.is_none();
+        let awaits_list = self.context.needs_list() && list.is_none();
         if !awaits_list {
             self.list.update(&self.context, list).await;
         }
@@ -239,91 +235,6 @@ impl<'a> Director<'a> {
         });
         self.failures = 0;
         Ok(next)
-    }
-
-    /// Decides by the watched pods. If a step would pass, decides again with fresh data from the API server.
-    async fn decide_and_confirm(&mut self, state: &State, desired: Option<&Desired>) -> Result<Decision, RolloutError> {
-        // Deleting the ConfigMap withdraws its new version. With a list of templates it does not, because new pods may
-        // depend on that version, and the user may only be replacing the ConfigMap.
-        let if_missing = match state.new_version() {
-            Some(new_version) if self.needs_list() => new_version,
-            _ => state.stable(),
-        };
-        let requested = request(desired, if_missing);
-        let resource_version = desired.map(|desired| desired.resource_version.as_str());
-        // Deciding advances the judge's timers, so keep a copy from which to decide again.
-        let judge_before = self.judge.clone();
-        let decision = self.decide(state, &requested, resource_version, None);
-        if !decision.has_passed {
-            return Ok(decision);
-        }
-
-        // More pods are about to get the version. A watch may lag unnoticed, and would then hide a crash or a revert.
-        self.judge = judge_before;
-        let fresh_pods = self.list_pods().await.map_err(|error| RolloutError::Pods(error.into()))?;
-        let fresh_desired = Desired::read(&self.context).await?;
-        if request(fresh_desired.as_ref(), if_missing) != requested {
-            return Err(RolloutError::Edited);
-        }
-        Ok(self.decide(state, &requested, resource_version, Some(&fresh_pods)))
-    }
-
-    /// Collects the facts and asks the judge. Uses `fresh_pods` if given, and otherwise the watched pods.
-    fn decide(
-        &mut self,
-        state: &State,
-        request: &Request,
-        resource_version: Option<&str>,
-        fresh_pods: Option<&BTreeMap<String, Pods>>,
-    ) -> Decision {
-        let RolloutContext { plan, config_map, .. } = self.context;
-        let Some(policy) = config_map.rollout.as_ref().map(Rollout::policy) else {
-            // `rollout` is turned off, so each version is stable at once.
-            let state = State::new(request.content, request);
-            return Decision { state, outcome: Outcome::Stable, has_passed: false };
-        };
-        let key = &config_map.destination;
-        let observed = self.context.observed.borrow();
-
-        // The judge must know when its facts are incomplete, so that it waits.
-        let reports = evidence::reports_about_latest(plan, key, resource_version, &observed);
-        let reason_to_wait = match &reports {
-            Err(no_reports) => Some(no_reports.to_string()),
-            Ok(_) => partners::reason_to_wait(plan, key, &observed),
-        };
-        let evidence = evidence::RolloutEvidence {
-            plan,
-            config_map,
-            latest: request.content,
-            about_latest: reports.unwrap_or_default(),
-            about_stable: observed.followers(key),
-            now: Timestamp::now(),
-        };
-        let pods = evidence.pods(fresh_pods.unwrap_or(&observed.pods));
-
-        // Other rollouts matter only for a new version, and finding them scans all pods.
-        let is_new_version = request.content != state.stable();
-        let others = if is_new_version { partners::other_rollouts(plan, key, &observed) } else { Vec::new() };
-        let now = self.clock_origin.elapsed();
-        let facts = Facts { policy: &policy, request, pods: pods.as_deref(), doubt: reason_to_wait.as_deref(), now };
-        self.judge.decide(state, &facts, &others)
-    }
-
-    /// Lists the pods that follow the key, by application, and marks those that have failed a liveness probe.
-    async fn list_pods(&self) -> kube::Result<BTreeMap<String, Pods>> {
-        let RolloutContext { cluster, plan, .. } = self.context;
-        let mut listed = BTreeMap::new();
-        for application in plan.applications_with(self.context.key()) {
-            let mut pods = pods::list(cluster, plan, application).await?;
-            hanging::mark(cluster, &application.namespace, &mut pods).await?;
-            listed.insert(application.name.clone(), pods);
-        }
-        Ok(listed)
-    }
-
-    /// Whether the rollout has `newTemplates: Latest`, and so needs a list of templates.
-    fn needs_list(&self) -> bool {
-        self.context.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }
 
     fn publish(&self, rollout: ObservedRollout) {

@@ -20,10 +20,12 @@
 //! | `desired` | reads the user's ConfigMap |
 //! | `owned` | reads and writes the operator's ConfigMaps |
 //! | `template_list` | keeps the list of the pod templates that start with the stable version |
-//! | `evidence` | turns pods and their reports into the facts for a decision |
+//! | `latest_reports`, `evidence` | turn pods and their reports into the facts for a decision |
 //! | `partners` | finds the other rollouts that affect the same pods |
 //! | `hanging` | finds failed liveness probes that a pod's status does not show yet |
-//! | `known_versions`, `recovery` | find the stable version, and create or restore the stable copy |
+//! | `decider` | collects these facts, and gets one decision |
+//! | `known_versions`, `stable_version`, `stable_files` | find the stable version and its files |
+//! | `recovery` | creates or restores the stable copy |
 //! | `director` | runs the loop: read, decide, save |
 
 mod error;
@@ -31,10 +33,14 @@ mod context;
 mod desired;
 mod owned;
 mod template_list;
+mod latest_reports;
 mod evidence;
 mod partners;
 mod hanging;
+mod decider;
 mod known_versions;
+mod stable_version;
+mod stable_files;
 mod recovery;
 mod director;
 

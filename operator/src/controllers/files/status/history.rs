@@ -10,7 +10,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use overlay_files::status::KeyStatus;
 
-use super::pod_state::{CountedPod, PodFileState};
+use super::objection::PodFileState;
+use super::pod_state::CountedPod;
 use crate::api::{FileChange, FileFailure, PodBehind};
 
 /// Returns the key's new `lastChange`, given the `previous` one and the key's `present` value in the mesh.

@@ -5,18 +5,23 @@
 //!
 //! | Module | Does |
 //! | --- | --- |
-//! | `pod_state` | decides for each pod whether it has applied a version |
+//! | `objection`, `pod_health`, `pod_state` | decide for each pod whether it has applied a version |
 //! | `history` | remembers when a version came, and which applications have failed on it |
 //! | `warnings` | collects the warnings about a key |
-//! | `file` | adds these up to one item of `status.files` |
+//! | `key_value` | decides whether the mesh shows the right version of a key |
+//! | `counts`, `file` | add these up to one item of `status.files` |
 //! | `rollout` | adds a rollout to one item of `status.configMaps` |
 //! | `summary` | assembles both lists as a `FilesStatus` |
 //! | `condition`, `events` | derive the condition `FilesApplied` and the events |
 //! | `pacing` | decides when a new status is published |
 
+mod objection;
+mod pod_health;
 mod pod_state;
 mod history;
 mod warnings;
+mod key_value;
+mod counts;
 mod file;
 mod rollout;
 pub(super) mod summary;

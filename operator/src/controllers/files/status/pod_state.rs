@@ -8,9 +8,10 @@
 //! pod without any has applied the version.
 //!
 //! A *revision* is one pod template of one workload. A report's `selection` has the versions with which the pod has
-//! started.
+//! started. With a *rollout*, the key has the *stable* version, the last one that was rolled out successfully, while a
+//! few pods, the *canaries*, try a new version.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
@@ -19,37 +20,13 @@ use overlay_files::rollout::{PROGRESS_DEADLINE, State};
 use overlay_files::status::{FollowerState, FollowerStatus};
 use overlay_files::{follower_name, short_name};
 
+use super::objection::{Objection, PodFileState};
+use super::pod_health::HealthEvidence;
 use crate::api::{FileChange, FileEntry, PodBehind};
 use crate::build::{labels, names};
-use crate::controllers::files::observed::health::Health;
 use crate::controllers::files::observed::revision::{Revision, superseded};
 use crate::controllers::files::observed::{ListedPod, Pods, reports_by_name};
 use crate::controllers::files::plan::{Plan, PlannedApplication};
-
-/// The pod templates that have a healthy pod.
-///
-/// A program that survives a reload may still be unable to start with the version. Only a pod that has started after
-/// the change, and has run for a while, proves that it can. Each template maps to the earliest time of such a proof, or
-/// to None if all its healthy pods have started before the change.
-type HealthyRevisions<'a> = BTreeMap<&'a Revision, Option<Timestamp>>;
-
-/// The state of one version in one pod, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PodFileState {
-    Applied,
-    /// The program does not have the version yet, or its health is not known yet.
-    Pending,
-    /// The program has crashed or turned unready, probably because of the version.
-    Unhealthy,
-    /// The follower reports that the version was refused.
-    Refused,
-}
-
-impl PodFileState {
-    pub(super) fn is_failure(self) -> bool {
-        matches!(self, Self::Unhealthy | Self::Refused)
-    }
-}
 
 /// A pod that counts in the status of a key.
 pub(super) struct CountedPod {
@@ -78,35 +55,25 @@ pub(super) struct Evidence<'a> {
     pub(super) now: Timestamp,
 }
 
-/// A reason why a pod does not count as having applied the version.
-struct Objection {
-    state: PodFileState,
-    /// The rest of a sentence that begins with the pod's name.
-    reason: String,
-}
-
-impl Objection {
-    fn pending(reason: impl Into<String>) -> Self {
-        Self { state: PodFileState::Pending, reason: reason.into() }
-    }
-
-    fn unhealthy(reason: impl Into<String>) -> Self {
-        Self { state: PodFileState::Unhealthy, reason: reason.into() }
-    }
-}
-
 impl Evidence<'_> {
     /// Counts the running pods, and those that don't get to run because they fail on their first version.
     pub(super) fn count_pods(&self) -> Vec<CountedPod> {
         let reports = reports_by_name(self.reports, &self.application.name);
         let superseded = self.superseded_revisions();
-        let healthy = self.healthy_revisions();
+        let health = HealthEvidence {
+            application: &self.application.name,
+            entry: self.entry,
+            pods: self.pods,
+            change: self.change,
+            now: self.now,
+        };
+        let healthy = health.healthy_revisions();
 
         let mut counted = Vec::new();
         for (name, pod) in self.pods.iter().filter(|(_, pod)| !pod.has_failed) {
             let report = reports.get(follower_name(name).as_str()).copied();
             let objections =
-                [self.judge_health(pod, &healthy), self.judge_report(pod, report), self.judge_mounts(pod, report)];
+                [health.judge(pod, &healthy), self.judge_report(pod, report), self.judge_mounts(pod, report)];
             // Of two equally bad objections, the later wins.
             let worst = objections.into_iter().flatten().max_by_key(|objection| objection.state);
             let objection = worst.map(|objection| self.excuse_new_version(pod, report, objection));
@@ -134,16 +101,6 @@ impl Evidence<'_> {
         let progressing: BTreeSet<&Revision> = self.live_pods().filter(may_progress).map(|pod| &pod.revision).collect();
         let pods = self.live_pods().map(|pod| (&pod.revision, pod.created));
         superseded(pods, |revision| !progressing.contains(revision))
-    }
-
-    fn healthy_revisions(&self) -> HealthyRevisions<'_> {
-        let mut healthy = HealthyRevisions::new();
-        for pod in self.pods.values().filter(|pod| pod.is_running && self.is_proven_healthy(pod)) {
-            let proven_at = self.change.and_then(|change| pod.vitals.start_is_proven_at(change.time.0));
-            let earliest = healthy.entry(&pod.revision).or_default();
-            *earliest = [proven_at, *earliest].into_iter().flatten().min();
-        }
-        healthy
     }
 
     fn live_pods(&self) -> impl Iterator<Item = &ListedPod> {
@@ -223,52 +180,6 @@ impl Evidence<'_> {
         };
         let reason = report.reason.as_ref().map_or(situation.to_owned(), |reason| format!("{situation}: {reason}"));
         Some(Objection { state, reason })
-    }
-
-    /// None if the pod's health says nothing about the version. The containers of a Job end and are retried by design.
-    fn health<'p>(&self, pod: &'p ListedPod) -> Option<Health<'p>> {
-        let change = self.change?;
-        if !self.entry.is_in(&pod.annotation) || pod.revision.is_job() {
-            return None;
-        }
-        Some(pod.vitals.health(change.time.0, self.now))
-    }
-
-    /// Whether the pod is healthy, and has run long enough if an earlier pod has crashed on this version. The successor
-    /// of a pod in a crash loop looks healthy until its own first crash.
-    fn is_proven_healthy(&self, pod: &ListedPod) -> bool {
-        let failure = self.change.and_then(|change| change.failure_of(&self.application.name));
-        let is_suspect = failure.is_some_and(|failure| !failure.refused) && pod.vitals.has_just_started(self.now);
-        self.health(pod) == Some(Health::Healthy) && !is_suspect
-    }
-
-    /// Objects if the version may have harmed the program.
-    ///
-    /// Trouble that may have another cause is excused only if other pods are `healthy`. Otherwise the second of two
-    /// harmful changes would count as applied, because all pods were already down before it.
-    fn judge_health(&self, pod: &ListedPod, healthy: &HealthyRevisions<'_>) -> Option<Objection> {
-        let has_healthy_replica = healthy.contains_key(&pod.revision);
-        let proven_at = healthy.get(&pod.revision).copied().flatten();
-        // The version is not to blame if a replica had proven it before this pod was created.
-        if proven_at.is_some_and(|proven_at| proven_at <= pod.created) {
-            return None;
-        }
-        let pending = |reason: &str| Some(Objection::pending(reason));
-        let unhealthy = |reason: &str| Some(Objection::unhealthy(reason));
-        match self.health(pod)? {
-            Health::Healthy if self.is_proven_healthy(pod) => None,
-            Health::Healthy => pending("has only just started, and an earlier pod has failed with it"),
-            Health::Starting | Health::NeverReady | Health::StillCrashing(_) if has_healthy_replica => None,
-            Health::Crashing(container) | Health::StillCrashing(container) => {
-                unhealthy(&format!("has crashed since the change: read the previous log of its container {container}"))
-            }
-            // The pod's init containers are still running.
-            _ if !pod.is_running => None,
-            Health::Starting => pending("is not ready yet"),
-            Health::NeverReady | Health::TurnedUnready => unhealthy("is unready since the change"),
-            Health::OtherwiseUnready if healthy.is_empty() => pending("is unready, and no other pod is healthy"),
-            Health::OtherwiseUnready => None,
-        }
     }
 }
 

@@ -6,7 +6,8 @@
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::TopicFilter;
 
-use super::file::{NO_ANSWER, file_status};
+use super::file::file_status;
+use super::key_value::NO_ANSWER;
 use super::rollout::with_rollout;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, OverlayNodeStatus, RolloutStatus};
 use crate::controllers::files::observed::Observed;

@@ -1,0 +1,52 @@
+//! Decides whether the pods' reports are about the version that the user has asked for. Performs no I/O.
+//!
+//! The *latest* version is the version in the user's ConfigMap. Reports lag behind it. For example, just after the user
+//! has corrected a bad version, the canaries still report a refusal, which must not roll back the correction. So
+//! reports count only once the operator has written the latest version to the mesh, and has read it back.
+//!
+//! A *report* says whether a pod has applied a version. *Canaries* are the pods that try the latest version first. The
+//! others keep the *stable* version, the last one that was rolled out successfully.
+
+use overlay_client::TopicFilter;
+use overlay_files::status::FollowerStatus;
+
+use crate::controllers::files::observed::Observed;
+use crate::controllers::files::plan::Plan;
+
+/// Why there are no reports about the latest version.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoReports {
+    #[error("the mesh does not have the new content yet")]
+    NotWritten,
+    /// The write has failed, or the mesh may not be current.
+    #[error("{0}")]
+    MeshTrouble(String),
+}
+
+/// Returns the reports about this `resource_version` of the user's ConfigMap.
+pub(super) fn reports_about_latest<'a>(
+    plan: &Plan,
+    key: &TopicFilter,
+    resource_version: Option<&str>,
+    observed: &'a Observed,
+) -> Result<&'a [FollowerStatus], NoReports> {
+    // The operator reads back only keys that an application follows. For other keys, it would wait forever.
+    if !plan.followed_keys().contains(key) {
+        return Ok(&[]);
+    }
+    // `key` keeps the stable version, so the latest version goes to a second key. `source` is the result of the
+    // operator's write to that key, and `read_back` is what the operator sees there.
+    let new_version_key = TopicFilter::from(&plan.new_version_key(key).ok_or(NoReports::NotWritten)?);
+    let source = observed.sources.get(&new_version_key).ok_or(NoReports::NotWritten)?;
+    let read_back = observed.keys.get(&new_version_key).ok_or(NoReports::NotWritten)?;
+    if let Some(trouble) = source.failure.as_ref().or(read_back.doubt.as_ref()) {
+        return Err(NoReports::MeshTrouble(trouble.clone()));
+    }
+
+    // The write must come from this `resource_version`, and the mesh must show that write and not an earlier one.
+    let written = source.written.as_ref().ok_or(NoReports::NotWritten)?;
+    let is_latest = resource_version == Some(written.stamp.as_str());
+    let is_read_back = !written.is_ahead_of(&new_version_key, read_back)
+        && written.contents.get(new_version_key.as_str()) == read_back.content.as_ref();
+    if is_latest && is_read_back { Ok(&read_back.followers) } else { Err(NoReports::NotWritten) }
+}

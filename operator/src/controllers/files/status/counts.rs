@@ -1,0 +1,66 @@
+//! Adds up the pods that follow a key to the key's state and counts. Performs no I/O.
+//!
+//! The first row that applies decides. The first two ignore pods that a rolling update is replacing.
+//!
+//! | Case | State | Explained by |
+//! | --- | --- | --- |
+//! | A pod has refused the version | `Refused` | the worst pods, in `behind` |
+//! | A pod is unhealthy with it | `Pending` | the worst pods |
+//! | There is a doubt, such as an unreachable mesh | `Pending` | the doubt, in `message` |
+//! | A pod has not applied it | `Pending` | the worst pods |
+//! | Otherwise | `Applied` | |
+
+use std::cmp::Reverse;
+
+use overlay_client::TopicFilter;
+
+use super::objection::PodFileState;
+use super::pod_state::CountedPod;
+use crate::api::{FileState, FileStatus};
+
+/// The most pods that the status names for one key.
+const MAX_NAMED_PODS: usize = 3;
+
+/// Computes the state and the counts. `doubt` says why the key may not be applied even if all these pods have it.
+pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option<String>) -> FileStatus {
+    let count = |is_counted: fn(&CountedPod) -> bool| {
+        i32::try_from(pods.iter().filter(|pod| is_counted(pod)).count()).unwrap_or(i32::MAX)
+    };
+    let total = count(|_| true);
+    let applied = count(|pod| pod.state == PodFileState::Applied);
+    // These programs are not notified of a version, so they could not have refused it.
+    let unasked = count(|pod| pod.state == PodFileState::Applied && !pod.can_refuse);
+    let refused = count(|pod| pod.state == PodFileState::Refused);
+    // A release may bring files that only its new pods understand. So a pod that is being replaced fails no version.
+    let unhealthy = count(|pod| pod.state == PodFileState::Unhealthy && !pod.is_being_replaced);
+    let is_refused = count(|pod| pod.state == PodFileState::Refused && !pod.is_being_replaced) > 0;
+
+    // A failure is certain, whatever else is in doubt.
+    let message = if is_refused || unhealthy > 0 { None } else { doubt };
+    let state = if is_refused {
+        FileState::Refused
+    } else if message.is_none() && applied == total {
+        FileState::Applied
+    } else {
+        FileState::Pending
+    };
+
+    // Name the worst pods, and prefer those that will stay. With a message, the pods are not the cause.
+    pods.sort_by_key(|pod| (pod.is_being_replaced, Reverse(pod.state)));
+    let named = if message.is_none() { MAX_NAMED_PODS } else { 0 };
+    let behind = pods.into_iter().filter_map(|pod| pod.behind).take(named).collect();
+    FileStatus {
+        key: key.clone(),
+        content: None,
+        state,
+        pods: total,
+        applied,
+        refused,
+        unhealthy,
+        unasked,
+        message,
+        behind,
+        warnings: Vec::new(),
+        last_change: None,
+    }
+}

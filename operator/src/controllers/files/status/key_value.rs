@@ -1,0 +1,70 @@
+//! Decides whether the mesh shows the version that a key should have. Performs no I/O.
+//!
+//! `overlay-operator wait` relies on one rule: if the status says that a version of a ConfigMap is written, the counts
+//! of its keys are about that version.
+//!
+//! The *survey*, which reads the key and the pods' reports from the mesh, sees a write a little late. Just after an
+//! edit, for example, it still shows that all pods have applied the key, but that is about the old version. So no
+//! report counts until the survey shows the written version.
+
+use overlay_client::TopicFilter;
+use overlay_files::status::KeyStatus;
+
+use crate::controllers::files::observed::Observed;
+use crate::controllers::files::plan::{Plan, PlannedConfigMap};
+
+pub(super) const NO_ANSWER: &str = "no daemon has answered the operator yet";
+
+/// The value of a key, as far as the operator knows it.
+pub(super) enum KeyValue<'a> {
+    /// The key has the right version.
+    Present(&'a KeyStatus),
+    /// The key has no value, for this reason.
+    Absent(String),
+    /// The key may not have the right version, for this reason.
+    Unsure(String),
+}
+
+impl<'a> KeyValue<'a> {
+    /// The value and the pods' reports about it, if the key has the right version.
+    pub(super) fn present(&self) -> Option<&'a KeyStatus> {
+        match self {
+            Self::Present(surveyed) => Some(*surveyed),
+            Self::Absent(_) | Self::Unsure(_) => None,
+        }
+    }
+
+    /// Why the key may not be applied, whatever the pods report. Even a present value may not be current.
+    pub(super) fn doubt(&self) -> Option<String> {
+        match self {
+            Self::Present(surveyed) => surveyed.doubt.clone(),
+            Self::Absent(reason) | Self::Unsure(reason) => Some(reason.clone()),
+        }
+    }
+}
+
+pub(super) fn key_value<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> KeyValue<'a> {
+    let Some(surveyed) = observed.keys.get(key) else { return KeyValue::Unsure(NO_ANSWER.to_owned()) };
+
+    // If the operator has written the key from a ConfigMap, the survey must show exactly that write.
+    let config_map = plan.config_maps.iter().find(|config_map| config_map.destination.covers(key));
+    let written = config_map.and_then(|config_map| observed.sources.get(&config_map.destination)?.written.as_ref());
+    if let (Some(PlannedConfigMap { name, .. }), Some(written)) = (config_map, written) {
+        let Some(expected) = written.contents.get(key.as_str()) else {
+            return KeyValue::Absent(format!("ConfigMap {name} has no entry for this key"));
+        };
+        if written.is_ahead_of(key, surveyed) {
+            return KeyValue::Unsure(format!("ConfigMap {name} has only just been written"));
+        }
+        if surveyed.content.as_ref() != Some(expected) {
+            let other =
+                || format!("the key does not have the content of ConfigMap {name}: somebody else may have set it");
+            return KeyValue::Unsure(surveyed.doubt.clone().unwrap_or_else(other));
+        }
+    }
+    match (&surveyed.content, &surveyed.doubt) {
+        (Some(_), _) => KeyValue::Present(surveyed),
+        (None, Some(doubt)) => KeyValue::Unsure(doubt.clone()),
+        (None, None) => KeyValue::Absent("the key has no value".to_owned()),
+    }
+}

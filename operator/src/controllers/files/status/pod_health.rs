@@ -1,0 +1,92 @@
+//! Decides whether a key's version is to blame for the crashes or the unreadiness of a pod. Performs no I/O.
+//!
+//! The *change* is the write that gave the key this version. Trouble after it may have another cause, such as a bad
+//! node. So a pod is compared with its *replicas*: the pods of the same *revision*, one pod template of one workload.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::jiff::Timestamp;
+
+use super::objection::Objection;
+use crate::api::{FileChange, FileEntry};
+use crate::controllers::files::observed::health::Health;
+use crate::controllers::files::observed::revision::Revision;
+use crate::controllers::files::observed::{ListedPod, Pods};
+
+/// The pod templates that have a healthy pod.
+///
+/// A program that survives a reload may still be unable to start with the version. Only a pod that has started after
+/// the change, and has run for a while, proves that it can. Each template maps to the earliest time of such a proof, or
+/// to None if all its healthy pods have started before the change.
+pub(super) type HealthyRevisions<'a> = BTreeMap<&'a Revision, Option<Timestamp>>;
+
+/// The inputs for judging the health of one application's pods.
+///
+/// Call [`Self::healthy_revisions`] once, and pass its result to [`Self::judge`] for each pod.
+pub(super) struct HealthEvidence<'a> {
+    pub(super) application: &'a str,
+    /// The item of the application's `files` that follows the key. A pod's annotation shows whether it has this item.
+    pub(super) entry: &'a FileEntry,
+    pub(super) pods: &'a Pods,
+    /// None if the key has no value.
+    pub(super) change: Option<&'a FileChange>,
+    pub(super) now: Timestamp,
+}
+
+impl HealthEvidence<'_> {
+    pub(super) fn healthy_revisions(&self) -> HealthyRevisions<'_> {
+        let mut healthy = HealthyRevisions::new();
+        for pod in self.pods.values().filter(|pod| pod.is_running && self.is_proven_healthy(pod)) {
+            let proven_at = self.change.and_then(|change| pod.vitals.start_is_proven_at(change.time.0));
+            let earliest = healthy.entry(&pod.revision).or_default();
+            *earliest = [proven_at, *earliest].into_iter().flatten().min();
+        }
+        healthy
+    }
+
+    /// None if the pod's health says nothing about the version. The containers of a Job end and are retried by design.
+    fn health<'p>(&self, pod: &'p ListedPod) -> Option<Health<'p>> {
+        let change = self.change?;
+        if !self.entry.is_in(&pod.annotation) || pod.revision.is_job() {
+            return None;
+        }
+        Some(pod.vitals.health(change.time.0, self.now))
+    }
+
+    /// Whether the pod is healthy, and has run long enough if an earlier pod has crashed on this version. The successor
+    /// of a pod in a crash loop looks healthy until its own first crash.
+    fn is_proven_healthy(&self, pod: &ListedPod) -> bool {
+        let failure = self.change.and_then(|change| change.failure_of(self.application));
+        let is_suspect = failure.is_some_and(|failure| !failure.refused) && pod.vitals.has_just_started(self.now);
+        self.health(pod) == Some(Health::Healthy) && !is_suspect
+    }
+
+    /// Objects if the version may have harmed the program.
+    ///
+    /// Trouble that may have another cause is excused only if other pods are `healthy`. Otherwise the second of two
+    /// harmful changes would count as applied, because all pods were already down before it.
+    pub(super) fn judge(&self, pod: &ListedPod, healthy: &HealthyRevisions<'_>) -> Option<Objection> {
+        let has_healthy_replica = healthy.contains_key(&pod.revision);
+        let proven_at = healthy.get(&pod.revision).copied().flatten();
+        // The version is not to blame if a replica had proven it before this pod was created.
+        if proven_at.is_some_and(|proven_at| proven_at <= pod.created) {
+            return None;
+        }
+        let pending = |reason: &str| Some(Objection::pending(reason));
+        let unhealthy = |reason: &str| Some(Objection::unhealthy(reason));
+        match self.health(pod)? {
+            Health::Healthy if self.is_proven_healthy(pod) => None,
+            Health::Healthy => pending("has only just started, and an earlier pod has failed with it"),
+            Health::Starting | Health::NeverReady | Health::StillCrashing(_) if has_healthy_replica => None,
+            Health::Crashing(container) | Health::StillCrashing(container) => {
+                unhealthy(&format!("has crashed since the change: read the previous log of its container {container}"))
+            }
+            // The pod's init containers are still running.
+            _ if !pod.is_running => None,
+            Health::Starting => pending("is not ready yet"),
+            Health::NeverReady | Health::TurnedUnready => unhealthy("is unready since the change"),
+            Health::OtherwiseUnready if healthy.is_empty() => pending("is unready, and no other pod is healthy"),
+            Health::OtherwiseUnready => None,
+        }
+    }
+}

@@ -3,6 +3,9 @@
 //! The user's ConfigMap (`desired`) requests a version. If that is not the *stable* version, the last one that was
 //! rolled out successfully, it is tried in steps. A *step* gives the new version to more pods, and *passes* if they
 //! stay healthy for some time.
+//!
+//! The *latest* version is the requested one. A *report* says whether a pod has applied a version. *Partners* are other
+//! rollouts that change files in the same pods. They advance together, since their versions may need each other.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +47,9 @@ impl Decider {
         state: &State,
         desired: Option<&Desired>,
     ) -> Result<Decision, RolloutError> {
-        // Deleting the ConfigMap withdraws its new version. With `newTemplates: Latest` it does not: new pods may
-        // have started with that version, and the user may only be replacing the ConfigMap.
+        // Deleting the ConfigMap withdraws its new version. The exception is `newTemplates: Latest`, which is what
+        // `needs_list` tests. Pods of a changed template then start with the user's ConfigMap, so they may need that
+        // version, and the user may only be replacing the ConfigMap.
         let if_missing = match state.new_version() {
             Some(new_version) if context.needs_list() => new_version,
             _ => state.stable(),
@@ -70,6 +74,9 @@ impl Decider {
     }
 
     /// Collects the facts and asks the judge. Uses `fresh_pods` if given, and otherwise the watched pods.
+    ///
+    /// `resource_version` is that of the user's ConfigMap. Reports about the latest version count only once the mesh
+    /// has that edit, so that the refusal of an earlier edit can't roll it back.
     fn advance_judge(
         &mut self,
         context: &RolloutContext<'_>,

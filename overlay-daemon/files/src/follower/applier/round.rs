@@ -1,8 +1,8 @@
 //! The steps within a *round*, which applies one version: fetch, install, notify the program, confirm, and tidy. The
 //! result of one action decides the next action.
 //!
-//! After a failure, a *rollback* may restore the *fallback*, which is the last good version. `refusal` handles a failed
-//! notification, and `repair` handles damaged files and failed downloads.
+//! After a failure, a *rollback* may restore the *fallback*, which is the last good version. The module `refusal`
+//! handles a failed notification, and `repair` handles damaged files and failed downloads.
 //!
 //! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
 //! [`Revision`] has both. The *wanted* revision is the one that should be in place. Points in time are durations since
@@ -44,6 +44,7 @@ impl Applier {
         {
             self.record_setback(refusal);
         }
+        // A reported problem is cleared once the last write that the follower has believed is applied.
         self.reporting.update(&self.files, self.newest_believed);
     }
 
@@ -59,11 +60,13 @@ impl Applier {
         match (action, result) {
             (Action::Fetch(revision), Ok(())) => Some(Action::Disk(DiskAction::Install(revision))),
             (Action::Disk(DiskAction::Install(revision)), Ok(())) => {
+                // If the program had not accepted the old files either, it may be down, so a first refusal is retried.
                 self.files.has_accepted_predecessor = before.is_some_and(|before| before.is_accepted);
                 self.handle_switch(Some(revision.key_version), now)
             }
             (Action::Fetch(revision) | Action::Disk(DiskAction::Install(revision)), Err(failure)) => {
                 self.handle_not_installed(revision, &failure, now);
+                // The files in place usually stay, but not if a rollout was trying them and has withdrawn them.
                 if self.is_stuck_on_trial(now) { Some(ROLL_BACK) } else { Some(TIDY) }
             }
             (Action::Notify(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
@@ -77,6 +80,7 @@ impl Applier {
                 self.handle_failed_rollback(&failure);
                 Some(TIDY)
             }
+            // Damaged files can't be fetched again while the key has a refused version, so the fallback restores them.
             (Action::Disk(DiskAction::Inspect(_)), _) if self.needs_fallback(before) => Some(ROLL_BACK),
             (Action::Disk(DiskAction::Inspect(revision)), _) => self.handle_inspected(revision, now),
             // If the acceptance can't be saved, a restart only notifies the program once more.
@@ -92,7 +96,8 @@ impl Applier {
         let in_place = self.files.in_place?;
         self.files.switched_at = now;
         self.files.key_version = key_version;
-        // Without another version to go back to, the program may only now be able to start.
+        // Until `grace_until`, a failed notification is not a refusal. Without another version to go back to, these may
+        // be the program's first usable files, so it gets time to start.
         self.files.grace_until = if in_place.has_fallback { now } else { now + STARTUP_GRACE };
         self.files.notification.reset();
         Some(Action::Notify(in_place.content))

@@ -13,6 +13,17 @@
 //! Kubernetes updates no pod whose ordinal is below the StatefulSet's *partition*. A *foreign restart* is begun by
 //! somebody else, as with `kubectl rollout restart`. A *member* is one ordinal, with or without a pod. The *gate* checks
 //! that stopping a daemon neither loses data nor splits the mesh.
+//!
+//! | A member | Meaning |
+//! | --- | --- |
+//! | has no `pod` | Its pod is missing or terminating |
+//! | is *running* | Kubernetes says that its daemon runs, and its pod is not terminating. Otherwise it is *down* |
+//! | is *silent* | Its daemon was asked for a report and did not answer |
+//! | is *alive* | It is running, and is not both silent and on a lost node |
+//! | is *starting* | It is unready, and either down or running for less than a minute |
+//! | is *in transition* | Its pod is terminating, or is unready and less than a minute old |
+//! | *will settle* | It is in transition, and is not stuck terminating |
+//! | has *only copies* | Its daemon reports objects that no other daemon has |
 
 use crate::controllers::mesh::rolling::gate::{Gate, Wait};
 use crate::controllers::mesh::rolling::loss;
@@ -216,6 +227,7 @@ impl Restart<'_> {
         None
     }
 
+    /// Whether `other`, the member at `ordinal`, delays the replacement of `next`.
     fn must_wait_for(&self, ordinal: usize, other: &Member, next: Outdated<'_>) -> bool {
         let is_removed_by_scale_down = ordinal >= self.replicas();
         if is_removed_by_scale_down {

@@ -30,7 +30,7 @@ impl RolloutContext<'_> {
 
     /// Whether the rollout has `newTemplates: Latest`, with which pods of a changed pod template start with the user's
     /// ConfigMap. Pods then need a list of the templates that start with the stable version.
-    pub(super) fn needs_list(&self) -> bool {
+    pub(super) fn starts_with_latest(&self) -> bool {
         self.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }
 }

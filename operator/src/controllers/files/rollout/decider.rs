@@ -48,10 +48,10 @@ impl Decider {
         desired: Option<&Desired>,
     ) -> Result<Decision, RolloutError> {
         // Deleting the ConfigMap withdraws its new version. The exception is `newTemplates: Latest`, which is what
-        // `needs_list` tests. Pods of a changed template then start with the user's ConfigMap, so they may need that
+        // `starts_with_latest` tests. Pods of a changed template then start with the user's ConfigMap, so they may need that
         // version, and the user may only be replacing the ConfigMap.
         let if_missing = match state.new_version() {
-            Some(new_version) if context.needs_list() => new_version,
+            Some(new_version) if context.starts_with_latest() => new_version,
             _ => state.stable(),
         };
         let requested = request(desired, if_missing);

@@ -159,7 +159,7 @@ impl<'a> Director<'a> {
         self.copy.correct_owners(&self.context).await?;
 
         // A list that is neither wanted nor present needs no polling: the watch reports it if it appears.
-        let has_list = self.context.needs_list() || self.list.resource_version().is_some();
+        let has_list = self.context.starts_with_latest() || self.list.resource_version().is_some();
         if has_list || self.list.failure().is_some() || cause == ReadCause::Change {
             self.list.read(&self.context, desired).await?;
         }
@@ -174,7 +174,7 @@ impl<'a> Director<'a> {
         watches: &mut Watches,
     ) -> Result<ReadCause, RolloutError> {
         let read_at = Instant::now();
-        let needs_list = self.context.needs_list();
+        let starts_with_latest = self.context.starts_with_latest();
         let resource_version = desired.map(|desired| desired.resource_version.as_str());
         loop {
             state = self.advance(&state, desired).await?;
@@ -190,8 +190,8 @@ impl<'a> Director<'a> {
 
             // Wake only for inputs that can change the decision. After a rollback without a list of templates, for
             // example, only the message can change, and only when pods do.
-            let depends_on_time = is_in_step || (needs_list && has_new_version) || must_retry_list;
-            let depends_on_pods = needs_list || has_new_version;
+            let depends_on_time = is_in_step || (starts_with_latest && has_new_version) || must_retry_list;
+            let depends_on_pods = starts_with_latest || has_new_version;
             let next_decision = async {
                 sleep(if is_in_step { DECISION_INTERVAL } else { IDLE_INTERVAL }).await;
                 if !depends_on_time {
@@ -220,7 +220,7 @@ impl<'a> Director<'a> {
         }
         // A new or restored state may not know the templates yet. The stored list must not be emptied meanwhile.
         let list = next.template_list();
-        let awaits_list = self.context.needs_list() && list.is_none();
+        let awaits_list = self.context.starts_with_latest() && list.is_none();
         if !awaits_list {
             self.list.update(&self.context, list).await;
         }

@@ -58,6 +58,9 @@ impl Writer {
 
     /// Makes the operator the manager of the [fields of others](foreign_fields) in `existing`. Does nothing if the
     /// object has changed since, which starts another reconciliation.
+    ///
+    /// These are fields that somebody has added, such as a `nodeSelector`. An apply removes only fields that the
+    /// operator manages, so this step lets the next apply remove them.
     pub(super) async fn take_over_fields(
         &self,
         namespace: &str,

@@ -169,6 +169,8 @@ fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'
         let reverted_field = is_reverted.then(|| path.trim_start_matches('.').to_owned());
         return Some(Change { object, reverted_field, with_foreign_fields: None });
     }
+    // A subset also hides *foreign fields*, which somebody else has added, such as a `nodeSelector`. `taken_over` looks
+    // for them in `managedFields`, and returns None if there are none.
     // Foreign fields are removed in a write of their own, so that its effect shows which field somebody had set.
     let has_foreign_fields = foreign_fields::taken_over(object.kind, existing).is_some();
     has_foreign_fields.then_some(Change { object, reverted_field: None, with_foreign_fields: Some(existing) })

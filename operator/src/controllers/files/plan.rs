@@ -136,6 +136,7 @@ fn rollout_keys(config_maps: &[PlannedConfigMap]) -> BTreeSet<TopicFilter> {
 }
 
 impl PlannedConfigMap {
+    /// None if `source` names neither a key nor a prefix, which the schema rules out.
     fn of(source: &ConfigMapSource) -> Option<Self> {
         Some(Self { name: source.name.clone(), destination: source.target()?.clone(), rollout: source.rollout.clone() })
     }

@@ -64,6 +64,7 @@ impl TransferSessions {
     }
 
     /// Opens missing sessions and links, and closes the sessions with daemons that are no longer peers.
+    /// `token` is this daemon's token for peers, which it presents on each link that it opens.
     pub(super) fn maintain_transfers(&mut self, cx: &mut Context, token: &Bytes) {
         if !self.is_due {
             return;
@@ -84,6 +85,7 @@ impl TransferSessions {
     fn request_missing_sessions(&self, cx: &mut Context) {
         let mut missing = Vec::new();
         for (_, state, peer) in cx.sessions.peers() {
+            // `records` is the version of the peer's gossip protocol. Older peers don't support objects.
             let needs_session = peer.records >= OBJECTS_SINCE && !self.sessions.contains_key(&peer.incarnation);
             // The gossip stream of any tenant can carry the request.
             if needs_session && let Some(&tenant) = peer.streams.keys().next() {
@@ -92,6 +94,7 @@ impl TransferSessions {
         }
         // Here, `link` is the gossip engine's id for the gossip session, and not a stream of objects.
         for (dialed, link, tenant) in missing {
+            // `dialed` is set only if this daemon dialed the gossip session.
             if let Some(peer) = dialed {
                 cx.sessions.output(Output::DialTransfers(peer));
             } else {
@@ -128,6 +131,7 @@ impl TransferSessions {
         let is_free = self.daemon(id).is_none_or(|attached| attached == daemon);
         let may_attach = stays && is_free && self.gossip_session(cx, id, daemon).is_some();
         let Some(state) = cx.sessions.get_mut(id) else { return false };
+        // `peer()` is set only for a gossip session.
         if !may_attach || state.peer().is_some() {
             return false;
         }

@@ -129,6 +129,9 @@ impl<'a> Reporter<'a> {
     }
 
     /// How this follower's program confirms versions. Whether it has confirmed one is in the [`ApplyOutcome`].
+    ///
+    /// With `Notify`, the program itself accepts a version by answering a POST with 2xx. A command or a signal shows
+    /// only that the program was told.
     fn confirmation_kind(&self) -> ConfirmationKind {
         match self.follow_options.reload {
             Some(Reload::Notify(_)) => ConfirmationKind::Accepted,

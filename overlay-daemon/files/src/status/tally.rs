@@ -63,6 +63,8 @@ impl Tally {
     }
 
     /// A value or a report was deleted. A follower deletes its report when it is stopped.
+    ///
+    /// The *survey*, which feeds the tally from a watch, also calls this for reports about keys that it ignores.
     pub(crate) fn handle_deleted(&mut self, key: &str) {
         let was_value = self.values.remove(key).is_some();
         let was_report = self.reports.remove(key).is_some();
@@ -73,6 +75,7 @@ impl Tally {
         }
     }
 
+    /// A value or a report has reached the end of its lifetime. The follower of such a report may have been killed.
     pub(crate) fn handle_expired(&mut self, key: &str) {
         self.totals.clear();
         self.values.remove(key);
@@ -158,6 +161,7 @@ fn follower_state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
 fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>) -> FollowerStatus {
     let state = value.map_or(FollowerState::Pending, |value| follower_state(&report.outcome, value));
     let version = value.map(|value| value.key_version.to_string());
+    // A problem with another write says nothing about this one.
     let problem = report.outcome.problem.as_ref().filter(|problem| Some(&problem.version) == version.as_ref());
     let reason = match report.format {
         FORMAT => problem.map(|problem| shorten(&problem.reason)),

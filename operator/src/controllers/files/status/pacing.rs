@@ -80,6 +80,7 @@ impl Pacing {
         let files = || status.files.iter().zip(&self.published.files);
         let mut config_maps = status.config_maps.iter().zip(&self.published.config_maps);
         let has_new_stage = config_maps.any(|(current, before)| is_new_stage(current, before));
+        // `last_change` has the hash and time of the latest content, and the applications that have failed on it.
         let has_new_change = files().any(|(current, before)| current.last_change != before.last_change);
         let is_pending_again =
             files().any(|(current, before)| before.state == FileState::Applied && current.state == FileState::Pending);
@@ -89,7 +90,9 @@ impl Pacing {
     /// Whether `status` has an unpublished verdict. The end of a refusal counts too, because a stale refusal would fail
     /// the next pipeline.
     fn has_new_verdict(&self, status: &FilesStatus) -> bool {
+        // Unhealthy pods crash or are unready since the change. They leave the key pending, but are a failure.
         let mut decided = status.files.iter().filter(|file| file.state != FileState::Pending || file.unhealthy > 0);
+        // `has_same_verdict` compares the version and outcome of a key, and whether it has pods, but no exact counts.
         let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
         self.has_new_config_map(status)
             || decided.any(|file| !self.published.has_same_verdict(file))

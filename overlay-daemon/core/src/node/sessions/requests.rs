@@ -48,6 +48,8 @@ impl SessionTable {
         match rule {
             InFlight::Exempt => return Ok(()),
             InFlight::Bound => {}
+            // The client decides how long such a request keeps its slot, as with a message in chunks. So half of the
+            // daemon's slots must be free, unless the application is within the slots that are reserved for it.
             InFlight::BoundToHalf => self.quota.admit_long(state.share)?,
         }
         state.quota.check_slot()?;
@@ -66,6 +68,7 @@ impl SessionTable {
         let share = state.share;
         match rule {
             Rate::Exempt => {}
+            // No rate limit applies here. The request is only counted for its application's metrics.
             Rate::Counted => self.quota.count_request(share),
             Rate::Session => state.quota.take_rate(now)?,
             Rate::All => {

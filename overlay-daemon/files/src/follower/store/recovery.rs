@@ -109,6 +109,7 @@ impl Store {
             (PathKind::Folder, None) => false,
         };
         if is_damaged {
+            // With `is_edited_file`, a run with `--once` still succeeds if the mesh has no usable value.
             self.present = Present { content: None, is_edited_file: self.kind == PathKind::File, ..found.into() };
         } else {
             self.present = found.into();
@@ -122,6 +123,8 @@ impl Store {
     /// the program's answer was lost with it.
     fn first_record(&self) -> Record {
         let had_record = linked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
+        // A program answers through a reload command or an HTTP endpoint. `Unasked` means that it was not notified, but
+        // has probably started with these files.
         let acceptance =
             if self.listener.answers() && !had_record { Acceptance::Accepted } else { Acceptance::Unasked };
         Record { content: self.present.content, acceptance, ..Record::default() }

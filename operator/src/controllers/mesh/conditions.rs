@@ -257,6 +257,7 @@ fn files_note(facts: &Facts<'_>) -> String {
 fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;
+    // `settled` means that the StatefulSet's controller has seen the latest spec, and no rolling update is under way.
     // The gate may hold a restart that the counts don't show, such as that for a new CA, which keeps the template.
     let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
     are_updated && pods.ready == replicas && pods.existing == replicas
@@ -276,6 +277,7 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
 
 /// Reason and message while some daemons do not run the configuration that was written for them.
 fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
+    // `rollout` counts the daemons that run it. None if nothing was applied, or all are already known to run it.
     let rollout = facts.daemons.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
     // Files and tokens depend on the oldest release that runs, and the daemons have just reported another one.
     if rollout.is_for_other_release {

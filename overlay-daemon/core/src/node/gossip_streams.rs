@@ -117,6 +117,7 @@ impl GossipStreams {
                 .protocol
                 .streams()
                 .any(|(_, stream)| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipOut { .. }));
+            // `peer.streams` has the stream that each tenant uses. `is_open` also covers an unanswered first START.
             if is_open || peer.streams.contains_key(&tenant) {
                 continue;
             }
@@ -299,6 +300,7 @@ impl GossipStreams {
         old: u64,
         time: Time,
     ) {
+        // Frames that are still queued for the rejected stream move to the old one.
         cx.sessions.relabel(id, rejection.corr_id, old);
         self.note_rejection(cx, health, id, rejection);
         let Some(state) = cx.sessions.get_mut(id) else { return };

@@ -170,6 +170,7 @@ impl SharedQuota {
         let cost = cost.min(share.stats.rps);
         let wait_ms = share.bucket.wait_for(cost, now);
         if is_divided && wait_ms > 0 {
+            // The daemon has spare rate while its own token bucket is at least half full.
             let may_borrow =
                 !share.has_fixed_rate && utilization < BORROW_BELOW_PERCENT && self.total.has_spare_rate(now);
             if !may_borrow {
@@ -190,7 +191,8 @@ impl SharedQuota {
         }
     }
 
-    /// Admits a request that may stay in flight for long: within the share's reserve, or else by [`Quota::admit_long`].
+    /// Admits a request that may stay in flight for long: within the share's reserve, or else while less than half of
+    /// the daemon's slots are taken. The other half is kept for short requests.
     pub(super) fn admit_long(&self, index: ShareIndex) -> Result<(), Rejection> {
         let is_reserved = self.share(index).is_some_and(|share| share.inflight < self.reserved_inflight);
         if self.is_divided() && is_reserved { Ok(()) } else { self.total.admit_long() }

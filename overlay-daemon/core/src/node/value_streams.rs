@@ -40,6 +40,7 @@ impl Node {
         if matches!(request, Request::Read { .. }) {
             admission::admit_answer(&self.cx, id)?;
         }
+        // Both requests open a write. `Commit` is not the last frame, but a write that stores all its batches or none.
         let has_more_frames = matches!(request, Request::Write { .. } | Request::Commit { .. });
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
@@ -82,9 +83,12 @@ impl Node {
 
         // The rules for admission depend on the batch: for example, deletions are allowed while memory is short.
         let contents = BatchContents::of(&frame.payload);
+        // A START names no keys, so a write may still be unclassified. Its next frame then completes the admission,
+        // even if that frame is no batch.
         let is_first = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
         if contents.is_some() || is_first {
             let kind = match contents {
+                // In a report, a follower of files says which version it has applied.
                 Some(BatchContents::Reports) => RequestKind::Report,
                 Some(BatchContents::Deletions) => RequestKind::ValueDelete,
                 Some(BatchContents::Values) | None => RequestKind::ValueWrite,

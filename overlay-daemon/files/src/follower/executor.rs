@@ -96,7 +96,8 @@ impl<'a> Executor<'a> {
         self.store.as_ref().map(Store::stored).unwrap_or_default()
     }
 
-    /// Saves the selector's state if it has changed. After a failure, the next call tries again.
+    /// Saves what the *selector*, which chooses the version to install, must remember across a restart. Writes only if
+    /// that has changed. After a failure, the next call tries again.
     pub(super) async fn save_selector_state(&mut self, selector_state: SelectorState) {
         if self.stored().selector_state != selector_state {
             let _ = self.lend_store(move |store| store.save_selector_state(selector_state)).await;
@@ -114,14 +115,20 @@ impl<'a> Executor<'a> {
         Ok(result)
     }
 
-    /// Runs an action on the store. For an inspection, `value` is the mesh's value of the wanted revision.
+    /// Runs an action on the store.
+    ///
+    /// An inspection checks that the installed files are intact, and records which write of the key is wanted. `value`
+    /// is then the mesh's value of that write.
     pub(super) async fn carry_out(&mut self, action: DiskAction, value: Option<&Value>) -> Result<(), Failure> {
+        // `newest` is the last write that was recorded as wanted. Compare it before the inspection replaces it.
         let is_new_write = match action {
             DiskAction::Inspect(Some(wanted)) => self.stored().newest != Some(wanted.key_version),
             _ => false,
         };
         // Another follower's `--exec` may have edited our files. Adopt those edits before they count as damage.
         if let (DiskAction::Inspect(_) | DiskAction::Install(_), Some(run)) = (action, self.turns.last_run()) {
+            // A change counts as the command's edit if the file was modified during its run. A deleted file has no
+            // `time`, and remains damage.
             self.lend_store(move |store| store.adopt_edits(|time| time.is_some_and(|time| run.covers(time)))).await?;
         }
         self.lend_store(move |store| store.carry_out(action)).await??;

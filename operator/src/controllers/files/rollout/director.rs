@@ -179,6 +179,7 @@ impl<'a> Director<'a> {
         loop {
             state = self.advance(&state, desired).await?;
             let has_new_version = state.new_version().is_some();
+            // After a rollback, the state keeps the version as its new version, and also names it as `failed`.
             let is_in_step = has_new_version && state.failed().is_none();
             // A failed write of the list does not stop the rollout, and is retried only after the next read.
             let must_retry_list = self.list.failure().is_some();
@@ -213,6 +214,7 @@ impl<'a> Director<'a> {
 
         let next = decision.state.clone();
         if next != *state {
+            // When a version becomes stable, the copy takes its files from the user's ConfigMap.
             let files =
                 if next.stable() == state.stable() { NewFiles::Unchanged } else { NewFiles::OfUser(next.stable()) };
             self.copy.save(&self.context, Some(&next), files).await?;

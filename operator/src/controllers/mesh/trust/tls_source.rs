@@ -83,6 +83,7 @@ impl CertificateMode {
     /// The mode of pods with `source`, given the StatefulSet that exists.
     #[must_use]
     pub(crate) fn new(source: TlsSource, existing: Option<&StatefulSet>) -> Self {
+        // The template only describes new pods. `settled` adds that the rolling update to that template has finished.
         let is_complete = |set| source_of_set(set) == TlsSource::PodCertificate && PodCounts::of(set).settled;
         match source {
             TlsSource::SelfManaged => Self::Shared,

@@ -28,6 +28,7 @@ use crate::timing::{GROUP_TARGET_SKEW, LAPSE};
 impl VersionSelector {
     /// The value that the follower should have. If the result has no value, the files stay as they are.
     pub(crate) fn choose(&self, now: Duration) -> Watched {
+        // `assignment` is what the last target says about this pod.
         let assignment = self.assignment.filter(|assignment| now < assignment.lapses_at);
 
         // A canary takes the new version, as soon as the mesh has exactly that version.
@@ -63,15 +64,20 @@ impl VersionSelector {
         of_key.or(of_kubelet)
     }
 
-    /// The kubelet's stable version, if the follower may fall back to it. A follower without targets only starts from
-    /// it.
+    /// The kubelet's stable version, if the follower may fall back to it.
+    ///
+    /// `targets` is None if the follower's token grants no targets. Nothing then tells whether the volume or the key is
+    /// newer, so the volume counts only at a first start, until the key has had a value.
     fn trusted_volume(&self) -> Option<ObjectName> {
         let is_starting = self.inherited.is_none() && !self.has_seen_key;
-        // The volume mounts a different ConfigMap (superseded), or is immutable (frozen).
+        // The kubelet won't bring the next version if the last target names another ConfigMap than the mounted one
+        // (superseded), or if the mounted one has been immutable (frozen).
         let is_outdated = self.state.is_superseded || self.state.is_frozen;
         if is_outdated || (self.targets.is_none() && !is_starting) {
             return None;
         }
+        // If the operator's copy of the stable version is missing, the user's ConfigMap may stand in for it, but not
+        // with the `failed` version, which was rolled back.
         self.volumes.as_ref()?.stable(self.state.failed)
     }
 

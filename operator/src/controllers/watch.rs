@@ -107,6 +107,7 @@ impl Caches {
     #[must_use]
     pub(crate) fn applications(&self, node: &OverlayNode) -> Vec<Arc<PartialObjectMeta<Pod>>> {
         let mesh = (names::name(node), names::namespace(node));
+        // A mesh serves its own namespace, and those of the applications in `spec.sidecar`.
         let served = sidecar_users(node).map(SidecarUser::namespace);
         let served: Vec<&str> = served.chain([names::namespace(node)]).collect();
         let asks_for_sidecar = |pod: &PartialObjectMeta<Pod>| {
@@ -278,6 +279,7 @@ where
         .watch(client, store.clone(), watch)
         // Managed fields are half of an object's size, and the operator reads few of them.
         .modify(move |object| {
+            // Keep the entries that show which fields of the spec somebody else has set, as with `kubectl edit`.
             object.managed_fields_mut().retain(foreign_fields::may_have_foreign_fields);
             trim(object);
         })

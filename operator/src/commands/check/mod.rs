@@ -107,6 +107,7 @@ fn judge(facts: &Facts, report: &mut Report) {
     installation::permissions(facts, report.section("permissions"));
     installation::injection(facts, report.section("injection"));
     installation::keys(facts, report.section("certificates"));
+    // The workloads are the meshes and their applications. None if only the installation is checked.
     if let Some(workloads) = &facts.workloads {
         credentials::secrets(workloads, report);
         credentials::rotation(workloads, report);

@@ -89,6 +89,7 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         print_line(format_args!("warning: {warning}"));
     }
 
+    // `prepare` removes each pod's previous injection, and returns None if the pod gets no new sidecar.
     let mut injections = Vec::new();
     for pod in pods {
         injections.extend(Injection::prepare(pod));
@@ -109,6 +110,7 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         for injection in injections {
             match injection.apply(&mut lookup, &default_namespace).await {
                 Ok(()) => {}
+                // The OverlayNode is in these manifests, but not in the cluster. The user has to apply it first.
                 Err(InjectError::Lookup(LookupError::NoMesh { namespace, mesh })) if meshes.contains(&mesh) => {
                     return Err(InjectError::NotApplied { namespace, mesh });
                 }

@@ -86,11 +86,13 @@ impl Node {
         if !self.held_pongs.0.contains_key(&id) {
             return;
         }
+        // Queue the pending updates of values first, so that they precede the pong.
         self.flush_values(now);
         let Some(pong) = self.held_pongs.0.get(&id) else { return };
         if self.owes_data(id, pong.log_end) {
             return;
         }
+        // If the outbox has no room, the pong stays held until the next retry.
         let is_queued = self.cx.sessions.push_behind_events(id, pong.frame.clone());
         if is_queued {
             self.end_ping(id);
@@ -118,6 +120,7 @@ impl Node {
     fn owes_data(&self, id: SessionId, log_end: u64) -> bool {
         let Some(state) = self.cx.sessions.get(id) else { return false };
         state.protocol.streams().any(|(corr_id, stream)| match &stream.kind {
+            // `behind_at` is the next position to read in the log, or None if the subscription is not behind.
             StreamKind::Subscribe(cursor) => cursor.behind_at().is_some_and(|next| next < log_end),
             StreamKind::Values { .. } => self.cx.values.may_withhold_update(stream_id(id, corr_id), stream.tenant),
             _ => false,

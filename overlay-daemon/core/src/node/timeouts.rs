@@ -65,6 +65,7 @@ impl Node {
     /// Ticks the value engine, and brings the object engine up to date on values and peers.
     fn tick_values(&mut self, time: Time) {
         self.cx.values.tick(time);
+        // A large value is stored as an object, so the object engine must know which objects are in use.
         self.pass_on_large_values();
         // This happens once, when the daemon first has the mesh's values, and so knows which objects they use.
         if let Some(loaded) = self.cx.values.poll_loaded() {
@@ -77,6 +78,7 @@ impl Node {
     fn handle_session_timeout(&mut self, id: SessionId, now: Millis) {
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
         match state.protocol.handle_timeout(now) {
+            // The other side has been silent for too long.
             Err(reason) => return self.peering.health.close_silent(&mut self.cx, id, reason),
             Ok(TimerAction::Ping(frame)) => self.cx.sessions.push(id, frame),
             Ok(TimerAction::Resume) => {

@@ -5,6 +5,10 @@
 //!
 //! So the kubelet mounts the whole ConfigMap for the follower. Whether a version comes from there or from the mesh, the
 //! follower then applies `items` and modes as the kubelet would have done.
+//!
+//! In a *rollout*, a few pods try a changed ConfigMap while the others keep the *stable* version. With
+//! `newTemplates: Latest`, the pods of a new pod template start with the changed ConfigMap, since their image may not
+//! work with older files. The *template list* names the templates whose pods start with the stable version.
 
 use std::fs::{self, File};
 use std::io::{self, Cursor};

@@ -55,6 +55,7 @@ pub(super) fn file_status(
     previous: Option<&FileChange>,
     now: Timestamp,
 ) -> FileStatus {
+    // The value is present in the right version, absent, or neither: the operator may be unsure of its version.
     let value = key_value(plan, key, observed);
     let is_absent = matches!(value, KeyValue::Absent(_));
     let present = value.present();
@@ -68,6 +69,7 @@ pub(super) fn file_status(
     let mut tally = Tally { pods: Vec::new(), failures: Vec::new(), doubt: value.doubt() };
     let mut is_needed = false;
     for application in &plan.applications {
+        // An application has an entry for each key that it follows.
         let Some(entry) = application.entry(key) else { continue };
         if is_absent && entry.optional {
             continue;

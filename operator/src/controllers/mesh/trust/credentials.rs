@@ -97,6 +97,7 @@ pub(crate) fn reuse_or_issue(
                 Some(Certificate { certificate, key, .. }) => {
                     TlsSecret::Present { certificate: certificate.into(), key: key.as_bytes().to_vec() }
                 }
+                // The operator does not delete the Secret, so it removes the key from it.
                 None if has_unused_key => TlsSecret::Cleared,
                 None => TlsSecret::Absent,
             },

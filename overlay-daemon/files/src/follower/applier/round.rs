@@ -45,6 +45,7 @@ impl Applier {
             self.record_setback(refusal);
         }
         // A reported problem is cleared once the last write that the follower has believed is applied.
+        // To *believe* a write is to take it for the key's true value, and not a lagging daemon's stale one.
         self.reporting.update(&self.files, self.newest_believed);
     }
 
@@ -72,6 +73,7 @@ impl Applier {
             (Action::Notify(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
             (Action::Notify(content), Err(failure)) => Some(self.handle_not_accepted(content, &failure, now)),
             (Action::Disk(DiskAction::RollBack), Ok(())) => {
+                // Give up the version that the program has refused, unless it deserves a second attempt.
                 self.count_refusal(now);
                 // Notify again: the program may have loaded part of the refused version, or have stopped because of it.
                 self.handle_switch(None, now)
@@ -112,6 +114,8 @@ impl Applier {
         if let Some(revision) = revision.filter(|revision| revision.content == content) {
             self.files.key_version = Some(revision.key_version);
         }
+        // A notification is due only for files that the program has yet to accept, and only once the watch of the key
+        // has reported its state: the key may have a replacement for files that crashed the program.
         (self.notify_at()? <= now).then_some(Action::Notify(content))
     }
 }

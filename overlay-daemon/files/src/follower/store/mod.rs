@@ -62,7 +62,7 @@ struct Present {
     /// Each file's size, time and permissions. Kept after damage too, so that restored files get their permissions
     /// back.
     inventory: Inventory,
-    /// See [`Stored::has_edited_file`].
+    /// Whether the path is a single file that somebody else has changed. That counts as damage.
     is_edited_file: bool,
 }
 
@@ -164,8 +164,10 @@ impl Store {
             is_accepted: !self.listener.answers() || self.record.acceptance == Acceptance::Accepted,
             has_fallback: fallback.is_some_and(|fallback| fallback.content != content),
             is_fallback: fallback.is_some_and(|fallback| fallback.content == content),
+            // A version is on trial while a rollout tries it on a few pods, and may still reject it.
             is_on_trial: self.record.is_on_trial,
         };
+        // The last write of the key that a follower of this path has set out to apply.
         let newest = self.record.newest.as_ref().and_then(|version| version.parse().ok());
         Stored {
             in_place: self.present.content.map(in_place),
@@ -175,7 +177,7 @@ impl Store {
         }
     }
 
-    /// Saves the selector's state for the next run.
+    /// Saves the state of the *selector*, which chooses the version that the pod should have, for the next run.
     pub(crate) fn save_selector_state(&mut self, selector_state: SelectorState) -> io::Result<()> {
         if selector_state == self.record.selector_state {
             Ok(())
@@ -184,10 +186,12 @@ impl Store {
         }
     }
 
+    /// Performs an action for the *applier*, the state machine that decides the steps of applying a version.
     pub(crate) fn carry_out(&mut self, action: DiskAction) -> io::Result<()> {
         match action {
             DiskAction::Inspect(wanted) => {
                 self.forget_if_damaged();
+                // Save which write of the key should be in place, so that an older one can't undo it after a restart.
                 self.record_wanted(wanted)
             }
             DiskAction::Install(revision) => self.install(revision),

@@ -176,8 +176,10 @@ impl Restart<'_> {
         let kubernetes_waits = self.mesh().iter().skip(next.ordinal + 1).any(|member| member.is_starting);
         let are_values_safe = match risks.values {
             None => true,
+            // A daemon has values that no other is known to have.
             // Kubernetes spares the last old pod, if that is ready, until the new ones are ready and so have its values.
             Some(Risk::NoOtherCopy { .. }) => next.ordinal == 0 && next.member.is_ready,
+            // Readiness says nothing about the other risks, such as a new daemon's lack of room for the values.
             Some(_) => false,
         };
         kubernetes_waits && !risks.objects && are_values_safe
@@ -247,6 +249,7 @@ impl Restart<'_> {
         is_updated && !other.is_ready && !may_depend_on_next
     }
 
+    /// Why the daemon of `next` can't be stopped safely yet. None if it can, or if the user accepts the loss.
     fn check_gate(&self, next: Outdated<'_>) -> Option<Wait> {
         if self.stop_regardless {
             return None;
@@ -309,6 +312,7 @@ impl Restart<'_> {
         self.members.get(..self.replicas()).unwrap_or(self.members)
     }
 
+    /// The gate's counterpart for values. Its checks return why values would be lost, or None if they are safe.
     fn value_gate(&self) -> ValueGate<'_> {
         ValueGate { members: self.members, replicas: self.replicas(), settings: self.value_settings }
     }

@@ -56,6 +56,7 @@ pub(crate) async fn apply_changes(
     }
     let changes = diff(desired, &live, owner).map_err(|conflicts| conflict_problem(&conflicts))?;
     if !changes.is_empty() {
+        // Fails if the OverlayNode has changed or is gone, so that an outdated spec is not applied.
         reader.confirm_spec(node).await?;
     }
 
@@ -111,6 +112,8 @@ async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -
         writer.take_over_fields(namespace, object, existing).await?;
     }
     let applied = writer.apply(namespace, object).await?;
+    // `reverted_field` is one of the operator's fields that somebody has edited. A field that somebody has added is
+    // found by comparing the object's spec before and after the write.
     let reverted_field = reverted_field.or_else(|| changed_in_spec(with_foreign_fields?, &applied));
     tracing::info!(
         target: log_target::APPLY,

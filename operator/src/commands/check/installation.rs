@@ -72,8 +72,10 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
     let namespace = &facts.namespace;
     let pods = format!("-n {namespace} -l app.kubernetes.io/component=operator");
     let diagnose = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
+    // `value_or_finding` returns None if a fact could not be read, and has then reported that.
     match report.value_or_finding("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
         None => {}
+        // `--operator-namespace` has limited the search, so an operator may run elsewhere.
         Some([]) if facts.ignores_other_installations => report.error(
             format!("no operator is installed in namespace {namespace}"),
             "without --operator-namespace, all namespaces are searched",

@@ -103,6 +103,7 @@ impl<'a> Injection<'a> {
         if let Some(files) = &mut files {
             // A takeover reuses the pod's mounts, and needs no new mount.
             files.volume_mounts.retain(|mount| plans.iter().all(|plan| plan.files_volume() != mount.name));
+            // Refuse conflicting mounts, and a signal with hostPID, which could reach any process of the node.
             if let Some(conflict) = files::refusal(pod, files) {
                 return Err(InjectError::Files { title: owner.title, conflict });
             }
@@ -182,6 +183,9 @@ impl PreviousInjection {
 }
 
 /// Collects the input of [`resources::fit`].
+///
+/// `load` selects the default limits. `is_configured` means that the OverlayNode sets cpu or memory for either
+/// container. Those amounts apply even in a BestEffort pod.
 fn injected_resources<'a>(
     offer: &Offer,
     sidecar: &'a mut SidecarStatus,
@@ -197,6 +201,8 @@ fn injected_resources<'a>(
         // The offer has separate resources for a sidecar whose only client is the follower.
         let serves_only_small_files = files.sidecar_resources.is_some();
         if serves_only_small_files {
+            // With a takeover, the first files come from the ConfigMap's volume. Without one, they come from the mesh,
+            // so the pod also waits for the sidecar to start.
             injected.load = if plans.is_empty() { Load::SmallFilesFromMesh } else { Load::SmallFilesFromVolume };
         }
         injected.is_configured |= files.has_chosen_resources;

@@ -39,6 +39,7 @@ pub(super) fn for_new_pods(
     let node = inputs.node;
     let Some(sidecar) = &node.spec.sidecar else { return Ok(None) };
     let latest = build::sidecar(node, sidecar, identity, inputs.image, inputs.pull_policy, inputs.cluster_assigns_user);
+    // The image is proven once a daemon of the StatefulSet's latest revision is ready.
     let status = latest.and_then(|latest| handed_out(node, latest, daemons.has_ready_update));
     let status = status.map_err(|error| Problem::invalid_spec(&error))?;
     Ok(status.map(|status| with_counts(reader, node, status)))
@@ -118,6 +119,7 @@ fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a Par
     status.message = (!message.is_empty()).then_some(message);
 }
 
+/// A pod is up to date if it has the hash of the mesh's sidecar, or the latest hash of a listed application.
 fn state(annotation: Option<&String>, status: &SidecarStatus) -> State {
     match annotation {
         None => State::Missing,

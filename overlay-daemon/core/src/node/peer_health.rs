@@ -5,6 +5,8 @@
 //! [`Output::PeerProblem`], and the recovery causes one [`Output::PeerReady`]. `overlay-daemon status` shows the latest
 //! problem.
 //!
+//! A peer is *connected* if it has a session that is not closing, and *ready* if gossip flows in both directions.
+//!
 //! An *unlisted* daemon tries to gossip with this daemon, but is not in its peers file. That is normal for a moment
 //! while the mesh is scaled, and a misconfiguration if it lasts.
 
@@ -93,6 +95,7 @@ impl PeerHealthTable {
         let EndingSession { peer, in_handshake, .. } = EndingSession::of(cx, id);
         let is_unused = cx.sessions.get(id).is_some_and(SessionState::is_unused_client);
         cx.sessions.close(id, (!is_unused).then_some(reason));
+        // There is no outage if the peer has another session.
         let Some(peer) = peer.filter(|peer| !cx.is_peer_connected(*peer)) else { return };
         let problem = if in_handshake {
             PeerProblem::Unreachable("no answer to HELLO".to_owned())
@@ -154,6 +157,7 @@ impl PeerHealthTable {
             return;
         }
         let Some(state) = cx.sessions.get(id) else { return };
+        // This is set if the session's HELLO came from a daemon that is not a configured peer.
         let Some(daemon) = &state.unknown_daemon else { return };
         let name = daemon.name.clone();
         let identity = state.principal.to_string();

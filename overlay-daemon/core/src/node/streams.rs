@@ -42,6 +42,7 @@ impl Streams {
         let corr_id = to.corr_id;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(stream) = state.protocol.stream(corr_id) else { return };
+        // Only a client's stream is reset for lack of memory, and not if it is a download (`object_of` is Some).
         // The memory for the pieces of a download was granted when they were requested.
         let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
         let opened_here = stream.opened_here;
@@ -125,6 +126,7 @@ impl Streams {
 
     /// During the drain, ends a session's subscriptions once all their messages are queued.
     pub(super) fn finish_subscriptions(&mut self, cx: &mut Context, id: SessionId) {
+        // A session is behind while one of its subscriptions has messages that are not queued yet.
         if self.subscriptions.is_behind(id) {
             return;
         }

@@ -169,6 +169,8 @@ impl Applier {
     /// The time from which the watch's value is believed. None if there is no value, or it may be stale.
     fn believed_from(&self) -> Option<Duration> {
         let value = self.watched.value?;
+        // A stale value must not replace newer files. Without a saved key version, the age of the files is unknown.
+        // That is irrelevant if there is nothing to lose: the path has no files, or has the value's files.
         let files_age = match self.newest_believed {
             Some(key_version) => FilesAge::Version(key_version),
             None if !self.has_files() || self.files.has(value.content) => FilesAge::Irrelevant,
@@ -181,6 +183,8 @@ impl Applier {
     fn fetch_at(&self) -> Option<Duration> {
         let wanted = self.wanted.as_ref().filter(|wanted| !self.files.has(wanted.revision.content))?;
         let due = wanted.fetch.due()?;
+        // After the program has refused this version, a retry waits until it has accepted the restored files. If it has
+        // never run those, it may never accept them, so the retry waits only until it has had time to start.
         let is_after_rollback = wanted.refusals > 0 && self.files.awaits_acceptance();
         if is_after_rollback { self.retry_time_after_rollback(due) } else { Some(due) }
     }

@@ -109,6 +109,8 @@ impl OwnedConfigMap {
     }
 
     /// Notes the owners for the next [`Self::save`] that creates the ConfigMap, and for [`Self::correct_owners`].
+    ///
+    /// `desired` describes the user's ConfigMap. Without it, the OverlayNode is the only planned owner.
     pub(super) fn plan_owners(&mut self, context: &RolloutContext<'_>, desired: Option<&Desired>) {
         let plan = context.plan;
         self.owners = vec![json!({ "apiVersion": API_VERSION, "kind": KIND, "name": plan.node.name, "uid": plan.uid })];

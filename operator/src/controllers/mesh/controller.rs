@@ -124,6 +124,7 @@ async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Resul
     }
     context.metrics.count_reconcile(metric_label(&outcome), started.elapsed());
     match outcome? {
+        // The spec cannot be applied, or credentials cannot be renewed. The status already says why.
         Outcome::Blocked(_) => Ok(Action::requeue(retries.failed(&node, nodes))),
         Outcome::Done { requeue_after } => {
             retries.reset(&node);
@@ -137,7 +138,9 @@ async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Resul
 fn metric_label(outcome: &Result<Outcome, kube::Error>) -> ReconcileResult {
     match outcome {
         Ok(Outcome::Done { .. }) => ReconcileResult::Applied,
+        // A reason that is no warning is a part of normal operation.
         Ok(Outcome::Blocked(problem)) if !problem.reason.is_warning() => ReconcileResult::Applied,
+        // In a stall, no retry can succeed until a person changes something, such as an invalid spec.
         Ok(Outcome::Blocked(problem)) if problem.reason.is_stall() => ReconcileResult::Stalled,
         Ok(Outcome::Blocked(_)) | Err(_) => ReconcileResult::Failed,
     }

@@ -272,6 +272,7 @@ impl Node {
 
     /// Removes a session whose connection is closed.
     pub fn handle_closed(&mut self, id: SessionId) {
+        // Any session that this daemon has dialed, or has recognized as a peer's, may be one that transfers objects.
         if self.cx.sessions.get(id).is_some_and(|state| !state.is_client()) {
             self.transfers.remove(id);
         }
@@ -387,6 +388,7 @@ impl Node {
 
     /// Ends a stream whose token is no longer valid.
     fn revoke(&mut self, (id, corr_id): (SessionId, u64), rejection: &Rejection) {
+        // `app` is the stream's protocol, if it was still open. Only gossip matters for the health of peers.
         if let Some(app) = self.streams.reset_stream(&mut self.cx, id, corr_id, rejection.clone()) {
             self.peering.health.note_rejected_gossip(&mut self.cx, id, app, rejection);
         }

@@ -63,6 +63,7 @@ impl Node {
     fn application_reports(&self) -> Vec<serde_json::Value> {
         let report = |ApplicationStats { name, rps, requests, rejected }: &ApplicationStats| {
             let rejected: u64 = rejected.iter().sum();
+            // The entry without a name is that of the unnamed clients. They are no application, so it is left out.
             Some(json!({"name": name.as_ref()?, "rps": rps, "requests": requests, "rejected": rejected}))
         };
         self.application_stats().filter_map(report).collect()
@@ -84,9 +85,11 @@ impl Node {
     fn session_report(&self, id: SessionId, state: &SessionState, now: Millis) -> serde_json::Value {
         let (kind, peer) = match (&state.kind, &state.principal) {
             (SessionKind::Peer(peer), _) => {
+                // A peer has no index once its entry in the peers file was removed or replaced.
                 let configured = peer.index.and_then(|index| self.cx.peers.get(index));
                 ("peer", Some(configured.map_or(peer.name.as_str(), |peer| peer.name.as_str())))
             }
+            // A second session with a peer, which carries objects.
             (SessionKind::Transfers, _) => ("transfer", self.transfers.transfer_peer(&self.cx, id)),
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
@@ -98,6 +101,7 @@ impl Node {
             "id": id.0,
             "kind": kind,
             "peer": peer,
+            // Set if the other end has introduced itself as a daemon, but is not a configured peer.
             "daemon": state.unknown_daemon.as_ref().map(|daemon| &daemon.name),
             "application": self.cx.sessions.application(id),
             "identity": state.principal.to_string(),
@@ -117,6 +121,7 @@ impl Node {
     /// The age of the oldest message that any subscription of the session has yet to read, in milliseconds.
     fn lag_ms(&self, state: &SessionState, now: Millis) -> u64 {
         let lags = state.protocol.streams().filter_map(|(_, stream)| match &stream.kind {
+            // Only a subscription that is catching up from the log has a position there. The others have no lag.
             StreamKind::Subscribe(cursor) => cursor.behind_at().map(|position| self.cx.gossip.lag_ms(position, now)),
             _ => None,
         });

@@ -44,6 +44,7 @@ impl Node {
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, arrival: Arrival) {
         if let Err(rejection) = self.try_start(id, start, token, arrival) {
             self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
+            // If a daemon that the peers file does not list has tried to gossip, report that daemon.
             self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
             self.cx.sessions.reject(id, start, &rejection, true);
         }
@@ -158,6 +159,7 @@ impl Node {
             return Err(NOT_A_PEER);
         }
         self.accept_stream(id, start, StreamKind::GossipIn, Bytes::new(), grant, time);
+        // The new stream may change how the two engines see the mesh, so both look again.
         self.cx.gossip.handle_streams(time.now);
         self.cx.values.handle_gossip_news();
         // The peer evidently lists this daemon now, so it should accept the streams that it rejected earlier.
@@ -285,6 +287,7 @@ impl Node {
         let kind = admission::admit_stream(&self.cx, StreamKind::Subscribe(cursor))?;
         if let StreamKind::Subscribe(subscription) = &kind {
             self.streams.subscriptions.topics.add(start.tenant, subscription.topics(), (id, start.corr_id));
+            // New messages are pushed to a subscription. It has to read earlier messages, gaps and its position.
             if subscription.needs_reading() {
                 self.streams.subscriptions.add_behind(id, now);
             }

@@ -133,6 +133,8 @@ impl RolloutEvidence<'_> {
             // follows the key through an earlier item.
             return if report.is_some() { Delivery::ByFollower } else { Delivery::Never };
         };
+        // `is_unmounted` means that no program sees the follower's files. A program can then get the latest version
+        // only at its start, from a `subPath` mount of the ConfigMap.
         if !volume.is_unmounted {
             return Delivery::ByFollower;
         }
@@ -151,6 +153,7 @@ impl RolloutEvidence<'_> {
 /// so that it can get the corrected version.
 fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     if pod.availability.has_lost_node {
+        // The pod's node is unreachable or shuts down.
         Phase::Lost
     } else if pod.has_failed {
         Phase::Failed
@@ -159,6 +162,7 @@ fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
         let is_blocked = about_stable.is_some_and(|report| report.state == FollowerState::Refused);
         if is_blocked { Phase::Blocked } else { Phase::Pending }
     } else if pod.vitals.is_starting() {
+        // The program has neither become ready nor crashed yet.
         Phase::Starting
     } else {
         Phase::Running

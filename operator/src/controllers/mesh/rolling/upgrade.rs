@@ -111,11 +111,13 @@ pub(crate) fn decide(
 /// The new `status.upgrade.heldSince`, which says since when the gate has held the mesh for a reason other than its image.
 #[must_use]
 pub(crate) fn held_since(node: &OverlayNode, gate: &Notes, pods: PodCounts, now: Time) -> Option<Time> {
+    // `gate.waiting` is the reason for a hold. The ordinary wait for a pod that is being replaced has none.
     if !is_rolling(node) || gate.waiting.is_none() {
         return None;
     }
     // Once a pod has been replaced, missing sessions or a pod that doesn't start may be the fault of the image.
     let has_replaced_a_pod = pods.updated != 0 || pods.existing < node.spec.replicas;
+    // A wait for copies, without which objects or values would be lost, is not blamed on the image.
     if has_replaced_a_pod && !gate.waits_for_copies {
         return None;
     }
@@ -142,6 +144,7 @@ fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
 ///
 /// A mesh needs none if its own spec has changed the image, or if none of its daemons was ready when the default changed.
 fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a str> {
+    // A spec is *observed* once an operator has seen it, and *applied* only if the operator could also carry it out.
     let status = node.status.as_ref()?;
     // The user has just chosen a tag or digest. That applies at once, even if the mesh is in the queue.
     if is_pinned(node) && !node.is_spec_applied() {
@@ -182,6 +185,7 @@ fn queue_rank(node: &OverlayNode) -> QueueRank<'_> {
 /// Whether all pods have the latest template and are ready.
 fn is_rolled_out(node: &OverlayNode, set: &StatefulSet) -> bool {
     let pods = PodCounts::of(set);
+    // `settled` means that Kubernetes has seen the StatefulSet's latest spec, and no rolling update is in progress.
     pods.settled && pods.ready >= node.spec.replicas && pods.updated >= node.spec.replicas
 }
 

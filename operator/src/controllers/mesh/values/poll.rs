@@ -119,8 +119,10 @@ async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result
     let name = names::name(node);
     let pods = reader.pods(names::namespace(node), name).await;
     let pods = pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))?;
+    // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
     let responses = daemons::reports(node, &asked).await;
+    // `values` is None if the daemon's version has no values.
     let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
     // A daemon without a usable response has an entry, which is None.
     let is_silent = |pod_name: &String| responses.get(pod_name).is_some_and(Option::is_none);

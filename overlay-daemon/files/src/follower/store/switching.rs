@@ -35,6 +35,8 @@ impl Store {
         let previous = self.previous_policy(files.inventory.bytes().max(self.present.inventory.bytes()));
 
         self.forget_if_damaged();
+        // This is the follower's own listener, with one exception. A canary that was pinned to a version of its own
+        // counts as notifying its program, so that it keeps a fallback: it may be unable to fetch that version again.
         let listener = self.listener_for_fallback(revision);
         self.save_outgoing_if_needed(listener)?;
 
@@ -65,6 +67,7 @@ impl Store {
     /// Puts the fallback in place. The program must then accept it like any other version.
     pub(super) fn roll_back(&mut self) -> io::Result<()> {
         let Fallback { content, acceptance, retained } = self.record.fallback.clone().ok_or(io::ErrorKind::NotFound)?;
+        // Somebody may have removed the view or the folder of the record. The store must then be reopened first.
         if !self.is_attached() {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -127,10 +130,12 @@ impl Store {
 
     /// Records that the program has accepted the version in place.
     pub(super) fn confirm(&mut self) -> io::Result<()> {
+        // A follower that does not notify the program cannot know whether the program has accepted the version.
         if !self.listener.answers() {
             return Ok(());
         }
         self.forget_if_damaged();
+        // `forget_if_damaged` clears the hash of damaged files, which must not be recorded as accepted.
         let Some(content) = self.present.content else { return Ok(()) };
         self.record.content = Some(content);
         self.record.acceptance = Acceptance::Accepted;

@@ -97,7 +97,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         return Ok(hold(context, node, set, HoldReason::Paused));
     }
 
-    // A mesh that waits for its upgrade must not restart early, unless its objects need a repair.
+    // Meshes take turns to upgrade to a new default image. If applying its unchanged spec would restart the pods of a
+    // waiting mesh, it is held. The exception is a mesh that needs a repair, for example because a Service is missing.
     let template = TemplateChoice::new(context, node, set).await?;
     partial.upgrade = template.decision.upgrade.clone();
     if template.would_restart_out_of_turn() && reader.is_intact(node, &existing).await? {
@@ -109,6 +110,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
     let keys = context.installation.keys().await?;
     let (interim, scaling_notes) = scale::step(reader, node, set).await?;
     partial.pods.gate = scaling_notes;
+    // `interim` is a copy of `node` with the number of replicas to apply for now.
     let scaled = interim.as_ref().unwrap_or(node);
     let mesh = Dereferenced {
         node: scaled,

@@ -168,7 +168,8 @@ impl Signer {
 
     /// Signs the certificate, and writes it to the request.
     async fn issue(&self, request: &PodCertificateRequest, approved: &Approved) -> Result<(), String> {
-        // A request may arrive before the cache of OverlayNodes is filled. It then fails here, and is retried.
+        // This fails while the cache of OverlayNodes is empty, because a lost CA would then look unused and be
+        // replaced. The request is retried.
         let keys = self.installation.keys_if_needed().await.map_err(|problem| problem.message)?;
         let Approved { key, id, lifetime } = approved;
         let leaf = keys.ca.issue_for_key(key, id, SystemTime::now(), *lifetime).map_err(|error| error.to_string())?;

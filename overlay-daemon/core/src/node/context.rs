@@ -78,6 +78,7 @@ impl Context {
             return false;
         }
         let mut inbound = state.protocol.streams().filter(|(_, stream)| matches!(stream.kind, StreamKind::GossipIn));
+        // `peer.streams` has the outbound gossip stream of each tenant.
         inbound.any(|(_, stream)| peer.streams.contains_key(&stream.tenant))
     }
 

@@ -107,6 +107,7 @@ impl Subscriptions {
             return;
         }
         let Some(state) = cx.sessions.get_mut(id) else { return };
+        // A cursor needs reading if it is behind, or has a gap or its position to send. `corr_id` names its stream.
         let streams: Vec<u64> =
             state.cursors().filter(|(_, cursor)| cursor.needs_reading()).map(|(corr_id, _)| corr_id).collect();
 
@@ -117,12 +118,16 @@ impl Subscriptions {
             loop {
                 let read_log = |cursor: &mut Cursor, capacity| cx.gossip.read(cursor, capacity, &mut lookups, now);
                 match cx.sessions.serve((id, corr_id), read_log) {
+                    // `serve` has already queued the events.
                     Step::Send(_) => {}
+                    // The subscriber has read too slowly and lost messages. `serve` has queued a gap that says so.
                     Step::Overflow(_) => cx.sessions.count_rejection(Reason::Overflow),
+                    // There is more to read, but the outbox is full, memory is short, or the lookups are used up.
                     Step::Full => {
                         pause_ms = Some(RESUME_MS);
                         break;
                     }
+                    // The daemon can't say yet where the subscription begins.
                     Step::Waiting => {
                         pause_ms = pause_ms.or(Some(AWAIT_MS));
                         break;
@@ -183,6 +188,7 @@ impl Subscriptions {
             self.catch_up(cx, id, now);
         }
         if waiting.len() > MAX_RESUMED {
+            // A daemon that has just started can't serve subscriptions yet, so quick retries would be wasted.
             let pause_ms = if cx.gossip.is_starting(now) { AWAIT_MS } else { RESUME_MS };
             self.timer.by(now.after(pause_ms));
         }

@@ -115,6 +115,8 @@ impl Recovery {
         match sources.stable_version()? {
             StableVersion::Decided(stable) => Some(stable),
             StableVersion::AskPods { fallback } => {
+                // Without a copy, a timeout would make the user's ConfigMap stable untried. So with `Unknown`, the
+                // timeout for the reports starts only once the mesh works.
                 let copy = if stored.is_some() { EarlierCopy::Existed } else { EarlierCopy::Unknown };
                 self.known = KnownVersions::of_pods(context, copy).await.unwrap_or_default();
                 Some(self.known.stable.unwrap_or(fallback))
@@ -156,6 +158,7 @@ impl Recovery {
     /// not show a failure while a rolling update may still replace the pods that have failed.
     async fn learn_failed_version(&mut self, context: &RolloutContext<'_>) {
         if self.last_state.is_none() && self.known.failed.is_none() {
+            // With `Existed`, the timeout for the reports starts at once, even if the mesh is down.
             let reported = KnownVersions::of_pods(context, EarlierCopy::Existed).await;
             self.known.failed = reported.and_then(|reported| reported.failed);
         }

@@ -194,8 +194,10 @@ impl Pacer<'_> {
         }
         let is_redundant = self.desired_replicas > 1 && PodCounts::of(set).ready > 1;
         let reports = &self.values.reports;
+        // A daemon is complete if it has all values of the mesh, as far as it can tell.
         let are_all_complete = reports.iter().all(|report| report.is_complete());
         // A replacement starts with the limits of the current spec, which may be too low for the existing values.
+        // `check_room` returns that risk, or None.
         let do_all_fit = reports.iter().all(|report| self.value_settings.check_room(report).is_none());
         let is_safe = is_redundant && are_all_complete && do_all_fit;
         !is_safe
@@ -239,7 +241,9 @@ impl Pacer<'_> {
         }
         // An unready daemon still has its data, so the budget has to protect unready pods too. For values it does that
         // all the time, because overload makes all daemons unready at once, before the operator could react.
+        // No program would write a value without a source again. A daemon that doesn't answer may have such values.
         let may_have_values = self.values.has_values_without_source() || self.values.has_silent_daemon;
+        // With `stopRegardless`, the user accepts their loss.
         let protects_values = may_have_values && !self.node.spec.stop_regardless;
         if plan.blocks_evictions || protects_values {
             spec.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());

@@ -38,7 +38,7 @@ impl SessionTable {
         }
     }
 
-    /// Opens the stream of a START that was accepted.
+    /// Opens the stream that the other end has requested with the frame `start`, and reserves its memory.
     pub(in crate::node) fn add_stream(&mut self, id: SessionId, start: &Frame, kind: StreamKind) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.usage.streams += kind.memory();
@@ -95,6 +95,7 @@ impl SessionTable {
 
     /// Bytes of sessions that are about to close.
     pub(in crate::node) fn closing_memory(&self) -> u64 {
+        // A session with a `rejection` was not admitted. It stays open only until its first request is answered.
         let closing = |entry: &Entry| entry.closing || entry.state.rejection.is_some();
         self.entries.values().filter(|entry| closing(entry)).map(|entry| entry.usage.reserved).sum()
     }

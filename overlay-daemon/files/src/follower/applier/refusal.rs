@@ -4,8 +4,14 @@
 //! the program again. But a failed reload does not always mean a bad version: `nginx -s reload` also fails while nginx
 //! restarts. So if the program fails on the previous version too, the refused version gets one more attempt.
 //!
-//! `content` is the hash of a version's files, and a *key version* identifies one write of the key. The *wanted*
-//! revision is the write that should be in place. Points in time are durations since the follower started.
+//! A *round* is one sequence of actions: fetch a version, install it, notify the program, and confirm or roll back. It
+//! ends with `Tidy`, which removes unused files. `self.next` is the next action of a round that is under way.
+//!
+//! `wanted.fetch` and `files.notification` schedule the next download and the next notification. `postpone` plans a
+//! later attempt, even after `give_up` has ended the attempts.
+//!
+//! `content` is the hash of a version's files. The *wanted* version is the one that should be in place. Points in time
+//! are durations since the follower started.
 
 use std::time::Duration;
 
@@ -74,7 +80,8 @@ impl Applier {
         }
     }
 
-    /// When a retry that is `due` may begin, while the program has yet to accept the restored files.
+    /// When a retry that is `due` may begin, while the program has yet to accept the restored files. None if it must
+    /// wait for that.
     pub(super) fn retry_time_after_rollback(&self, due: Duration) -> Option<Duration> {
         // The retry waits for that acceptance. If the program has never run those files, it may never come, so the
         // retry waits only until the program has had time to start.

@@ -187,6 +187,7 @@ impl Installation {
             // Not reached: a desired key is left out only if there is a stored state.
             (None, _) => return Ok(None),
         };
+        // Old keys whose time is over are dropped even if the desired key is invalid, and so is not in the loop.
         state.expire(whole_seconds(Timestamp::now()).0);
         for key in &desired {
             // A state that no mesh uses is either restored from a backup, and knows the desired key, or was left behind,

@@ -35,8 +35,11 @@ pub(super) async fn check_daemons(
         Some(scaled) if scaled > 0 => scaled,
         _ => node.spec.replicas,
     };
+    // A spec that could not be applied already explains missing daemons, so they are not diagnosed then.
     let diagnosis = diagnoses.diagnose(reader, node, replicas, pods, spec.problem().is_some()).await;
 
+    // This *rollout* is the spread of the applied configuration to the daemons. `check` also refreshes the volumes of
+    // those that lag. It returns None if the status already confirms that configuration.
     let mut rollout = None;
     let mut next_rollout_check = None;
     if let SpecState::Applied(applied) = spec
@@ -46,6 +49,7 @@ pub(super) async fn check_daemons(
         next_rollout_check = delay;
     }
 
+    // The *gate* delays a restart or a scale-down until the mesh can spare the next daemon.
     let next_check = [report.gate.next, diagnosis.next, next_rollout_check].into_iter().flatten().min();
     DaemonFacts { replicas, pods, gate: report.gate.clone(), cause: diagnosis.cause, rollout, next_check }
 }
@@ -71,6 +75,7 @@ pub(super) async fn keep_credentials_valid(
         // The mesh was never applied, and has no credentials.
         Ok(None) => without_renewal,
         Err(problem) => {
+            // Other reasons, such as `Progressing`, are a part of normal operation.
             if problem.reason.is_warning() {
                 let namespace = names::namespace(node);
                 let name = names::name(node);
@@ -98,6 +103,7 @@ pub(super) async fn update_files_and_sidecar(
     spec: &mut SpecState,
     daemons: PodCounts,
 ) -> FileFacts {
+    // The status names the operator's Lease, so that `overlay-operator wait` can see whether an operator runs.
     let lease = context.lease.clone();
     // A *link* is the files controller's task for one mesh. A mesh without ConfigMaps and files needs none.
     let Some(plan) = files_plan(node, spec) else {

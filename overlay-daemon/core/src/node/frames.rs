@@ -82,6 +82,7 @@ impl Node {
     pub fn handle_corrupt_payload(&mut self, id: SessionId, frame: Frame, rejection: &Rejection, time: Time) {
         let header = frame.header();
         match self.process_frame(id, frame, &header, time) {
+            // The last argument of `reject` says whether the rejection also ends the stream.
             Some(Event::Start(_)) => self.cx.sessions.reject(id, &header, rejection, true),
             Some(Event::Request(_)) => {
                 uploads::reject_upload(&mut self.cx, id, header.corr_id);
@@ -263,6 +264,8 @@ impl Node {
         let is_for_transfers = self.cx.sessions.get(id).is_some_and(|state| state.kind == SessionKind::Transfers);
         if is_for_transfers {
             let Some(daemon) = daemon else { return self.cx.sessions.close(id, None) };
+            // The *incarnation* identifies the peer's process. Attaching fails, for example, if there is no gossip
+            // session with that process, or if both daemons have dialed and the other transfer session is kept.
             let is_attached = self.transfers.attach_transfers(&mut self.cx, id, daemon.incarnation);
             if !is_attached {
                 self.cx.sessions.close(id, None);

@@ -182,6 +182,7 @@ impl Publishing {
         published: Result<Published, Rejection>,
     ) -> Result<(), Rejection> {
         let waiting = if let Ok(Published { message, is_confirmed: false, .. }) = published {
+            // While it waits, the request counts against the quotas of requests in flight.
             cx.sessions.take_slot(id, &mut request);
             self.unconfirmed.insert((message.id, id));
             Some(request)

@@ -86,6 +86,7 @@ pub(super) fn begin_upload(
         cx.sessions.abandon_upload(id, unfinished);
     }
     let mut request = admitted?;
+    // While it waits for its chunks, the request counts against the quotas of requests in flight.
     cx.sessions.take_slot(id, &mut request);
     cx.sessions.start_upload(id, size);
     let upload = OpenUpload::new(request, announcement, arrival.time.now);

@@ -237,10 +237,12 @@ impl<'a> Driver<'a> {
             _ => None,
         };
         let result = match (action, value) {
+            // A volume of the kubelet has this version already, so no download is needed.
             (Action::Fetch(revision), _) if snapshot.selector.is_mounted(revision.content) => {
                 executor.copy_from_kubelet(revision.content).await
             }
             (Action::Fetch(_), Some(value)) => {
+                // If the path did not exist, the first value decides whether it becomes a file or a folder.
                 executor.open_for_first_value(value).await?;
                 executor.fetch(value).await
             }

@@ -119,6 +119,7 @@ impl VersionSelector {
         self.new_version = new_version;
         // A new pod without a kubelet's volume gets its first version from the key.
         if self.config_map.is_none() && self.inherited.is_none() && self.targets.is_some() {
+            // `first` is the version that init containers read, if that is not the volume's `initial` version.
             self.state.first = self.state.first.or(key.map(|key| key.content));
         }
     }
@@ -145,6 +146,7 @@ impl VersionSelector {
         self.state.is_frozen |= target.immutable && !self.state.is_superseded;
         self.state.pinned = self.pinned_after(target, follower);
         self.state.stable = Some(target.content);
+        // The version that was rolled back, if any.
         self.state.failed = target.failed;
         self.targets = Some(Targets::Heard);
     }

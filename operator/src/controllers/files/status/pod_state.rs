@@ -110,6 +110,7 @@ impl Evidence<'_> {
     /// Objects if the program does not see the follower's updates, which the report cannot show.
     fn judge_mounts(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Objection> {
         let volume = pod.uses.get(&self.entry.key)?;
+        // An obstacle is a reason why the program gets no version that the operator can track, even after a restart.
         if let Some(obstacle) = &volume.obstacle {
             return Some(Objection::pending(obstacle));
         }
@@ -164,6 +165,7 @@ impl Evidence<'_> {
             let reason = "has too little memory for overlay-files: raise maxSize in files, and restart the pod";
             return Some(Objection::pending(reason));
         }
+        // The annotation records which items of `files` were injected when the pod was created.
         // A pod without this item of `files` may report about the same key in another folder. That does not count.
         if !self.entry.is_in(&pod.annotation) {
             return Some(Objection::pending(why_not_injected(&pod.annotation)));

@@ -53,6 +53,7 @@ pub(crate) async fn step(
         first_newcomer: live.as_ref().and_then(growth::stored_first_newcomer),
         value_settings: &value_settings,
     };
+    // With `stopRegardless`, the user accepts a loss of data so that a blocked scale-down goes on.
     let step = if node.spec.stop_regardless { scale_down.stop_at_once() } else { scale_down.next_step() };
     if step.replicas <= target {
         return Ok((None, step.notes));
@@ -87,6 +88,7 @@ impl ScaleDown<'_> {
         }
         let size = self.next_size();
         let stopping = size..self.current;
+        // A running daemon is *alive* unless it doesn't answer and its node is lost too: it may only be busy.
         // If none of the stopping daemons is alive, the gate has nothing to protect.
         let Some(highest_alive) = self.mesh().iter().skip(size).rfind(|member| member.is_alive()) else {
             return self.shrink_to(size);
@@ -94,6 +96,7 @@ impl ScaleDown<'_> {
 
         // A pod that is starting, or that the previous step has stopped, may still be copying objects.
         let mut others = self.members.iter().enumerate().filter(|(ordinal, _)| !stopping.contains(ordinal));
+        // `will_settle` holds for a new or terminating pod, a state that can be expected to end by itself.
         if others.any(|(_, member)| member.will_settle()) {
             return self.stay(Notes::poll_again());
         }

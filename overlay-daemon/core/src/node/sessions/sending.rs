@@ -87,6 +87,7 @@ impl SessionTable {
             let share = self.memory.limit() / u64::from(self.max_sessions);
             share.saturating_sub(SESSION_BYTES).max(MIN_UNREAD_BYTES)
         };
+        // `Local` is a process on the Unix socket. 100 is the percentage of the working memory that may be used.
         entry.state.principal == Principal::Local
             || !entry.state.is_client()
             || entry.outbox.unread_bytes() + more <= share()
@@ -121,6 +122,7 @@ impl SessionTable {
         };
         let capacity = if has_memory { entry.outbox.room(EVENTS) } else { 0 };
         let step = next(cursor, capacity);
+        // The events of `Overflow` are a gap, which tells a slow subscriber that it has lost messages.
         if let Step::Send(events) | Step::Overflow(events) = &step {
             for (attributes, payload) in events.frames() {
                 // The result is ignored, because `next` was told how many frames fit.
@@ -240,6 +242,7 @@ impl SessionTable {
 
     /// Whether every frame of every session was sent.
     pub(in crate::node) fn all_sent(&self) -> bool {
+        // During a graceful shutdown, `draining_subscriptions` have yet to catch up, so more frames will follow.
         let sent = |entry: &Entry| {
             entry.outbox.is_empty() && entry.writer == Writer::Idle && entry.state.draining_subscriptions.is_empty()
         };

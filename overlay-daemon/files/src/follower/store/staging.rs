@@ -81,10 +81,13 @@ impl StagingFolder {
             // A new file gets the group that it would get if it were created in the view.
             let of_new_file = Permissions { group: group.unwrap_or(staged.group), ..staged };
             let base = of_replaced.unwrap_or(of_new_file);
+            // A mode from `--mode` or from the pod's volume replaces that of `base`. The downloaded file contributes
+            // only whether it is executable.
             let wanted = base.for_file(Mode::of_bits(staged.mode), chosen_mode(options, name, group));
             if wanted == staged {
                 continue;
             }
+            // This process may not be allowed to change the user or the group. That is only worth a warning.
             let given = wanted.give_to(&self.folder().join(name))?;
             if given != wanted {
                 warning = Some(lost_owner_warning(&view.join(name), wanted, given));

@@ -141,7 +141,7 @@ async fn has_injection_policy(client: &Client) -> Known<bool> {
     Ok(!policies.is_empty() && policies.iter().all(is_bound))
 }
 
-/// Returns when the CA expires. A CA that has not expired is also tried out.
+/// Returns when the CA expires. Fails if it is unreadable, or has not expired but issues unusable certificates.
 fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
     let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
     let expiry = LeafInfo::parse(ca.cert_pem())?.not_after;

@@ -64,6 +64,7 @@ impl Links {
         trust_domain: String,
         reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
     ) -> Self {
+        // An earlier run that was killed may have left the credential files of its links.
         credentials::remove_leftovers();
         let config_maps = ConfigMapPool::new(cluster.clone(), content_client, metrics);
         Self { cluster, config_maps, trust_domain, reconcile, running: Mutex::default() }
@@ -137,6 +138,7 @@ impl Links {
     /// Returns the keys with a rollout whose *stable copy*, the operator's ConfigMap with the stable version, does not
     /// exist. New pods cannot mount such a copy. Waits briefly for a new link to create its copies.
     pub(crate) async fn missing_copies(&self, plan: &Plan, status: &FilesStatus) -> BTreeSet<TopicFilter> {
+        // `Observed` is what the link has seen so far. A ConfigMap's `destination` is its key in the mesh.
         let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
             // Until the link has looked, assume that the copy exists if the status names a stable version.
             let has_stable_version = status.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
@@ -196,5 +198,6 @@ fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> Fi
     let unknown = FilesStatus::unknown(plan, previous, "the operator is connecting to the mesh");
     let is_complete =
         previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();
+    // The spec is "explicitly applied" if `status.appliedGeneration` names its generation.
     if node.is_spec_explicitly_applied() && is_complete { previous.clone() } else { unknown }
 }

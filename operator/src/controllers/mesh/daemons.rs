@@ -78,6 +78,7 @@ impl Report {
         let configured_peers = count(metrics.value("overlay_peers_configured"));
         let kept_objects = count(metrics.value_with("overlay_objects", r#"role="kept""#)).unwrap_or(0);
         let unpaired_objects = usize::try_from(metrics.unpaired_objects()).unwrap_or(usize::MAX);
+        // An object is *unpaired* if it lacks its second keeper. Only a daemon that has peers counts such objects.
         let is_alone = configured_peers == Some(0);
         Self {
             sessions,

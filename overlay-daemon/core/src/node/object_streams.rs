@@ -87,6 +87,8 @@ impl Node {
                 Err(_) if self.cx.values.shows_object(*name, grant, tenant) => Ok(()),
                 result => result,
             },
+            // `WriteLarge` is the right to store the objects of large values. `Upload` stores such an object, `Claim`
+            // keeps an existing one for a value, and `Capacity` asks how large an object may be.
             Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
                 permit(Action::WriteLarge).or_else(|_| permit(Action::Put))
             }
@@ -113,6 +115,7 @@ impl Node {
             Some(ObjectRecord::Read(name, ranges)) if self.streams.downloads.object_of(stream) == Some(name) => {
                 return self.streams.downloads.handle_read(stream, ranges);
             }
+            // A put sends each piece as `Data`, and ends with `Done`. From then on, the client waits for the daemon.
             Some(ObjectRecord::Data(piece)) => {
                 admission::admit_piece(&self.cx, piece.len() as u64)?;
                 self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Client, arrival.received_at);
@@ -148,6 +151,7 @@ impl Node {
     fn queue_object_record(&mut self, id: SessionId, frame: Frame) {
         let waiting = self.streams.objects.push(Event::Record(stream_id(id, frame.corr_id), frame.payload));
         self.update_other_memory();
+        // `has_memory_for(0, 100)` asks whether the present use, plus 0 bytes, is within 100% of the working memory.
         if waiting > MAX_WAITING_BYTES || !self.cx.sessions.has_memory_for(0, 100) {
             self.cx.sessions.close(id, Some(Reason::Overflow));
         }

@@ -118,6 +118,7 @@ impl StartRequest {
 fn object_kind(purpose: &Purpose) -> RequestKind {
     match purpose {
         Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::List => RequestKind::ObjectRead,
+        // `Upload` stores an object that a value is about to name. `Claim` keeps an existing object for such a value.
         Purpose::Put(_) | Purpose::Upload(_) => RequestKind::ObjectWrite,
         Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,
@@ -133,9 +134,12 @@ fn value_kind(request: &values::Request) -> RequestKind {
         Read { .. } => RequestKind::ValueRead,
         // `Copy` is a watch whose keys the client adds and removes later.
         Watch { .. } | Copy => RequestKind::ValueWatch,
+        // `Write` is the write of version 0.3, and `Commit` the newer one. Its `scope` says what happens to the keys
+        // that it does not list: with `Keys`, nothing.
         Commit { scope: Scope::Keys, .. } | Write { complete: None, .. } => RequestKind::UnclassifiedWrite,
         Commit { scope: Scope::Delete(_), .. } => RequestKind::ValueDelete,
-        // A complete write and a replace both supply all the keys under a prefix.
+        // A complete write and a replace both supply all the keys under a prefix. `Begin` is the first step of a
+        // replace, which gets its timestamp.
         Commit { scope: Scope::Complete(_) | Scope::Replace(_), .. }
         | Write { complete: Some(_), .. }
         | Begin { .. } => RequestKind::ValueWrite,

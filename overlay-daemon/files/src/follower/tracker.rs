@@ -173,6 +173,7 @@ impl<'a> Tracker<'a> {
 
     /// Hashes the kubelet's volumes if the kubelet has switched any of them.
     async fn read_volumes(&mut self) {
+        // `own_volume` is the kubelet's volume of the same ConfigMap, which supplies versions without the mesh.
         let Some(volume) = self.options.own_volume.clone() else { return };
         let known_folders = self.volumes.data_folders.clone();
         let read = blocking(move || {

@@ -95,8 +95,10 @@ fn reports(
     for application in context.plan.applications_with(context.key()) {
         let by_name = reports_by_name(observed.followers(context.key()), &application.name);
         for (name, pod) in observed.pods.get(&application.name)? {
-            // Without any trace of a copy, `rollout` has just been turned on.
+            // A pod with the copy among its volumes proves that the copy has existed. Without any such trace,
+            // `rollout` has just been turned on.
             let has_had_rollout = copy == EarlierCopy::Existed || pod.rollout_volumes.contains(&copy_name);
+            // `uses` has the keys whose files were injected into the pod. The pod reports on no other key.
             if pod.is_running && has_had_rollout && pod.uses.contains_key(context.key()) {
                 reports.push(by_name.get(follower_name(name).as_str()).map(|report| report.selection));
             }

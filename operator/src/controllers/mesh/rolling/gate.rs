@@ -115,6 +115,8 @@ impl<'a> Gate<'a> {
         most
     }
 
+    /// The member with this ordinal, if it is *alive*: its daemon runs. A daemon that doesn't answer may only be busy,
+    /// so it counts as alive unless its Kubernetes node is lost too.
     fn live_member(&self, ordinal: usize) -> Option<&Member> {
         self.members.get(ordinal).filter(|member| member.is_alive())
     }

@@ -7,6 +7,10 @@
 //! Every daemon normally has all values, so these rules rarely delay anything. They do if, for example, a user lowers
 //! `spec.values.memory` far below what the values take: each new daemon would drop some, and after the last restart
 //! nobody would have them.
+//!
+//! A *member* is one ordinal of the StatefulSet. Its `values()` are its daemon's report on values, or None if the
+//! daemon has not answered or its version has no values. The report is *complete* if the daemon has loaded its peers'
+//! values, is current, and has dropped none. *Static peers* are daemons outside the StatefulSet.
 
 use std::fmt;
 use std::ops::Range;
@@ -93,6 +97,7 @@ impl ValueSettings {
     /// A daemon accepts up to twice its limits from its peers. But once it has dropped a value, it loads again only when
     /// the values have shrunk to one and a half times the limits. So only that much is safe.
     pub(super) fn check_room(&self, report: &ValueReport) -> Option<Risk> {
+        // `entries()` counts the keys that have a value, and the tombstones of deleted keys.
         let is_too_much = |used: u64, limit: u64| used.saturating_mul(2) > limit.saturating_mul(3);
         if !report.has_values_without_source() {
             None
@@ -180,7 +185,8 @@ impl ValueGate<'_> {
     /// A daemon reports only how many sessions it has. One of them is with a static peer if there are more sessions than
     /// other members that may be running.
     fn has_session_with_static_peer(&self, member: &Member) -> bool {
-        // This count includes `member` itself.
+        // This count includes `member` itself. A pod in transition, such as a new or terminating one, may have a
+        // session too.
         let maybe_running = self.members.iter().filter(|other| other.is_running || other.is_in_transition()).count();
         self.settings.has_static_peers && member.sessions().is_some_and(|sessions| sessions >= maybe_running)
     }
@@ -199,6 +205,7 @@ fn has_values_of(other: &Member, holder: &Member) -> bool {
     }
 
     let holder_is_connected = holder.sessions() != Some(0);
+    // The hash covers the settings that a daemon reads only when it starts.
     let have_same_settings = other.restart_hash() == holder.restart_hash();
     if holder_is_connected && have_same_settings && other_values.values > 0 {
         return true;

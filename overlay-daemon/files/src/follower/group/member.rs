@@ -1,5 +1,7 @@
 //! One follower in a group, and its retries for late inputs. Performs no I/O.
 //!
+//! The *program* is the application that reads the follower's files.
+//!
 //! An input is *late* if the kubelet delivers it after the mesh has delivered the version that needs it. For example, a
 //! configuration names a new certificate, whose Secret reaches the pod up to 90 s later. So a refused version is
 //! retried. A signal gets no answer and shows no refusal, so it is repeated instead.
@@ -35,6 +37,7 @@ impl Member {
     pub(super) fn handle_watch(&mut self, watched: Watched, now: Duration) {
         self.applier.handle_watch(watched, now);
         if let Some(wanted) = self.applier.wanted_revision() {
+            // This forgets the refusals of any other version. `content` is a version's hash.
             self.late_inputs.handle_wanted(wanted.content);
         }
         if self.retry_at().is_some_and(|time| time <= now) {
@@ -42,7 +45,8 @@ impl Member {
         }
     }
 
-    /// Handles the result of an action. Returns a version's hash if the program has newly accepted it.
+    /// Handles the result of an action, after which `in_place` is the intact version on the disk. Returns a version's
+    /// hash if the program has newly accepted it.
     pub(super) fn handle_done(
         &mut self,
         action: Action,
@@ -75,6 +79,7 @@ impl Member {
             Action::Fetch(_) => !self.is_first_attempt(),
             Action::Disk(_) => false,
         };
+        // The only other failure is that the mesh or the program is not ready. The applier retries that by itself.
         if ends_attempt && matches!(failure, Failure::Refused(_) | Failure::Volume(_)) {
             self.late_inputs.handle_refusal(wanted.content, now);
         }
@@ -111,7 +116,7 @@ impl Member {
         timers.into_iter().flatten().fold(self.applier.poll_timeout(), Ord::min)
     }
 
-    /// The outcome to report. A refusal that may be due to a late input is reported as pending.
+    /// The outcome to report. With the policy `Patient`, a refusal is reported as pending while a retry remains.
     pub(super) fn outcome(&self) -> ApplyOutcome {
         let mut outcome = self.applier.outcome().clone();
         if let Some(problem) = &mut outcome.problem
@@ -125,6 +130,8 @@ impl Member {
         outcome
     }
 
+    /// When the next retry is due. There is one only if the program has refused the wanted version, and the applier
+    /// plans no attempt of its own.
     fn retry_at(&self) -> Option<Duration> {
         if self.applier.is_refused() { self.late_inputs.retry_at() } else { None }
     }

@@ -84,7 +84,8 @@ impl Installation {
             }
             let started = Instant::now();
             let Some(Advanced { state, rejection, is_hurried }) = self.advance().await? else { continue };
-            // Meshes replace the pods from before this time. An ordinary rotation lets the kubelets renew certificates.
+            // `renew_before` is just after the new CA began to sign, so older pods may have certificates of the old CA.
+            // A hurried rotation has the meshes replace those pods. An ordinary one leaves renewal to the kubelets.
             let renew_before = if is_hurried { state.renew_before(Timestamp::now()) } else { None };
             let keys = Arc::new(InstallationKeys { renew_before, ..self.signing_keys(&state, rejection)? });
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -190,8 +191,9 @@ impl Installation {
         // Old keys whose time is over are dropped even if the desired key is invalid, and so is not in the loop.
         state.expire(whole_seconds(Timestamp::now()).0);
         for key in &desired {
-            // A state that no mesh uses is either restored from a backup, and knows the desired key, or was left behind,
-            // as by a rollback of the operator to version 0.1. It may then hold a leaked key.
+            // A state that no mesh uses is kept if it trusts the desired key, as after a restore from a backup.
+            // Otherwise it was left behind, as by a rollback of the operator to version 0.1, and its key was replaced
+            // since, perhaps after a leak. A rotation would let that key sign again, so trust only the desired key.
             if !is_state_in_use {
                 state.reset_if_unknown(key);
             }

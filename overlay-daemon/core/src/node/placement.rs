@@ -6,7 +6,10 @@
 //! For example, a daemon on node A with peers on A, B and C needs a confirmation from B or C. With peers only on A and
 //! B, the peer on A may confirm too.
 //!
-//! Other daemons rely on the exclusion, even if this daemon restarts while its node is cut off. So until a peer's HELLO
+//! The daemon announces the exclusion to the mesh. If node A is then cut off, the others know that its daemons can't
+//! accept messages among themselves, and so need not fear having missed any.
+//!
+//! That must hold even if this daemon restarts behind the cut, and hears only from peers on A. So until a peer's HELLO
 //! arrives, the daemon assumes that the peer is on a separate node. HELLO begins a session, and names the peer's node.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -24,6 +24,7 @@ use crate::controllers::files::timing::REPORT_TIMEOUT;
 /// Whether the rollout is known to have had a stable copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EarlierCopy {
+    /// The copy is still there, or its stable version is known. The wait for reports times out even without a mesh.
     Existed,
     /// The copy may have been deleted, or `rollout` may just have been turned on.
     Unknown,
@@ -55,8 +56,8 @@ impl KnownVersions {
         let have_answered =
             |observed: &Observed| reports(context, copy, observed).is_some_and(|reports| is_conclusive(&reports));
         let mut observed = context.observed.subscribe();
-        // Without a copy, a timeout makes the user's ConfigMap stable untried. So the timeout starts only once the mesh
-        // works, and pods can report.
+        // With `Unknown` and no reports, the caller takes the user's ConfigMap as stable, although it may be untried.
+        // An outage must not cause that, so the timeout starts only once the mesh works, and pods can report.
         if copy == EarlierCopy::Unknown {
             observed
                 .wait_for(|observed| has_reached_mesh(context, observed) || have_answered(observed))
@@ -78,7 +79,8 @@ impl KnownVersions {
 
 /// Whether the mesh has accepted a write of the user's ConfigMap.
 fn has_reached_mesh(context: &RolloutContext<'_>, observed: &Observed) -> bool {
-    // Only the key of the new version can show that. The stable key is written from the copy, which is missing.
+    // A rollout has two keys in the mesh: `context.key()` is written from the stable copy, and the key of the new
+    // version from the user's ConfigMap. The copy is missing, so only the second key can show a write.
     let Some(key) = context.plan.new_version_key(context.key()) else { return false };
     observed.sources.get(&TopicFilter::from(&key)).is_some_and(|source| source.written.is_some())
 }

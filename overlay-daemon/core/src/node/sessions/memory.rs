@@ -95,7 +95,7 @@ impl SessionTable {
 
     /// Bytes of sessions that are about to close.
     pub(in crate::node) fn closing_memory(&self) -> u64 {
-        // A session with a `rejection` was not admitted. It stays open only until its first request is answered.
+        // A session with a `rejection` was not admitted. It stays open only until its HELLO is answered.
         let closing = |entry: &Entry| entry.closing || entry.state.rejection.is_some();
         self.entries.values().filter(|entry| closing(entry)).map(|entry| entry.usage.reserved).sum()
     }

@@ -35,9 +35,12 @@ const PREFIX: u8 = 1;
 
 /// The content of a prefix note. Each field only grows, so merging two notes takes the maximum of each field.
 ///
-/// A replace has two steps: its client, the *source*, gets a clock, and later writes the data that it has read
-/// meanwhile. In between, the daemons may *purge* tombstones. That raises the *fence*, the time up to which no write is
-/// accepted under any prefix. Suppose that a replace of `flags/*` has the clock 100, and the fence rises to 130:
+/// When the daemons need room, they *purge* tombstones early. An older write could then bring a deleted key back. So a
+/// purge first raises the *fence*, the time up to which no write is accepted under any prefix.
+///
+/// The fence can overtake a replace, because its client, the *source*, gets the clock first and only then reads its
+/// input, such as a folder. That order lets writes made during the reading win over the replace. Suppose that a replace
+/// of `flags/*` has the clock 100, and the fence rises to 130 before the source writes:
 ///
 /// - If a later tombstone under this prefix was purged, say that of `flags/a` from 120, the replace is *refused*. It
 ///   could bring `flags/a` back.

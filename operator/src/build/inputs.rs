@@ -54,7 +54,7 @@ pub enum TlsSecret {
     #[default]
     Absent,
     /// It exists from a time when the pods shared a key. The key is removed from it. The Secret itself
-    /// stays until its owner is deleted, because the operator deletes nothing.
+    /// stays until its owner is deleted.
     Cleared,
     /// It holds the certificate and key that the pods share.
     Present {

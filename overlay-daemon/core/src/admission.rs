@@ -1,6 +1,7 @@
 //! Limits on rates and on requests in flight (I-9). Checked before a request costs anything.
 
 use crate::config::Overlay;
+use crate::percent::utilization;
 use crate::status::{Rejection, Status};
 use crate::time::Millis;
 
@@ -253,13 +254,6 @@ impl Backlog {
     pub(crate) fn has_overdue(&self) -> bool {
         self.overdue > 0
     }
-}
-
-/// `used` as a percentage of `limit`, 0 to 100. A limit of 0 is full.
-#[must_use]
-pub fn utilization(used: u64, limit: u64) -> u8 {
-    let share = used.saturating_mul(100).checked_div(limit).unwrap_or(100);
-    u8::try_from(share.min(100)).unwrap_or(100)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@
 //! | [`frame`], [`codec`], [`message`], [`object`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`config`] | configuration files |
-//! | [`admission`], [`backoff`], [`flood`], [`memory`] | limits |
+//! | [`percent`], [`admission`], [`backoff`], [`flood`], [`memory`] | limits |
 //! | [`session`], [`outbox`] | one session: its streams, and what it still has to send |
 //! | [`topology`], [`gossip`] | which daemons are peers; messages between them |
 //! | [`transfer`] | objects between them |
@@ -43,6 +43,7 @@ pub mod grant;
 pub mod application;
 pub mod config;
 
+pub mod percent;
 pub mod admission;
 pub mod backoff;
 pub mod flood;

@@ -26,7 +26,7 @@
 //! A full budget rejects sessions, streams and uploads, and subscribers miss messages. Writes are
 //! rejected earlier, at `readiness.shed_at_percent` (I-6).
 
-use crate::admission::utilization;
+use crate::percent::utilization;
 
 /// Bytes of an idle session: tasks, TLS state and map entries. `tests/bench idle` measures somewhat less.
 pub const SESSION_BYTES: u64 = 20 * 1024;

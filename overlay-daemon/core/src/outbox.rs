@@ -27,9 +27,10 @@
 
 use std::collections::VecDeque;
 
-use crate::admission::{TokenBucket, utilization};
+use crate::admission::TokenBucket;
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
 use crate::memory::FRAME_BYTES;
+use crate::percent::utilization;
 use crate::time::Millis;
 
 /// The lane that a frame waits in.

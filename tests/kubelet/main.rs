@@ -21,14 +21,13 @@ mod network_policy;
 mod rotation;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cases::{self, Case};
 use overlay_tests::cluster::footprint::Footprint;
 use overlay_tests::cluster::world::{self, World};
 use overlay_tests::cluster::{Cluster, release, reloader};
-use overlay_tests::wait::{self, Poll};
+use overlay_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
 const CASES: &[Case<World>] = &[
@@ -118,20 +117,11 @@ fn main() -> ExitCode {
     let before = Footprint::take();
     let after = || {
         let before = before?;
-        wait_for_other_tiers()?;
         before.wait_for_return()?;
         the_next_start_cleans_up_after_a_crash()?;
         before.wait_for_return()
     };
     cases::run_and_then(World::start, CASES, ("the_cluster_leaves_nothing_behind", after))
-}
-
-/// `tests/run` names a file that exists while tiers with their own namespaces run beside this one.
-fn wait_for_other_tiers() -> Result<()> {
-    let Some(marker) = std::env::var_os("OVERLAY_OTHER_TIERS") else { return Ok(()) };
-    wait::within(Duration::from_secs(2 * 3_600), "the other tiers to end", || {
-        Ok(if std::fs::exists(&marker)? { Poll::Pending("they still run".to_owned()) } else { Poll::Ready(()) })
-    })
 }
 
 fn the_next_start_cleans_up_after_a_crash() -> Result<()> {

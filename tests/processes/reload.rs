@@ -84,7 +84,7 @@ fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     wait::until_true("both changes to take effect", || {
         let hash = target.running_hash("config")?;
         // `pub` sends two requests, of which the second one is now above the rate.
-        target.mesh.publish(&target.daemon, "t", &["message", "--timeout", "500ms"]).ok();
+        target.mesh.publish(&target.daemon, "t", &["message", "--timeout", "30s"]).ok();
         let metrics = target.daemon.metrics()?;
         let rejected = http::sample(&metrics, "overlay_rejected_total", "reason=\"quota\"")?;
         Ok(hash != old && metrics.contains(&format!("overlay_config_info{{hash=\"{hash}\"")) && rejected > 0.0)

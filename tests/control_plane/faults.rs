@@ -10,11 +10,6 @@ use crate::world::{World, find_condition};
 pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
     let namespace = "restart";
     let name = "steady";
-    // Earlier cases leave meshes with rollouts and without daemons. Those are not steady: some seconds after each start,
-    // the operator finds that no daemon answers. On a slow machine, that falls into this case.
-    for unsteady in ["signalled", "latest", "other-inputs", "later-mounts"] {
-        world.admin().run(&["delete", "overlaynodes", "--all", "-n", unsteady])?;
-    }
     world.apply_node(namespace, name, "{replicas: 2}")?;
     world.settled(namespace, name)?;
     let exit = world.operator.borrow_mut().stop()?;

@@ -140,10 +140,13 @@ need_root() { # REASON
     return 1
 }
 
-need_node() {
+need_node() { need_for_node && need_kubernetes cluster; }
+
+# Everything but Kubernetes, whose first build takes long.
+need_for_node() {
     need_root "for namespaces and cgroups" || return
     need containerd runc iptables conntrack ip:iproute2 strip:binutils curl busybox host-local:containernetworking-plugins &&
-        need_programs && need_kubernetes cluster || return
+        need_programs || return
     # shellcheck disable=SC2034 # tests/run stops the cluster when it ends.
     cluster=$builds/debug/cluster
 }

@@ -5,7 +5,11 @@ use overlay_tests::operator::NAMESPACE as OPERATOR_NAMESPACE;
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
+use crate::takeover;
 use crate::world::{World, find_condition};
+
+/// An output format of kubectl, with one line for each OverlayNode.
+const STATUS_LINES: &str = r#"jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name} {.status}{"\n"}{end}"#;
 
 pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
     let namespace = "restart";
@@ -15,15 +19,42 @@ pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
     let exit = world.operator.borrow_mut().stop()?;
     ensure!(exit.success(), "the operator exited with {exit} after SIGTERM");
     let before = world.versions(namespace, name)?;
+    let statuses = || world.admin().run(&["get", "overlaynodes", "-A", "-o", STATUS_LINES]);
+    let statuses_before = statuses()?;
     world.operator.borrow_mut().start()?;
     let operator = world.operator.borrow();
-    let nodes = world.admin().run(&["get", "overlaynodes", "-A", "-o", "name"])?.lines().count();
+    let nodes = statuses_before.lines().count();
     wait::until_true("every OverlayNode to be reconciled", || {
         Ok(operator.metric("overlay_operator_reconciles_total")? >= nodes as f64)
     })?;
-    assert_eq!(operator.metric("overlay_operator_writes_total")?, 0.0);
+    let writes = operator.metric("overlay_operator_writes_total")?;
+    let statuses_after = statuses()?;
+    let changed = statuses_before.lines().zip(statuses_after.lines()).find(|(before, after)| before != after);
+    ensure!(writes == 0.0, "{writes} writes; the first changed status: {changed:?}");
     assert_eq!(world.versions(namespace, name)?, before);
     Ok(())
+}
+
+/// A new operator publishes its first status of files before its first request to the mesh has timed out.
+pub(crate) fn a_restarted_operator_keeps_the_status_of_an_unreachable_mesh(world: &World) -> Result<()> {
+    let namespace = "unreachable";
+    let count_timeouts = || {
+        let log = world.operator.borrow().log();
+        log.lines().filter(|line| line.contains(namespace) && line.contains("conf may be missing")).count()
+    };
+    takeover::apply_stable(world, namespace, "mesh", "files: [{key: conf}]")?;
+    world.node_where(namespace, "mesh", "the mesh to be unreachable", |node| {
+        ["configMaps", "files"].iter().all(|list| node["status"][list][0]["message"] == "no daemon answers")
+    })?;
+    world.operator.borrow_mut().stop()?;
+    let before = world.versions(namespace, "mesh")?;
+    let timeouts_before = count_timeouts();
+
+    world.operator.borrow_mut().start()?;
+    wait::until_true("a request to time out", || Ok(count_timeouts() > timeouts_before))?;
+    let status = &world.admin().must_get(namespace, "overlaynode", "mesh")?["status"];
+    assert_eq!(world.versions(namespace, "mesh")?, before, "{}", status["configMaps"]);
+    world.admin().run(&["delete", "overlaynode", "mesh", "-n", namespace]).map(drop)
 }
 
 pub(crate) fn a_name_conflict_stalls(world: &World) -> Result<()> {

@@ -64,6 +64,10 @@ const CASES: &[Case<World>] = &[
     ("mesh_a_drain_evicts_one_daemon_at_a_time", mesh::a_drain_evicts_one_daemon_at_a_time),
     ("mesh_an_unchanged_mesh_causes_no_writes", mesh::an_unchanged_mesh_causes_no_writes),
     ("files_writes_of_a_stable_copy_are_counted", files::writes_of_a_stable_copy_are_counted),
+    (
+        "faults_a_restarted_operator_keeps_the_status_of_an_unreachable_mesh",
+        faults::a_restarted_operator_keeps_the_status_of_an_unreachable_mesh,
+    ),
     ("pods_all_fields_reach_the_stateful_set", pods::all_fields_reach_the_stateful_set),
     ("pods_overrides_that_break_the_daemon_are_refused", pods::overrides_that_break_the_daemon_are_refused),
     ("sidecars_pods_with_the_label_get_one", sidecars::pods_with_the_label_get_one),

@@ -43,7 +43,7 @@ fn round_trip(world: &World, namespace: &str, pod: &Value) -> Result<String> {
 }
 
 /// Applies a mesh with a rollout, and waits until new pods start with the stable copy.
-fn apply_stable(world: &World, namespace: &str, mesh: &str, application: &str) -> Result<()> {
+pub(crate) fn apply_stable(world: &World, namespace: &str, mesh: &str, application: &str) -> Result<()> {
     world.namespace(namespace)?;
     world.admin().apply(namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: app}, data: {a: b}}")?;
     world.apply_node(namespace, mesh, &spec("rollout: {}", application))?;

@@ -8,12 +8,15 @@
 //! report counts until the survey shows the written version.
 
 use overlay_client::TopicFilter;
+use overlay_core::counts::Cause;
 use overlay_files::status::KeyStatus;
 
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 
-pub(super) const NO_ANSWER: &str = "no daemon has answered the operator yet";
+/// The message until a daemon answers. A watch that times out gives the same words, so a new leader leaves the status of
+/// an unreachable mesh as it is.
+pub(super) const NO_ANSWER: &str = Cause::Disconnected.detail();
 
 /// The value of a key, as far as the operator knows it.
 pub(super) enum KeyValue<'a> {

@@ -3,8 +3,7 @@
 //! An object may be deleted and created again between a read and a write. So a write that is meant for the object that
 //! was read names its UID or its resource version.
 //!
-//! Two kinds of write have their own connections, and do not pass through here: the lease, and the ConfigMaps that
-//! the files controller keeps for rollouts. That controller counts its writes in the same metric.
+//! Only the lease does not pass through here.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -43,6 +42,12 @@ impl Writer {
     #[must_use]
     pub(crate) fn new(client: Client, metrics: Arc<Metrics>, events: Arc<Events>) -> Self {
         Self { client, metrics, events }
+    }
+
+    /// A writer that counts in the same metric, but uses the connections of `client`.
+    #[must_use]
+    pub(crate) fn with_client(&self, client: Client) -> Self {
+        Self { client, ..self.clone() }
     }
 
     /// Applies an object, and returns it as it is stored.
@@ -87,10 +92,22 @@ impl Writer {
         if config.data.as_ref().and_then(|data| data.get(file)).is_none_or(|old| old.as_bytes() == content) {
             return Ok(());
         }
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &config.namespace().unwrap_or_default());
         let patch = json!({ "metadata": { "uid": config.uid() }, "data": { file: String::from_utf8_lossy(content) } });
+        self.patch_config_map(&config.namespace().unwrap_or_default(), &config.name_any(), patch).await.map(drop)
+    }
+
+    /// Creates a ConfigMap, and returns it as it is stored.
+    pub(crate) async fn create_config_map(&self, namespace: &str, config_map: &ConfigMap) -> kube::Result<ConfigMap> {
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
         self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
-        api.patch(&config.name_any(), &merge_params(), &Patch::Merge(&patch)).await.map(drop)
+        api.create(&create_params(), config_map).await
+    }
+
+    /// Sends a merge patch, and returns the ConfigMap as it is stored.
+    pub(crate) async fn patch_config_map(&self, namespace: &str, name: &str, patch: Value) -> kube::Result<ConfigMap> {
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
+        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
+        api.patch(name, &merge_params(), &Patch::Merge(patch)).await
     }
 
     /// Tells whoever has changed `field` of an owned object why it changed back.
@@ -214,8 +231,7 @@ impl Writer {
     pub(crate) async fn create_secret(&self, namespace: &str, secret: &Secret) -> Result<bool, kube::Error> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
         self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));
-        let params = PostParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() };
-        match api.create(&params, secret).await {
+        match api.create(&create_params(), secret).await {
             Ok(_) => Ok(true),
             Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(false),
             Err(error) => Err(error),
@@ -231,6 +247,10 @@ fn apply_params() -> PatchParams {
 /// The API server parses an apply as YAML, so characters that only JSON allows have to be escaped.
 fn apply_patch(object: &Value) -> Result<Patch<Box<RawValue>>, kube::Error> {
     apply_body(object).map(Patch::Apply).map_err(kube::Error::SerdeError)
+}
+
+fn create_params() -> PostParams {
+    PostParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() }
 }
 
 fn merge_params() -> PatchParams {

@@ -61,13 +61,8 @@ pub(super) async fn run(
 
     // A *link* is the files controller's task for one mesh with ConfigMaps or files. The mesh loop starts the links.
     let (files_changed, file_changes) = mpsc::channel(0);
-    let links = Arc::new(Links::new(
-        client.clone(),
-        clients.contents,
-        metrics.clone(),
-        args.trust_domain.clone(),
-        files_changed,
-    ));
+    let links =
+        Arc::new(Links::new(client.clone(), clients.contents, &writer, args.trust_domain.clone(), files_changed));
 
     let context = Context {
         lease: args.leader_elect.then(|| format!("{namespace}/{}", args.lease_name)),

@@ -7,7 +7,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
@@ -28,9 +28,9 @@ use super::timing::FIRST_COPY_TIMEOUT;
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::controllers::dereference::PodCounts;
+use crate::controllers::writer::Writer;
 use crate::key_secrets::InstallationKeys;
 use crate::log_target;
-use crate::telemetry::metrics::Metrics;
 
 /// The link of a deleted OverlayNode ends within this time. A deletion triggers no reconciliation.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,13 +60,13 @@ impl Links {
     pub(crate) fn new(
         cluster: kube::Client,
         content_client: kube::Client,
-        metrics: Arc<Metrics>,
+        writer: &Writer,
         trust_domain: String,
         reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
     ) -> Self {
         // An earlier run that was killed may have left the credential files of its links.
         credentials::remove_leftovers();
-        let config_maps = ConfigMapPool::new(cluster.clone(), content_client, metrics);
+        let config_maps = ConfigMapPool::new(cluster.clone(), content_client, writer);
         Self { cluster, config_maps, trust_domain, reconcile, running: Mutex::default() }
     }
 

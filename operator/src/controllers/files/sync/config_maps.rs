@@ -9,15 +9,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::quota::{Permit, Quota};
 use super::watches::{ConfigMapChanges, Watches};
-use crate::build::labels;
-use crate::k8s::kind::ObjectKind;
-use crate::telemetry::metrics::{Metrics, WriteKind};
+use crate::controllers::writer::Writer;
 
 /// Concurrent requests for whole ConfigMaps. Each takes several times the size of its content.
 const MAX_REQUESTS: usize = 6;
@@ -32,7 +29,7 @@ const MAX_CONTENT_BYTES: u32 = 1 << 20;
 pub(crate) struct ConfigMapPool {
     watches: Arc<Watches>,
     content_client: kube::Client,
-    metrics: Arc<Metrics>,
+    writer: Writer,
     requests: Arc<Semaphore>,
     upload_bytes: Arc<Semaphore>,
 }
@@ -40,11 +37,11 @@ pub(crate) struct ConfigMapPool {
 impl ConfigMapPool {
     /// `content_client` must have its own connections. A connection keeps the buffer of its largest response, so only a
     /// few connections should ever carry whole ConfigMaps.
-    pub(crate) fn new(cluster: kube::Client, content_client: kube::Client, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(cluster: kube::Client, content_client: kube::Client, writer: &Writer) -> Self {
         Self {
             watches: Arc::new(Watches::new(cluster)),
+            writer: writer.with_client(content_client.clone()),
             content_client,
-            metrics,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
             upload_bytes: Arc::new(Semaphore::new(MAX_UPLOAD_BYTES)),
         }
@@ -55,7 +52,7 @@ impl ConfigMapPool {
             namespace: namespace.to_owned(),
             watches: Arc::clone(&self.watches),
             api: Api::namespaced(self.content_client.clone(), namespace),
-            metrics: Arc::clone(&self.metrics),
+            writer: self.writer.clone(),
             requests: Quota::new(MAX_REQUESTS_OF_MESH, &self.requests),
             upload_bytes: Quota::new(MAX_UPLOAD_BYTES_OF_MESH, &self.upload_bytes),
         }
@@ -67,7 +64,7 @@ pub(crate) struct ConfigMaps {
     namespace: String,
     watches: Arc<Watches>,
     api: Api<ConfigMap>,
-    metrics: Arc<Metrics>,
+    writer: Writer,
     requests: Quota,
     upload_bytes: Quota,
 }
@@ -82,18 +79,14 @@ impl ConfigMaps {
         self.api.get_opt(name).await
     }
 
-    /// Creates a ConfigMap, and counts the write. The caller holds a [`Self::permit`].
+    /// Creates a ConfigMap. The caller holds a [`Self::permit`].
     pub(crate) async fn create(&self, config_map: &ConfigMap) -> kube::Result<ConfigMap> {
-        let params = PostParams { field_manager: Some(labels::OPERATOR.to_owned()), ..PostParams::default() };
-        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
-        self.api.create(&params, config_map).await
+        self.writer.create_config_map(&self.namespace, config_map).await
     }
 
-    /// Sends a merge patch, and counts the write. The caller holds a [`Self::permit`].
+    /// Sends a merge patch. The caller holds a [`Self::permit`].
     pub(crate) async fn patch(&self, name: &str, patch: Value) -> kube::Result<ConfigMap> {
-        let params = PatchParams { field_manager: Some(labels::OPERATOR.to_owned()), ..PatchParams::default() };
-        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
-        self.api.patch(name, &params, &Patch::Merge(patch)).await
+        self.writer.patch_config_map(&self.namespace, name, patch).await
     }
 
     /// Waits for a turn to send requests. Keep the permit until the ConfigMap's data is dropped. Meanwhile, don't wait

@@ -65,6 +65,16 @@ struct Advanced {
     is_hurried: bool,
 }
 
+/// The result of reading the Secrets with the desired keys.
+#[derive(Default)]
+struct DesiredKeys {
+    valid: Vec<DesiredKey>,
+    /// Why a key is invalid.
+    rejection: Option<Problem>,
+    /// Whether a missing key has just been created. Such a key is not in `valid`.
+    is_any_new: bool,
+}
+
 impl Installation {
     /// The installation whose operator runs in `namespace`.
     #[must_use]
@@ -84,8 +94,8 @@ impl Installation {
             }
             let started = Instant::now();
             let Some(Advanced { state, rejection, is_hurried }) = self.advance().await? else { continue };
-            // `renew_before` is just after the new CA began to sign, so older pods may have certificates of the old CA.
-            // A hurried rotation has the meshes replace those pods. An ordinary one leaves renewal to the kubelets.
+            // Pods that were created before `renew_before` may have certificates of the old CA. A hurried rotation has
+            // the meshes replace those pods. An ordinary rotation leaves the renewal to the kubelets.
             let renew_before = if is_hurried { state.renew_before(Timestamp::now()) } else { None };
             let keys = Arc::new(InstallationKeys { renew_before, ..self.signing_keys(&state, rejection)? });
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -167,18 +177,14 @@ impl Installation {
 
         // Read the state first, so that the desired keys are never older than the keys that it was written for.
         let secret = self.read(TRUST_SECRET).await?;
-        let mut desired = Vec::new();
-        let mut rejection = None;
         // An invalid desired key must not stop the meshes while the previous key can go on signing.
         let can_fall_back = is_state_in_use && secret.is_some();
-        for kind in KeyKind::ALL {
-            match self.read_or_create_desired(kind, are_keys_in_use).await {
-                Err(problem) if can_fall_back && problem.reason == Reason::CaInvalid => rejection = Some(problem),
-                key => desired.push(key?),
-            }
-        }
+        let DesiredKeys { valid: desired, rejection, is_any_new } =
+            self.desired_keys(are_keys_in_use, can_fall_back).await?;
         // A key that had to be created is read in the next attempt.
-        let Some(desired) = desired.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
+        if is_any_new {
+            return Ok(None);
+        }
 
         // Take the steps of each rotation that are due.
         let stored = secret.as_ref().map(TrustState::parse).transpose().map_err(|e| self.invalid(TRUST_SECRET, &e))?;
@@ -191,9 +197,9 @@ impl Installation {
         // Old keys whose time is over are dropped even if the desired key is invalid, and so is not in the loop.
         state.expire(whole_seconds(Timestamp::now()).0);
         for key in &desired {
-            // A state that no mesh uses is kept if it trusts the desired key, as after a restore from a backup.
-            // Otherwise it was left behind, as by a rollback of the operator to version 0.1, and its key was replaced
-            // since, perhaps after a leak. A rotation would let that key sign again, so trust only the desired key.
+            // Reset an unused state that doesn't know the desired key. Version 0.1 of the operator ignores the state,
+            // so during a rollback the stored signing key may have leaked and been replaced. A rotation would let the
+            // leaked key sign again. A state that was restored from a backup knows the desired key, and is kept.
             if !is_state_in_use {
                 state.reset_if_unknown(key);
             }
@@ -215,6 +221,20 @@ impl Installation {
             );
         }
         Ok(Some(Advanced { state, rejection, is_hurried }))
+    }
+
+    /// Reads the desired CA and token root. An invalid key is an error, unless `can_fall_back`.
+    async fn desired_keys(&self, are_keys_in_use: bool, can_fall_back: bool) -> Result<DesiredKeys, Problem> {
+        let mut keys = DesiredKeys::default();
+        for kind in KeyKind::ALL {
+            match self.read_or_create_desired(kind, are_keys_in_use).await {
+                Ok(Some(key)) => keys.valid.push(key),
+                Ok(None) => keys.is_any_new = true,
+                Err(problem) if can_fall_back && problem.reason == Reason::CaInvalid => keys.rejection = Some(problem),
+                Err(problem) => return Err(problem),
+            }
+        }
+        Ok(keys)
     }
 
     /// Stores `state`. Returns false if its Secret has changed since `old` was read.

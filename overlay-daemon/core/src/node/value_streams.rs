@@ -3,7 +3,9 @@
 //! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
 //! its START alone, the frame that opens a stream. On two kinds of streams, the client sends further frames:
 //!
-//! - A *write* sends batches of entries, and then a frame that commits them.
+//! - A *write* sends batches of entries, and then a closing frame. It has two forms. After `Request::Commit`, all
+//!   batches are stored together, at the closing frame. After the older `Request::Write`, which clients of version
+//!   0.3 send, each batch is stored when it arrives.
 //! - A *copy* keeps values up to date in the client's memory. Each frame adds keys to the copy or removes keys.
 
 use super::Node;
@@ -40,8 +42,7 @@ impl Node {
         if matches!(request, Request::Read { .. }) {
             admission::admit_answer(&self.cx, id)?;
         }
-        // Both requests open a write. `Commit` is not the last frame, but a write that stores all its batches or none.
-        let has_more_frames = matches!(request, Request::Write { .. } | Request::Commit { .. });
+        let is_write = matches!(request, Request::Write { .. } | Request::Commit { .. });
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
         let kind = admission::admit_stream(&self.cx, kind)?;
@@ -55,7 +56,7 @@ impl Node {
         self.cx.sessions.add_stream(id, start, kind);
         // Track when the stream's token expires.
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
-        Ok(if has_more_frames { Turn::Client } else { Turn::Daemon })
+        Ok(if is_write { Turn::Client } else { Turn::Daemon })
     }
 
     /// Handles a frame after the START of a copy or a write.
@@ -85,8 +86,8 @@ impl Node {
         let contents = BatchContents::of(&frame.payload);
         // A START names no keys, so a write may still be unclassified. Its next frame then completes the admission,
         // even if that frame is no batch.
-        let is_first = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
-        if contents.is_some() || is_first {
+        let is_unclassified = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
+        if contents.is_some() || is_unclassified {
             let kind = match contents {
                 // In a report, a follower of files says which version it has applied.
                 Some(BatchContents::Reports) => RequestKind::Report,
@@ -95,7 +96,7 @@ impl Node {
             };
             admission::admit_batch(&mut self.cx, id, frame.corr_id, kind, frame.payload.len() as u64)?;
         }
-        // A frame that is no batch commits the write, or is malformed. The engine answers both.
+        // A frame that is no batch closes the write, or is malformed. The engine answers both.
         let turn = if contents.is_some() { Turn::Client } else { Turn::Daemon };
         self.cx.sessions.continue_pending(id, frame.corr_id, turn, arrival.received_at);
         self.cx.values.handle_request(stream_id(id, frame.corr_id), frame.tenant, &frame.payload, arrival.time);

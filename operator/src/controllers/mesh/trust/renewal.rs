@@ -80,9 +80,11 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let mode = CertificateMode::new(source, set);
     // Early releases read only one format of tokens, so the oldest running daemon decides the format.
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
+    // `clients` is added below, for the only call that reads it.
     let profile = MeshProfile { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
 
-    // Only clients that were applied before are renewed. A client whose token cannot be signed must not block the others.
+    // First, the Secrets in the mesh's namespace. Only clients that were applied before are renewed, and a client whose
+    // token cannot be signed must not block the others.
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
     let accepted: Vec<SpiffeId> = existing.stored_setting("clients").unwrap_or_default();
@@ -114,7 +116,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
             problems.push(Problem::request_failed("ConfigMap", &config.name_any(), &error));
         }
     }
-    // `RenewOnly` renews only those Secrets of applications that the status already lists.
+    // Last, the Secrets of applications in other namespaces. `RenewOnly` renews those that the status already lists.
     let distributed = distribute(context, node, &keys, profile, ExportMode::RenewOnly).await?;
     match problems.into_iter().next() {
         Some(first) => Err(first),

@@ -1,5 +1,5 @@
-//! The API server over plain HTTP on loopback, by `kubectl proxy`. Starting kubectl for each request would take most of
-//! the tests' time.
+//! The API server over plain HTTP on loopback, by `kubectl proxy`. The proxy that injects faults speaks no TLS, and
+//! the snapshots take so many requests that they need a connection that stays open.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -58,16 +58,4 @@ impl Api {
     pub(crate) fn delete(&self, path: &str) -> Result<Value> {
         self.send("DELETE", path, &Value::Null)
     }
-}
-
-/// The path of a collection, such as `secrets`.
-pub(crate) fn path(namespace: &str, resource: &str) -> String {
-    let group = match resource {
-        "overlaynodes" => "apis/overlay.rustyonions.io/v1alpha1",
-        "statefulsets" | "controllerrevisions" => "apis/apps/v1",
-        "poddisruptionbudgets" => "apis/policy/v1",
-        "leases" => "apis/coordination.k8s.io/v1",
-        _ => "api/v1",
-    };
-    format!("/{group}/namespaces/{namespace}/{resource}")
 }

@@ -183,7 +183,7 @@ fn foreign_objects_are_not_adopted(scenario: &Scenario) -> Result<()> {
         world.reset(State { plan, ..State::default() })?;
         world.api.send(
             "POST",
-            &api::path(NAMESPACE, resource),
+            &overlay_tests::api_server::path(NAMESPACE, resource),
             &json!({ "metadata": { "name": name }, "spec": spec }),
         )?;
         let before = world.snapshot()?.remove(&format!("{resource}/{name}"));

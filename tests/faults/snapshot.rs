@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use overlay_tests::api_server::path;
 use overlay_tests::operator;
 use serde_json::{Value, json};
 
-use crate::api::{Api, path};
+use crate::api::Api;
 
 /// An OverlayNode and what comes from it, owners first.
 pub(crate) const RESOURCES: [&str; 8] = [

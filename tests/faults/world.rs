@@ -3,12 +3,13 @@
 use std::cell::{Cell, RefCell};
 
 use anyhow::{Context, Result};
+use overlay_tests::api_server::path;
 use overlay_tests::control_plane::ControlPlane;
 use overlay_tests::operator::{self, Operator};
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
-use crate::api::{Api, path};
+use crate::api::Api;
 use crate::proxy::{Point, Proxy, State};
 use crate::snapshot::{self, RESOURCES, Snapshot};
 

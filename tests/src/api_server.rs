@@ -94,15 +94,35 @@ fn pem_field<T: PemObject>(section: &Value, field: &str) -> Result<T> {
     Ok(T::from_pem_slice(&STANDARD.decode(encoded)?)?)
 }
 
-/// The path of all objects of a kind that tests read often. Other kinds need kubectl's discovery.
+/// The path of all objects of a kind that tests read often, such as `pod`. Other kinds need kubectl's discovery.
 pub(crate) fn collection_path(namespace: &str, kind: &str) -> Option<String> {
-    let group = match kind {
-        "namespace" | "node" => return Some(format!("/api/v1/{kind}s")),
-        "configmap" | "event" | "pod" | "secret" | "service" | "serviceaccount" => "api/v1",
-        "deployment" | "statefulset" => "apis/apps/v1",
-        "lease" => "apis/coordination.k8s.io/v1",
-        "overlaynode" => "apis/overlay.rustyonions.io/v1alpha1",
-        _ => return None,
+    let is_known = matches!(
+        kind,
+        "configmap"
+            | "deployment"
+            | "event"
+            | "lease"
+            | "namespace"
+            | "node"
+            | "overlaynode"
+            | "pod"
+            | "secret"
+            | "service"
+            | "serviceaccount"
+            | "statefulset"
+    );
+    is_known.then(|| path(namespace, &format!("{kind}s")))
+}
+
+/// The path of a collection, such as `secrets`. A resource that is not listed here must be in the core group.
+pub fn path(namespace: &str, resource: &str) -> String {
+    let group = match resource {
+        "namespaces" | "nodes" => return format!("/api/v1/{resource}"),
+        "overlaynodes" => "apis/overlay.rustyonions.io/v1alpha1",
+        "controllerrevisions" | "deployments" | "statefulsets" => "apis/apps/v1",
+        "poddisruptionbudgets" => "apis/policy/v1",
+        "leases" => "apis/coordination.k8s.io/v1",
+        _ => "api/v1",
     };
-    Some(format!("/{group}/namespaces/{namespace}/{kind}s"))
+    format!("/{group}/namespaces/{namespace}/{resource}")
 }

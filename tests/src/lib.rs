@@ -23,7 +23,7 @@ pub mod local_mesh;
 pub mod status;
 pub mod write_watcher;
 pub mod tor;
-mod api_server;
+pub mod api_server;
 pub mod kubectl;
 pub mod control_plane;
 pub mod operator;

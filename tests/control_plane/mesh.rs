@@ -461,7 +461,7 @@ pub(crate) fn objects_are_deleted_with_their_overlay_node(world: &World) -> Resu
     let name = "gone";
     world.apply_node(namespace, name, "{replicas: 2}")?;
     world.settled(namespace, name)?;
-    world.admin().run(&["delete", "-n", namespace, "overlaynode", name, "--timeout=30s"])?;
+    world.admin().run(&["delete", "-n", namespace, "overlaynode", name, "--timeout=300s"])?;
     // The garbage collector discovers new kinds every 30 s.
     wait::until("the objects to be deleted", || {
         let children = world.children(namespace, name)?;

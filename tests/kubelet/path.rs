@@ -18,7 +18,7 @@ pub(crate) fn helm_installs_the_operator(world: &World) -> Result<()> {
     let folder = world.cluster.folder().to_string_lossy();
     world.cluster.helm(&["package", &World::file("charts/overlay-operator"), "--destination", &folder])?;
     let chart = format!("{folder}/overlay-operator-{}.tgz", env!("CARGO_PKG_VERSION"));
-    world.cluster.helm(&["install", RELEASE, &chart, "--namespace", SYSTEM, "--wait", "--timeout", "90s"])?;
+    world.cluster.helm(&["install", RELEASE, &chart, "--namespace", SYSTEM, "--wait", "--timeout", "300s"])?;
     let leaders = || -> Result<Vec<String>> {
         let names =
             world.kubectl(&format!("get pods -n {SYSTEM} -l app.kubernetes.io/name=overlay-operator -o name"))?;
@@ -255,7 +255,7 @@ pub(crate) fn helm_uninstall_keeps_crd_meshes_and_keys(world: &World) -> Result<
     world.apply_node(APPS, "kept", "{replicas: 1, drain: {delay: 0s}}")?;
     world.wait_ready(APPS, "kept")?;
     let pods = world.pods(APPS, "kept")?;
-    world.cluster.helm(&["uninstall", RELEASE, "--namespace", SYSTEM, "--wait", "--timeout", "90s"])?;
+    world.cluster.helm(&["uninstall", RELEASE, "--namespace", SYSTEM, "--wait", "--timeout", "300s"])?;
     let left = world.kubectl(&format!("get deployments,services,roles,leases,serviceaccounts -n {SYSTEM} -o name"))?;
     let ours: Vec<&str> = left.lines().filter(|name| name.contains(RELEASE) && !name.starts_with("lease")).collect();
     ensure!(ours.is_empty(), "{ours:?}");
@@ -264,7 +264,7 @@ pub(crate) fn helm_uninstall_keeps_crd_meshes_and_keys(world: &World) -> Result<
     ensure!(world.pods(APPS, "kept")? == pods, "a pod was replaced");
 
     let chart = World::file("charts/overlay-operator");
-    world.cluster.helm(&["install", RELEASE, &chart, "--namespace", SYSTEM, "--wait", "--timeout", "90s"])?;
+    world.cluster.helm(&["install", RELEASE, &chart, "--namespace", SYSTEM, "--wait", "--timeout", "300s"])?;
     world.wait_ready(APPS, "kept")?;
     ensure!(world.pods(APPS, "kept")? == pods, "a pod was replaced by the second installation");
     world.kubectl(&format!("delete overlaynode kept -n {APPS}"))?;

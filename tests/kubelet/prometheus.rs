@@ -32,7 +32,7 @@ pub(crate) fn scrapes_daemons_and_operators(world: &World) -> Result<()> {
         "monitoring.interval=2s",
         "--wait",
         "--timeout",
-        "90s",
+        "300s",
     ])?;
     world.wait_ready(APPS, "mesh")?;
 

@@ -90,12 +90,8 @@ fn is_reported(
     words: &[&str],
     is_rejection: impl Fn(&Value) -> bool,
 ) -> Result<()> {
-    world.until("the event", || {
-        let text = world.kubectl(&format!("get events -n {namespace} -o json"))?;
-        let list: Value = serde_json::from_str(&text)?;
-        let has_event = list["items"].as_array().context("no list")?.iter().any(&is_rejection);
-        Ok(if has_event { Poll::Ready(()) } else { Poll::Pending(world.state(namespace)) })
-    })?;
+    wait::until_true("the event", || Ok(world.admin().list(namespace, "event", "")?.iter().any(&is_rejection)))
+        .with_context(|| world.state(namespace))?;
     let row = wait::until("the reason to be shown", || {
         let row = world.kubectl(&format!("get overlaynode {name} -n {namespace}"))?;
         Ok(if row.contains(reason) { Poll::Ready(row) } else { Poll::Pending(row) })

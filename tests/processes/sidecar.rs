@@ -167,6 +167,7 @@ impl RawRequest {
 fn agent() -> Agent {
     let config =
         Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(2 * wait::DEADLINE));
+    let config = config.timeout_await_100(Some(wait::DEADLINE));
     config.input_buffer_size(16_384).output_buffer_size(16_384).build().into()
 }
 

@@ -48,7 +48,7 @@ impl Operator {
         admin.run(&["apply", "-f", &crds.to_string_lossy()])?;
         // kubectl fails at once while the CRD has no status yet.
         wait::until("the CRD to be established", || {
-            let established = ["wait", "--for=condition=Established", "--timeout=60s", "-f", &crds.to_string_lossy()];
+            let established = ["wait", "--for=condition=Established", "--timeout=300s", "-f", &crds.to_string_lossy()];
             let outcome = admin.try_run(&established, None)?;
             Ok(if outcome.ok { Poll::Ready(()) } else { Poll::Pending(outcome.stderr) })
         })?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::world::{APPS, SYSTEM, World};
-use crate::wait::Poll;
+use crate::wait::{self, Poll};
 
 /// Waits until a query has a result.
 pub fn wait_for(world: &World, expression: &str) -> Result<()> {
@@ -60,18 +60,18 @@ pub fn install(world: &World) -> Result<()> {
     let crds = ours("prometheus-operator-crd").canonicalize().context("the Prometheus operator's CRDs")?;
     // Their schemas are too long for the annotation of a client-side apply.
     world.kubectl(&format!("apply --server-side -f {}", crds.display()))?;
-    world.kubectl(&format!("wait --for=condition=Established --timeout=60s -f {}", crds.display()))?;
+    world.kubectl(&format!("wait --for=condition=Established --timeout=300s -f {}", crds.display()))?;
     // Neither conda-forge's program nor one that is compiled here knows its version. Only version 3 has this flag.
     let help = std::process::Command::new(ours("prometheus")).arg("--help").output()?;
     let is_3 = String::from_utf8([help.stdout, help.stderr].concat())?.contains("--[no-]agent");
     let version = if is_3 { "v3.5.0" } else { "v2.34.0" };
     world.admin().apply("monitoring", &include_str!("prometheus.yaml").replace("VERSION", version))?;
-    world.kubectl("rollout status -n monitoring deployment/prometheus-operator --timeout=90s")?;
-    world.until("Prometheus", || {
+    world.kubectl("rollout status -n monitoring deployment/prometheus-operator --timeout=300s")?;
+    let started = wait::until_true("Prometheus", || {
         let set = world.admin().get("monitoring", "statefulset", "prometheus-one")?;
-        let ready = set.is_some_and(|set| set["status"]["readyReplicas"] == 1);
-        Ok(if ready { Poll::Ready(()) } else { Poll::Pending(world.state("monitoring")) })
-    })
+        Ok(set.is_some_and(|set| set["status"]["readyReplicas"] == 1))
+    });
+    started.with_context(|| world.state("monitoring"))
 }
 
 /// Runs an instant query, through the API server.

@@ -224,7 +224,9 @@ fn several_of_the_largest_requests_fit_into_a_sidecar() -> Result<()> {
     let body = format!("{{{}}}", members.join(","));
     ensure!(body.len().div_ceil(1 << 20) == 16);
     let sidecar = &target.sidecar;
-    let send = || anyhow::Ok(sidecar.send("POST", "/values", &body, &[("authorization", &token)])?.status().as_u16());
+    // A client that is refused while it sends its body may see a closed connection instead of the answer.
+    let headers = [("authorization", token.as_str()), ("expect", "100-continue")];
+    let send = || anyhow::Ok(sidecar.send("POST", "/values", &body, &headers)?.status().as_u16());
     let statuses = std::thread::scope(|scope| {
         let requests = [(); 3].map(|()| scope.spawn(send));
         requests.map(|request| request.join().ok().and_then(Result::ok))

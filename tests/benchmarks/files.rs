@@ -66,11 +66,17 @@ pub(crate) struct Options {
     /// With --cluster, measure only rollouts
     #[arg(long, requires = "cluster")]
     rollouts: bool,
+    /// With --cluster, measure only the start and the memory of pods
+    #[arg(long, requires = "cluster", conflicts_with = "rollouts")]
+    startup: bool,
 }
 
 pub(crate) fn rows(options: &Options, scale: Scale) -> Result<()> {
     if options.rollouts {
-        return cluster::rollout_rows(scale);
+        return rollouts::rows(&cluster::start_for_reloader()?, scale);
+    }
+    if options.startup {
+        return startup::rows(&cluster::start_for_reloader()?, scale);
     }
     if options.cluster {
         return cluster::rows(scale);

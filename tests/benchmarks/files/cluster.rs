@@ -103,11 +103,12 @@ pub(super) fn rows(scale: Scale) -> Result<()> {
     rollouts::rows(&world, scale)
 }
 
-pub(super) fn rollout_rows(scale: Scale) -> Result<()> {
+/// Starts a node with the operator, and with the image of the program that reloads its files.
+pub(super) fn start_for_reloader() -> Result<World> {
     let world = World::start()?;
     install(&world)?;
     reloader::load_image(&world)?;
-    rollouts::rows(&world, scale)
+    Ok(world)
 }
 
 fn install(world: &World) -> Result<()> {

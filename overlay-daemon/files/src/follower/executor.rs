@@ -163,6 +163,7 @@ impl<'a> Executor<'a> {
     pub(super) async fn copy_from_kubelet(&mut self, content: ObjectName) -> Result<(), Failure> {
         let volume = self.options.own_volume.clone().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.open_store().await?;
+        // The size is not known yet. 0 passes the store's checks of the size, and a ConfigMap has at most 1 MiB.
         let staging = self.lend_store(|store| store.begin_staging(0)).await??;
         let limits = self.options.limits;
         let folder = staging.clone();

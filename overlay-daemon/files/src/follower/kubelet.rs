@@ -17,7 +17,8 @@ use crate::target::{TemplateHash, TemplateList};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mounted {
     pub(crate) content: ObjectName,
-    /// Whether the volume may be empty only because its ConfigMap does not exist.
+    /// Whether the volume is empty, and that may mean that its ConfigMap does not exist. `content`, the hash of the
+    /// files, is then that of an empty folder.
     pub(crate) may_be_missing: bool,
 }
 

@@ -64,13 +64,15 @@ pub(crate) struct VersionSelector {
     new_version: Option<Revision>,
     /// Whether a target has come since the watch became current. None while the token grants no targets.
     targets: Option<Targets>,
+    /// What the last target has assigned, even if it has lapsed. None until a target is obeyed in this run.
     assignment: Option<Assignment>,
 
     // From the pod and the kubelet.
-    /// The ConfigMap of the volume with the stable version.
+    /// The name of the ConfigMap in the volume with the stable version. None if the follower has no kubelet's volume.
     config_map: Option<String>,
     /// The hash of the pod's template. None if the pod can't be pinned.
     template: Option<TemplateHash>,
+    /// The versions in the kubelet's volumes. None until they have been read.
     volumes: Option<KubeletVolumes>,
 
     // Kept across restarts.

@@ -175,7 +175,8 @@ impl Signaller {
 
         // A helper may have the program's name. Without a handler, it would end on the signal.
         let receivers: Vec<&Process> = named.iter().copied().filter(|process| signal.is_handled_by(process)).collect();
-        // A process that is older than every receiver may be the program, so the signal must not count as delivered.
+        // But the oldest process may be the program itself. If it has no handler, signalling only the younger ones must
+        // not count as a delivery.
         let first_start = |processes: &[&Process]| processes.iter().map(|process| process.started).min();
         if first_start(&receivers) != first_start(&named) {
             return Err(format!(
@@ -193,7 +194,8 @@ impl Signaller {
         if has_started_with_version {
             return Ok(());
         }
-        // A young process without a handler may be the program, and may have read the previous files.
+        // Wait until all processes with the name are old enough, and not only the receivers. A young one without a
+        // handler may be the program, which is still starting and may have read the previous files.
         if named.iter().any(|process| processes.uptime < process.started + MIN_AGE) {
             return Err(format!("{name} has only just started"));
         }

@@ -35,7 +35,7 @@ pub(super) struct Tracked {
     new_version: Option<Value>,
     /// Chooses the version that the follower should have.
     pub(super) selector: VersionSelector,
-    /// Since when the mesh has lost no write. None until a daemon has answered.
+    /// When the mesh started, or last lost data. None until a daemon has answered.
     pub(super) remembers_since: Option<SystemTime>,
 }
 

@@ -19,13 +19,17 @@ struct ClockReading {
     seen_at: Instant,
 }
 
+/// The times that one watch of the mesh has shown.
+///
+/// No method resets them. After a data loss or an interruption, the survey opens a new watch, and replaces this whole
+/// value with the default.
 #[derive(Debug, Default)]
 pub(super) struct Settling {
-    /// The reading that gives the best lower bound for the mesh's clock.
+    /// The reading that gives the best lower bound for the mesh's clock. None until a timestamp has been seen.
     clock: Option<ClockReading>,
     /// When the mesh started, or last lost data.
     remembers_since: Duration,
-    /// The earliest time since which any follower has been reporting.
+    /// The earliest time since which any follower has been reporting. None until a report has been seen.
     first_report: Option<Duration>,
 }
 
@@ -57,6 +61,7 @@ impl Settling {
     pub(super) fn remaining(&self, now: Instant) -> Option<Duration> {
         // By then, every follower would have renewed its report anyway.
         let at_the_latest = self.remembers_since + DEFAULT_REPORT_TTL;
+        // A follower that has not noticed the data loss yet still names a time before it.
         let after_first = self.first_report.map(|first| first.max(self.remembers_since) + SETTLING_TIME);
         let settled_at = after_first.map_or(at_the_latest, |time| time.min(at_the_latest));
         settled_at.checked_sub(self.mesh_time(now)).filter(|rest| !rest.is_zero())

@@ -124,7 +124,7 @@ impl Tally {
         for (report_key, report) in reports {
             let Some(author) = Author::of_report_key(report_key) else { continue };
             followers.push(if self.silent.contains_key(report_key) {
-                // Without a value, a silent follower is pending whatever its last report says.
+                // Passing no value makes the silent follower pending, whatever its last report says.
                 FollowerStatus { reason: Some(SILENT.to_owned()), ..follower_status(author, report, None) }
             } else {
                 follower_status(author, report, value)

@@ -45,8 +45,8 @@ impl Applier {
     /// Whether a run with `--once` can end although the watch has no value that is believed.
     fn completion_without_value(&self) -> Completion {
         let will_believe_value = self.believed_from().is_some();
-        // The program gets one notification of an earlier run's unaccepted files before the run ends. Only that first
-        // attempt is due at time zero.
+        // The program gets one notification of an earlier run's unaccepted files before the run ends. That notification
+        // is due at time zero, and a failure moves the next one to a later time, for which the run doesn't wait.
         let awaits_first_notification = self.notify_at() == Some(Duration::ZERO);
         match self.watched.health {
             WatchHealth::Awaited => Completion::Working,

@@ -27,7 +27,8 @@ pub(super) struct PathState {
     pub(super) has_accepted_predecessor: bool,
     /// The time of the last installation or rollback.
     pub(super) switched_at: Duration,
-    /// The key version of the last write that is known to match the files.
+    /// The key version of the last write that is known to match the files. None at the start, after a rollback and
+    /// after damage, until a write is installed or an inspection finds its files in place.
     pub(super) key_version: Option<Version>,
     /// Until this time, the program may be starting, and a failed notification is not a refusal.
     pub(super) grace_until: Duration,

@@ -53,7 +53,8 @@ impl Applier {
         Action::Disk(DiskAction::Tidy)
     }
 
-    /// Gives up the refused version after its rollback, unless it deserves a second attempt.
+    /// Gives up the refused version after its rollback, unless it deserves a second attempt. Does nothing if the
+    /// rollback had another cause than a refusal.
     pub(super) fn count_refusal(&mut self, now: Duration) {
         if let Some(wanted) = self.attempts_at_refused() {
             wanted.refusals += 1;
@@ -84,7 +85,8 @@ impl Applier {
     /// wait for that.
     pub(super) fn retry_time_after_rollback(&self, due: Duration) -> Option<Duration> {
         // The retry waits for that acceptance. If the program has never run those files, it may never come, so the
-        // retry waits only until the program has had time to start.
+        // retry waits only until the program has had time to start. `is_fallback` tells the two cases apart: after a
+        // rollback, the store keeps the restored version as the fallback only if the program had accepted it before.
         let has_run_restored_files = self.files.in_place.is_some_and(|in_place| in_place.is_fallback);
         if has_run_restored_files { None } else { Some(due.max(self.files.grace_until)) }
     }

@@ -41,6 +41,8 @@ impl Applier {
 
     /// Whether damaged files must be restored from the fallback. Usually they are fetched again, but that does not help
     /// while the key has a refused version.
+    ///
+    /// `before` was in place before the inspection that has just ended. The fallback must be a copy of that version.
     pub(super) fn needs_fallback(&self, before: Option<InPlace>) -> bool {
         let was_saved = before.is_some_and(|before| before.is_accepted && before.is_fallback);
         !self.has_files() && was_saved && self.wanted.as_ref().is_some_and(Attempts::is_refused)

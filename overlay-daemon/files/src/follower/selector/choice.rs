@@ -14,7 +14,8 @@
 //! | otherwise | the volume's version |
 //!
 //! `content` is a version's hash. A *key version* identifies one write of the key, and is the default for files that
-//! don't come from the mesh. Points in time are durations since the follower started.
+//! don't come from the mesh. The *applier* installs the chosen version. Points in time are durations since the follower
+//! started.
 
 use std::time::Duration;
 
@@ -49,8 +50,11 @@ impl VersionSelector {
         self.vouch(self.available_revision(content))
     }
 
+    /// The pinned version, with its key version if the mesh has it.
+    ///
+    /// Unlike `available_revision`, this returns a version that neither the mesh nor a volume has any more. Fetching it
+    /// then fails, which makes a former canary restore the copy that it has saved on its disk.
     fn pinned_revision(&self, pinned: ObjectName) -> Revision {
-        // If neither the mesh nor a volume has this version any more, the store's fallback has it.
         let of_mesh = self.key.value.into_iter().chain(self.new_version).find(|value| value.content == pinned);
         let key_version = of_mesh.map(|value| value.key_version).unwrap_or_default();
         Revision::new(key_version, pinned)
@@ -84,7 +88,7 @@ impl VersionSelector {
     /// Chooses the key's value, whichever version that is.
     fn follow_key(&self) -> Watched {
         // After a rollback, the key's write is older than the canary's files. The applier takes an older write at once
-        // only if a target has named its version.
+        // only if it is *vouched* for. Here, that means that the last target, which has lapsed, named its version.
         let is_named =
             self.key.value.zip(self.assignment).is_some_and(|(key, assignment)| key.content == assignment.stable);
         Watched { is_vouched: is_named, ..self.key }

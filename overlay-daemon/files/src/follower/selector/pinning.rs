@@ -17,6 +17,7 @@ impl VersionSelector {
     /// Records the version with which the pod starts, if the kubelet's volumes have one.
     pub(super) fn record_start(&mut self, volumes: &KubeletVolumes) {
         self.state.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
+        // None means that no version is known to have been rolled back. Only a target would say so.
         if let Some(first) = self.state.pinned.or(volumes.stable(None)) {
             // The operator needs both to tell whether the pod must restart: mounts with `subPath` keep `initial`
             // for ever, and init containers read `first`. `first` is recorded only if it differs.
@@ -26,8 +27,10 @@ impl VersionSelector {
         }
     }
 
-    /// The pinned version once `target` is obeyed. Listing a template unpins its pods. Of the other pods, those that
-    /// are still starting move on to the latest version, and the running ones keep theirs.
+    /// The pinned version once `target` is obeyed. None if the pod is not pinned then.
+    ///
+    /// Listing a template unpins its pods. Of the other pods, those that are still starting move on to the latest
+    /// version, and the running ones keep theirs.
     pub(super) fn pinned_after(&self, target: &Target, follower: FollowerId) -> Option<ObjectName> {
         let new_templates = target.new_templates.as_ref()?;
         if new_templates.listed.contains(&self.template?) {

@@ -1,12 +1,19 @@
 //! Saves the *fallback*, the version that a rollback restores.
 //!
-//! The fallback is normally an *archive* in the state folder, so that the old files can be deleted as the kubelet
-//! deletes them. Where an old version may stay, the fallback is *retained* instead: its files are kept, which saves the
-//! copy.
+//! If the program refuses version B, the follower must put A back, but the key no longer has A. So the store saves A
+//! before it installs B. It saves a small version earlier still, as soon as the program has accepted it.
+//!
+//! A replaced version is normally deleted, as by the kubelet (`Previous::Delete`). The fallback is then an *archive*, a
+//! tar file in the follower's private state folder. If a replaced version may stay (`Previous::Keep`, by default above
+//! 1 MiB), the fallback is *retained* instead: its files are kept as they are, which saves the copy.
+//!
+//! Only the version in place is ever saved. `self.present` describes its files, and `self.record` says whether it is
+//! accepted or on trial. `stored().in_place` is a summary of those two.
 //!
 //! | Term | Meaning |
 //! | --- | --- |
-//! | record | the follower's saved state, which names the fallback |
+//! | content | the hash of a version |
+//! | record | the follower's saved state, which also names the fallback |
 //! | view | the folder that the program reads |
 //! | on trial | a version that a rollout tries on a few pods, the canaries, and may still reject |
 //! | acceptance | whether the program was not notified of a version, was `Asked`, or has `Accepted` it |
@@ -24,11 +31,15 @@ use crate::content::Revision;
 use crate::follower::disk;
 
 impl Store {
-    /// The listener to assume when deciding whether the installation of `incoming` needs a fallback.
+    /// The listener to assume when deciding whether the installation of `incoming` needs a fallback. It is the
+    /// follower's real listener, unless a pinned pod is about to become a canary.
+    ///
+    /// A *pinned* pod keeps a different version from the other pods, and returns to it if the trial fails. By then,
+    /// the mesh and the kubelet may both lack that version. So the pod needs a fallback even if it notifies no program.
     pub(super) fn listener_for_fallback(&self, incoming: Revision) -> Listener {
-        // A *pinned* pod keeps a different version from the other pods, and may be unable to fetch it again. So as a
-        // canary, it saves a fallback even if it notifies no program: `Endpoint` stands for a program that can refuse.
         let is_pinned_canary = incoming.is_on_trial && self.record.selector_state.pinned.is_some();
+        // No endpoint is contacted because of this result. `Endpoint` only selects a rule of `becomes_fallback`: it is
+        // the one listener for which a version of any acceptance is saved if there is no fallback yet.
         if is_pinned_canary { Listener::Endpoint } else { self.listener }
     }
 
@@ -52,10 +63,12 @@ impl Store {
 
     /// Drops or replaces the fallback once the program has accepted the version `content`. Always writes the record.
     pub(super) fn renew_fallback(&mut self, content: ObjectName) -> io::Result<()> {
-        // The fallback is obsolete now, unless it is an archive of this very version.
+        // The fallback is obsolete now, unless it is an archive of this very version. Retained files of this version
+        // don't count: after a rollback, they are the files in the view, and no separate copy.
         self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
         self.state.write(&self.record)?;
-        // Save a small version at once, so that there is a fallback even if the files are damaged later.
+        // Archive a small version at once, so that there is a fallback even if the files are damaged later. With
+        // `Previous::Keep`, `save_fallback` would only retain the files in the view, which the same damage would hit.
         let bytes = self.present.inventory.bytes();
         if bytes <= MAX_CONFIG_MAP_BYTES && self.previous_policy(bytes) == Previous::Delete {
             self.save_fallback(Acceptance::Accepted)?;
@@ -63,9 +76,14 @@ impl Store {
         Ok(())
     }
 
-    /// Saves the present version as the fallback, unless it is damaged.
+    /// Saves the version in place as the fallback. If there is no intact version, the old fallback stays, and that is
+    /// no error.
+    ///
+    /// This function doesn't look for damage itself: `install` and `confirm` have just called `forget_if_damaged`.
     fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
+        // `content` is None if that check has found damage, or if the path has no version yet.
         let Some(content) = self.present.content else { return Ok(()) };
+        // Somebody may have removed the path since the check.
         if !self.options.path.exists() {
             return Ok(());
         }
@@ -77,10 +95,13 @@ impl Store {
             return Ok(());
         }
 
-        // Drop the old fallback from the record first, so that the record never names a half-written archive.
+        // The state folder has one file for the fallback, so the old one goes first. It leaves the record before that,
+        // so that the record never names a half-written archive. A crash or an error below leaves no fallback, but the
+        // version to be saved is then still in place: an installation switches only after this has succeeded.
         self.save_record(Record { fallback: None, ..self.record.clone() })?;
         disk::remove(&self.state.fallback())?;
         let may_stay = self.previous_policy(self.present.inventory.bytes()) == Previous::Keep;
+        // If the files can't be retained, they are archived instead.
         let retained = if may_stay { self.layout.retain().ok() } else { None };
         if retained.is_none() {
             // Copy instead of linking: a program's watch on a file fires only when the file's last link is deleted.

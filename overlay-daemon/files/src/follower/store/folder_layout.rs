@@ -31,6 +31,7 @@ const SCRATCH: &str = "..data_tmp";
 
 pub(super) struct FolderLayout {
     path: PathBuf,
+    /// A folder in the follower's state folder, to which old versions are moved if they are not deleted in place.
     trash: PathBuf,
     lock: disk::Lock,
 }
@@ -209,7 +210,8 @@ impl Layout for FolderLayout {
 
     /// Removes unneeded versions and our dangling links. Goes on if a version cannot be deleted, and fails at the end.
     fn tidy(&self, retained: Option<&str>) -> io::Result<()> {
-        // A retained version displaces the previous version. With the next version, the folder then has at most three.
+        // Only one old version stays: the retained one, or else the previous one. So the folder has at most three
+        // versions, even while the next one is installed.
         let old_version = retained.map(str::to_owned).or_else(|| link_target(&self.path, PREVIOUS));
         let needed = [link_target(&self.path, DATA), old_version];
         let mut result = disk::remove(&self.path.join(SCRATCH));

@@ -36,6 +36,7 @@ impl FileFacts {
         Self { size: file.len(), modified: file.modified().ok(), permissions: Permissions::of(file) }
     }
 
+    /// Whether the file seems unchanged. `other` is None if it is gone. A change of permissions is no damage.
     fn is_same_as(self, other: Option<Self>) -> bool {
         other.is_some_and(|other| other.size == self.size && other.modified == self.modified)
     }

@@ -54,7 +54,7 @@ pub(crate) use fallback::Listener;
 pub(crate) use path_kind::PathKind;
 pub use path_kind::has_version;
 
-/// The version that was last in place.
+/// The files in the view, as they were when the store last installed or checked them.
 #[derive(Debug, Default)]
 struct Present {
     /// The version's hash. None if the path has no version, or the files are damaged.
@@ -95,7 +95,10 @@ pub(crate) struct Store {
 
     // The files that the program must not see.
     state: StateFolder,
+    /// The state that survives a restart, such as the program's answer and the fallback. It is written before a switch,
+    /// so it may name a version that is not in place. `present` says which one is.
     record: Record,
+    /// The folder with the next version. None except between `begin_staging` and the next `tidy`.
     staging: Option<StagingFolder>,
 
     log: Log,
@@ -219,7 +222,7 @@ impl Store {
         Ok(())
     }
 
-    /// Forgets the present version if its files are damaged.
+    /// Sets `present.content` to None if the view is gone, or if a file was changed or deleted.
     fn forget_if_damaged(&mut self) {
         if !self.layout.is_attached() || !self.present.inventory.is_intact(&self.view) {
             self.present.content = None;
@@ -249,7 +252,8 @@ impl Store {
         Previous::decide(self.options.keep_previous, bytes)
     }
 
-    /// Removes the staging folder, unused versions and the trash. A failure is only logged, and blocks no version.
+    /// Removes the staging folder, unused versions and the *trash*, a folder for old files whose deletion has failed or
+    /// was put off. A failure is only logged, and blocks no version.
     fn tidy(&mut self) {
         let staging = self.staging.take().map_or(self.state.staging(), |staging| staging.root);
         let mut result = disk::remove_or_move(&staging, &self.state.trash());

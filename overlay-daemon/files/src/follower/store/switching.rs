@@ -32,6 +32,7 @@ impl Store {
     pub(super) fn install(&mut self, revision: Revision) -> io::Result<()> {
         let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
         let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
+        // By default, the replaced version stays for slow readers if either of the two versions is large.
         let previous = self.previous_policy(files.inventory.bytes().max(self.present.inventory.bytes()));
 
         self.forget_if_damaged();
@@ -79,7 +80,7 @@ impl Store {
         };
         let inventory = restored.inspect_err(|_| self.forget_if_damaged())?;
         self.record.is_on_trial = false;
-        // A fallback that the program has never accepted gets this one chance.
+        // A fallback that the program has never accepted is restored only once. An accepted one stays the fallback.
         if acceptance != Acceptance::Accepted {
             self.record.fallback = None;
             let _ = self.state.write(&self.record);
@@ -91,6 +92,7 @@ impl Store {
 
     /// Unpacks the archived fallback into a staging folder, and switches the view to it.
     fn restore_archive(&mut self, content: ObjectName) -> io::Result<Inventory> {
+        // The size only serves a check for free space, which 0 always passes.
         let staging = StagingFolder::create(&self.state, 0)?;
         let folder = staging.folder();
         inventory::unpack(&self.state.fallback(), &folder)?;
@@ -107,8 +109,8 @@ impl Store {
         self.present.inventory.adopt_changes(&self.view, |_| true);
         self.save_inventory();
         if previous == Previous::Delete {
-            // Delete the old files before the program is notified. A large folder is tidied afterwards, since that
-            // takes long.
+            // Delete the old files before the program is notified. With `Keep`, the default for a large folder, tidying
+            // would take long, and is left to the action `Tidy` after the notification.
             self.tidy();
         } else {
             self.log_kept_previous();

@@ -21,6 +21,7 @@ use overlay_client::{ObjectName, Values};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::acceptances::Acceptances;
 use super::action::{Action, DiskAction};
 use super::applier::{Applier, Completion};
 use super::executor::Executor;
@@ -40,7 +41,7 @@ use crate::retry::wait_until;
 /// If the program takes longer than this to answer, the follower reports that it is waiting.
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
 
-/// When [`Driver::run`] returns.
+/// When [`Driver::run`] returns. The option `--once` of `value follow` chooses one of the last two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Until {
     /// Only after an error. The caller drops the future to stop it.
@@ -76,24 +77,14 @@ pub(super) struct Driver<'a> {
     group: Group,
     /// In the same order as in the group.
     members: Vec<Member<'a>>,
-    /// The drivers of a process notify each other here when a program has accepted a version. A refused version may
-    /// have needed those files, and is retried.
-    acceptances: watch::Sender<()>,
-    acceptances_of_others: watch::Receiver<()>,
+    /// Says when a program has accepted another driver's version. A refused version may have needed those files, and
+    /// is retried.
+    acceptances: Acceptances,
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn new(turns: &'a Turns, acceptances: watch::Sender<()>, until: Until) -> Self {
-        let acceptances_of_others = acceptances.subscribe();
-        Self {
-            turns,
-            until,
-            began: Instant::now(),
-            group: Group::default(),
-            members: Vec::new(),
-            acceptances,
-            acceptances_of_others,
-        }
+    pub(super) fn new(turns: &'a Turns, acceptances: Acceptances, until: Until) -> Self {
+        Self { turns, until, began: Instant::now(), group: Group::default(), members: Vec::new(), acceptances }
     }
 
     /// Locks the member's path, and finds out what an earlier run has left there.
@@ -161,8 +152,9 @@ impl<'a> Driver<'a> {
             match &task {
                 Some(Task::Act(index, action)) => self.act(*index, *action).await?,
                 Some(Task::Notify(waiting)) => self.notify(waiting).await,
-                // The first signal may have come before the kubelet had updated the program's other volumes. No member
-                // waits for the result of this one: a program that is down reads all its files when it starts.
+                // Signal the program a second time, since the signal for this version may have come before the kubelet
+                // had updated the program's other volumes. No member waits for the result: a program that is down reads
+                // all its files when it starts.
                 Some(Task::RepeatSignal) => self.notify(&[]).await,
                 None => {}
             }
@@ -186,9 +178,10 @@ impl<'a> Driver<'a> {
 
     /// Gives each applier the version that its selector chooses, and logs the applier's warnings.
     fn offer_versions(&mut self, now: Duration) {
-        // A canary gives up a rollout's new version when the operator's instruction expires, as in an outage. The
-        // members' instructions expire some seconds apart, which would mix old and new files. So `group_time` is
-        // normally `now`, but jumps ahead at the first expiry, so that all members go back together.
+        // A canary keeps a rollout's new version only while the operator renews its target, the value that tells pods
+        // which version to use. In an outage, the members' targets expire some seconds apart, which would mix old and
+        // new files. So `group_time` is normally `now`, but jumps ahead at the first expiry, so that all members go
+        // back together.
         let group_time =
             VersionSelector::time_of_group(self.members.iter().map(|member| &member.snapshot.selector), now);
         for (index, member) in self.members.iter_mut().enumerate() {
@@ -205,7 +198,7 @@ impl<'a> Driver<'a> {
         let any_watch = select_all(watches);
         tokio::select! {
             (Ok(()), ..) = any_watch => {}
-            Ok(()) = self.acceptances_of_others.changed() => self.group.retry_refused(),
+            () = self.acceptances.of_other_driver() => self.group.retry_refused(),
             () = wait_until(wakes_at.map(|time| self.began + time)) => {}
         }
     }
@@ -282,7 +275,7 @@ impl<'a> Driver<'a> {
     }
 
     /// The hash of the installed version. For several members, it is a hash of their hashes, which changes with any of
-    /// them. A signal is skipped if the program has started with the files of this hash.
+    /// them. The executor skips a signal if the program has started with the files of this hash.
     fn content_in_place(&self) -> ObjectName {
         let in_place = self.members.iter().filter_map(|member| member.executor.stored().in_place);
         let contents: Vec<_> = in_place.map(|in_place| in_place.content.0).collect();
@@ -296,9 +289,7 @@ impl<'a> Driver<'a> {
         let in_place = self.members[index].executor.stored().in_place;
         let newly_accepted = self.group.handle_done(index, action, result, in_place, self.began.elapsed());
         if newly_accepted.is_some() {
-            // Wake the other drivers, but not this one.
-            self.acceptances.send_replace(());
-            self.acceptances_of_others.mark_unchanged();
+            self.acceptances.announce();
         }
     }
 }

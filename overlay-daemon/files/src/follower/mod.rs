@@ -26,6 +26,7 @@
 //! | `disk`, `store` | keep versions on the disk, and switch between them |
 //! | `unpack`, `download` | write a value into the staging folder |
 //! | `command`, `notify`, `signal`, `turns` | check a version, and notify the program |
+//! | `acceptances` | retries a refused version when the program has accepted other files |
 //! | `executor`, `driver` | carry out the actions |
 //! | `journal`, `reporter` | write the log and the report |
 
@@ -50,6 +51,7 @@ mod unpack;
 mod download;
 mod command;
 mod turns;
+mod acceptances;
 mod executor;
 mod journal;
 mod driver;
@@ -57,10 +59,10 @@ mod reporter;
 
 use futures::future::{join_all, try_join_all};
 use overlay_client::Values;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::log::Log;
+use acceptances::Acceptances;
 use driver::{Channels, Driver, Until};
 use reporter::Reporter;
 use tracker::Tracker;
@@ -151,7 +153,7 @@ impl Follower {
         let groups = Self::groups(followers);
         let all_turns: Vec<Turns> = groups.iter().map(|_| Turns::new()).collect();
         // Wakes the other groups when a program accepts a version, so that they retry their refused versions.
-        let acceptances = watch::Sender::new(());
+        let acceptances = Acceptances::new();
         let mut runs = Vec::new();
         for (index, group) in groups.iter().enumerate() {
             // Groups that notify the same program share one lock: the `Turns` of the first such group.
@@ -207,7 +209,7 @@ impl Follower {
 
     async fn run_without_report(&self, until: Until) -> Result<(), FollowError> {
         let turns = Turns::new();
-        let mut driver = Driver::new(&turns, watch::Sender::new(()), until);
+        let mut driver = Driver::new(&turns, Acceptances::new(), until);
         let Channels { tracked, .. } = driver.add(&self.values, &self.options, &self.log).await?;
         let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began());
         tokio::select! {

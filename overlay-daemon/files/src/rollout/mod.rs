@@ -37,6 +37,6 @@ pub use facts::{Facts, Phase, Pod, PodReport, Policy, Request, Step};
 pub use judge::{Decision, Judge};
 pub use outcome::Outcome;
 pub use partners::OtherRollout;
-pub use state::State;
+pub use state::{LaterFormat, State};
 pub use template::Template;
 pub use timing::{MIN_OBSERVATION, PROGRESS_DEADLINE};

@@ -29,6 +29,11 @@ pub struct State {
     pub(super) listed: Option<BTreeSet<Template>>,
 }
 
+/// A later operator has written the state in a format that this operator does not know.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the state of its rollout has the format {0}, which needs a later operator")]
+pub struct LaterFormat(u32);
+
 impl State {
     /// The state in which this version is stable, and the present annotations of `request` are old.
     #[must_use]
@@ -47,15 +52,13 @@ impl State {
     ///
     /// # Errors
     /// It has a later format.
-    pub fn decode(text: &str) -> Result<Option<Self>, String> {
+    pub fn decode(text: &str) -> Result<Option<Self>, LaterFormat> {
         #[derive(Deserialize)]
         struct Head {
             format: u32,
         }
         match serde_json::from_str(text) {
-            Ok(Head { format }) if format > FORMAT => {
-                Err(format!("the state of its rollout has the format {format}, which needs a later operator"))
-            }
+            Ok(Head { format }) if format > FORMAT => Err(LaterFormat(format)),
             _ => Ok(serde_json::from_str(text).ok()),
         }
     }

@@ -4,12 +4,12 @@
 use std::fmt;
 
 use overlay_client::{ObjectName, ValueError};
+use overlay_files::rollout::LaterFormat;
 use overlay_files::short_name;
 use overlay_files::source::SyncError;
 
 use crate::api::SKIP_ROLLOUT;
 use crate::controllers::files::sync::source::MISSING;
-use crate::controllers::files::sync::stable_copy::LaterFormat;
 use crate::controllers::problem::describe;
 
 /// Which of the operator's two ConfigMaps for a rollout is meant.

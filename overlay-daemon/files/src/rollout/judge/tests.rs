@@ -296,6 +296,6 @@ fn five_thousand_pods_pass_with_few_writes_although_some_restart_or_go() {
 
 #[test]
 fn a_later_format_is_refused_and_damage_is_not() {
-    assert!(State::decode(r#"{"format": 2}"#).unwrap_err().contains("later operator"));
+    assert!(State::decode(r#"{"format": 2}"#).unwrap_err().to_string().contains("later operator"));
     assert_eq!(State::decode("{"), Ok(None));
 }

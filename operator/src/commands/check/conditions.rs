@@ -15,7 +15,7 @@ use crate::controllers::problem::Reason;
 
 /// A mesh that is not ready for this long is stuck, even if its status reports progress.
 const STUCK_AFTER: SignedDuration = SignedDuration::from_hours(1);
-/// A large mesh gets this long for each pod instead, since its pods restart one at a time.
+/// Pods restart one at a time, so a mesh gets this long for each pod if that adds up to more.
 const STUCK_AFTER_PER_POD: SignedDuration = SignedDuration::from_secs(30);
 
 /// Reports the conditions `Ready` and `TrustReady` if they are not true, or if the mesh is paused.
@@ -33,7 +33,9 @@ pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Ti
         let is_stuck = now.duration_since(condition.last_transition_time.0) > stuck_after;
         match Reason::parse(&condition.reason) {
             Some(Reason::Paused) => report.warning(message, "remove spec.paused when the repair is done"),
-            Some(Reason::Progressing | Reason::ConfigPending | Reason::WaitingForMesh) if is_stuck => {
+            Some(Reason::Progressing | Reason::ConfigPending | Reason::WaitingForMesh | Reason::AwaitingCollection)
+                if is_stuck =>
+            {
                 report.error(format!("{message}; not ready for over an hour"), remedy(node, condition));
             }
             Some(Reason::WaitingForMesh) => report.warning(message, format!("wait, or {}", remedy(node, condition))),
@@ -67,7 +69,7 @@ pub(super) fn remedy(node: &OverlayNode, condition: &Condition) -> String {
                 .to_owned()
         }
         Some(Reason::CrashLooping) => format!("`kubectl logs {pods} --previous` shows the error"),
-        Some(Reason::NotReady) => format!("`kubectl logs {pods}` names the failed condition"),
+        Some(Reason::NotReady) => format!("`kubectl logs {pods} --tail=100` names the failed condition"),
         Some(Reason::Progressing | Reason::DaemonsNotReady | Reason::VolumeNotMounted | Reason::ContainerNotCreated) => {
             format!("`kubectl describe pods {pods}` shows why")
         }

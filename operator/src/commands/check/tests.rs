@@ -130,6 +130,11 @@ fn progress_since(facts: &mut Facts, time: Timestamp) {
     ready.last_transition_time.0 = time;
 }
 
+fn await_collection_since(facts: &mut Facts, time: Timestamp) {
+    progress_since(facts, time);
+    node(facts).status.as_mut().unwrap().conditions[0].reason = "AwaitingCollection".into();
+}
+
 fn as_operator(facts: &mut Facts) -> &mut Facts {
     facts.unchecked_meshes = Ok(vec![node(facts).clone()]);
     facts.workloads = None;
@@ -158,6 +163,8 @@ fn each_fault_is_one_finding() {
         ),
         (|f| progress_since(f, day(1)), Warning, "Progressing"),
         (|f| progress_since(f, day(0)), Error, "over an hour"),
+        (|f| await_collection_since(f, day(1)), Warning, "AwaitingCollection"),
+        (|f| await_collection_since(f, day(0)), Error, "over an hour"),
         (|f| as_operator(f).ca = Err(Unknown::NotFound), Error, "overlay-ca is missing"),
         (|f| f.now = day(2), Error, "no operator is the leader"),
         (|f| f.lease = Err(Unknown::Forbidden), Skipped, "you may not"),

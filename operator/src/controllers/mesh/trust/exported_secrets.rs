@@ -71,6 +71,9 @@ enum ExportError {
     Manifest(Problem),
 }
 
+/// A warning ends with its remedy. Without this one, `check` would present the end of the API server's error as that.
+const FAILED_REQUEST_REMEDY: &str = "if this lasts, check the operator's permissions and the quotas of that namespace";
+
 /// Brings the Secrets in other namespaces up to date.
 pub(crate) async fn export(
     context: &Context,
@@ -99,7 +102,11 @@ pub(crate) async fn export(
             }
             Err(error) => {
                 let failure = format!("Secret {id}: {}", quote(&error.to_string()));
-                exported.warnings.push(format!("spec.sidecar.applications: {failure}"));
+                let warning = format!("spec.sidecar.applications: {failure}");
+                exported.warnings.push(match error {
+                    ExportError::Request(_) => format!("{warning}: {FAILED_REQUEST_REMEDY}"),
+                    _ => warning,
+                });
                 // Sidecars may be using an existing Secret, whose credentials will expire.
                 if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
                     exported.renewal_failure = Some(failure);
@@ -117,7 +124,10 @@ pub(crate) async fn export(
             Ok(()) => {
                 exported.secrets.remove(&id);
             }
-            Err(error) => exported.warnings.push(format!("cannot delete Secret {id}: {}", quote(&describe(&error)))),
+            Err(error) => {
+                let cause = quote(&describe(&error));
+                exported.warnings.push(format!("cannot delete Secret {id}: {cause}: {FAILED_REQUEST_REMEDY}"));
+            }
         }
     }
     exported

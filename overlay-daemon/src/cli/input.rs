@@ -62,6 +62,8 @@ pub(super) struct Input {
     reader: Option<Box<dyn AsyncBufRead + Unpin>>,
     split: Split,
     payload: PayloadBuilder,
+    /// Whether the present line was returned as too large, so that its rest must be skipped.
+    is_skipping_line: bool,
     /// Whether an empty input is one empty message, and not a mistake.
     may_be_empty: bool,
     /// Messages returned so far.
@@ -104,6 +106,7 @@ impl Input {
             reader: Some(Box::new(reader)),
             split,
             payload: PayloadBuilder::default(),
+            is_skipping_line: false,
             may_be_empty: true,
             count: 0,
         }
@@ -128,12 +131,20 @@ impl Input {
                 return Ok(is_message.then(|| self.finish()));
             }
             let newline = if self.split == Split::Lines { part.iter().position(|byte| *byte == b'\n') } else { None };
-            self.payload.add(&part[..newline.unwrap_or(part.len())]);
             let consumed = newline.map_or(part.len(), |at| at + 1);
+            if self.is_skipping_line {
+                reader.consume(consumed);
+                self.is_skipping_line = newline.is_none();
+                continue;
+            }
+            self.payload.add(&part[..newline.unwrap_or(part.len())]);
             reader.consume(consumed);
-            // No message follows this one, and a pipe may never end.
-            if self.split == Split::None && self.payload.is_oversized {
-                self.reader = None;
+            // Return an oversized message at once, since its end may never come through a pipe.
+            if self.payload.is_oversized {
+                match self.split {
+                    Split::None => self.reader = None,
+                    Split::Lines => self.is_skipping_line = newline.is_none(),
+                }
                 return Ok(Some(self.finish()));
             }
             if newline.is_some() {
@@ -205,5 +216,23 @@ mod tests {
         let mut next = || input.next().now_or_never().expect("it waits for more input").unwrap();
         assert_eq!(next().unwrap().payload, None);
         assert_eq!(next(), None);
+    }
+
+    #[tokio::test]
+    async fn an_oversized_line_is_reported_before_its_end_and_the_next_line_follows() {
+        use futures::FutureExt;
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let (mut writer, open_pipe) = tokio::io::duplex(64);
+        let text = io::Cursor::new(vec![7; MAX_MESSAGE_BYTES + 1]);
+        let mut input = Input::new("test".into(), BufReader::new(text.chain(open_pipe)), Split::Lines);
+        let oversized = input.next().now_or_never().expect("it waits for the end of the line").unwrap();
+        assert_eq!(oversized, Some(InputMessage { label: "line 1".into(), payload: None }));
+
+        writer.write_all(b"its rest\nnext\n").await.unwrap();
+        drop(writer);
+        let next = InputMessage { label: "line 2".into(), payload: Some(Bytes::from_static(b"next")) };
+        assert_eq!(input.next().await.unwrap(), Some(next));
+        assert_eq!(input.next().await.unwrap(), None);
     }
 }

@@ -46,12 +46,8 @@ impl Shortcut for FrequentRequests {
         let Some(topic) = published_topic(&request) else { return Routed::Router(request) };
         Routed::Shortcut(Box::pin(async move {
             let began = Instant::now();
-            let answer = tokio::select! {
-                biased;
-                answer = publish::publish(&self.sidecar, topic, request) => answer,
-                () = self.drained.cancelled() => Err(Problem::stopping()),
-            };
-            let response = answer.into_response();
+            let answer = until_drained(&self.drained, publish::publish(&self.sidecar, topic, request)).await;
+            let response = answer.unwrap_or_else(|| Err(Problem::stopping())).into_response();
             self.sidecar.metrics.count_request("publish", &response, began.elapsed());
             response
         }))
@@ -71,14 +67,19 @@ async fn answer_at_stop(
     next: Next,
 ) -> Result<Response, Problem> {
     let may_have_written = !request.method().is_safe() && request.uri().path().starts_with("/values");
+    match until_drained(&drained, next.run(request)).await {
+        Some(response) => Ok(response),
+        None if may_have_written => Err(ValueError::Unconfirmed("the sidecar is stopping".to_owned()).into()),
+        None => Err(Problem::stopping()),
+    }
+}
+
+/// Waits for an answer, or returns None when the drain ends. An answer that is ready wins, even after the drain.
+async fn until_drained<T>(drained: &CancellationToken, answer: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
-        response = next.run(request) => Ok(response),
-        () = drained.cancelled() => Err(if may_have_written {
-            ValueError::Unconfirmed("the sidecar is stopping".to_owned()).into()
-        } else {
-            Problem::stopping()
-        }),
+        answer = answer => Some(answer),
+        () = drained.cancelled() => None,
     }
 }
 

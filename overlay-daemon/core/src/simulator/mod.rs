@@ -45,6 +45,7 @@ mod publisher;
 mod feed;
 mod application;
 mod subscriber;
+mod value_client;
 
 // The checks that need the whole mesh.
 mod connectivity;

@@ -16,7 +16,7 @@ use super::process_set::ProcessSet;
 use super::publisher::Publisher;
 use super::random::Random;
 use super::subscriber::Subscriber;
-use super::values::ValueClient;
+use super::value_client::ValueClient;
 use crate::config::DaemonConfig;
 use crate::identity::TenantId;
 use crate::topology::plan_with_newcomers;

@@ -1,10 +1,10 @@
 //! One daemon is dead or cut off, and another one crashes. Once that one is replaced, the mesh must say that it may have
 //! lost writes, and must then serve again.
 
-use super::job::{Job, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, draft, drafts};
 use crate::simulator::ground_truth::RECOVERY_MS;
 use crate::simulator::network::{Crash, Host};
+use crate::simulator::value_client::job::{Job, REVOKED};
 use crate::values::{State, Unknown};
 
 fn state(scene: &Scene, watcher: Host) -> State {

@@ -3,12 +3,12 @@
 //!
 //! The simulator has neither objects nor read buffers. It reports their memory to the daemons, as the real shell does.
 
-use super::job::{Job, Outcome};
 use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::{DaemonConfig, Values};
 use crate::seeds::for_each_seed;
 use crate::simulator::network::Host;
 use crate::simulator::random::Random;
+use crate::simulator::value_client::job::{Job, Outcome};
 use crate::simulator::world::{At, World};
 use crate::transfer::ObjectStats;
 

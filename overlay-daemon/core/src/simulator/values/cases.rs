@@ -1,10 +1,10 @@
 //! Tests each promise about values with one directed scenario.
 
-use super::job::{Job, Outcome, REVOKED};
 use super::scene::{Scene, deletion, draft};
 use crate::config::Values;
 use crate::counts::Cause;
 use crate::simulator::network::{Crash, Host};
+use crate::simulator::value_client::job::{Job, Outcome, REVOKED};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unknown};
 

@@ -1,11 +1,11 @@
 //! Tests values under random faults, while a source revokes keys and two writers change the same flags.
 
-use super::job::REVOKED;
 use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host};
 use crate::simulator::random::Random;
+use crate::simulator::value_client::job::REVOKED;
 use crate::simulator::world::At;
 
 /// The number of random faults in a run.

@@ -3,17 +3,9 @@
 //!
 //! | Modules | Subject |
 //! | --- | --- |
-//! | `job`, `app`, `watch_session`, `call`, `job_runner`, `client` | a client and its application |
 //! | `allowed_losses`, `history` | the checker |
 //! | `scene` | a mesh with such clients, which the tests drive |
 //! | `cases`, `currency`, `absence`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `budgets`, `regressions` | the tests |
-
-mod job;
-mod app;
-mod watch_session;
-mod call;
-mod job_runner;
-mod client;
 
 mod allowed_losses;
 mod history;
@@ -30,5 +22,3 @@ mod replaces;
 mod room;
 mod budgets;
 mod regressions;
-
-pub(super) use client::ValueClient;

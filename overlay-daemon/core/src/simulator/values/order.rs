@@ -1,12 +1,12 @@
 //! Tests the order of writes. One that was answered before another began must lose to it, however late its packets
 //! come.
 
-use super::job::{Job, Outcome};
 use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::{Host, MAX_HOSTS};
 use crate::simulator::random::Random;
+use crate::simulator::value_client::job::{Job, Outcome};
 use crate::simulator::world::At;
 
 /// Lets a client do one job, and waits for its answer.

@@ -1,12 +1,12 @@
 //! Tests the reads that a client answers from its copy. The checker judges them like all other reads.
 
 use super::faults::cause_fault;
-use super::job::{Job, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host};
 use crate::simulator::random::Random;
+use crate::simulator::value_client::job::{Job, REVOKED};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
 

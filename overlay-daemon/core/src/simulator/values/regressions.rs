@@ -2,12 +2,12 @@
 //! and asserts that it came about.
 
 use super::cases::cause;
-use super::job::{Job, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, draft, drafts};
 use crate::config::Values;
 use crate::counts::Cause;
 use crate::simulator::directed::NEWS;
 use crate::simulator::network::{Crash, Host, Input};
+use crate::simulator::value_client::job::{Job, REVOKED};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
 

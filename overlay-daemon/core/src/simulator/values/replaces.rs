@@ -1,9 +1,9 @@
 //! Tests replaces. After one, a prefix has exactly the keys that its source read, and what others have written since.
 
-use super::job::{Job, Outcome, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, deletion, draft, drafts};
 use crate::config::Values;
 use crate::simulator::network::Host;
+use crate::simulator::value_client::job::{Job, Outcome, REVOKED};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unfilled, Unknown};
 

@@ -1,7 +1,6 @@
 //! Tests the limits. Only live values, and tombstones that some daemon may still need, may cause a refusal. A write
 //! that does not fit changes nothing.
 
-use super::job::{Job, Outcome, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::grant::REPORT_PREFIX;
@@ -9,6 +8,7 @@ use crate::record::COMMITS_SINCE;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host, MAX_HOSTS};
 use crate::simulator::random::Random;
+use crate::simulator::value_client::job::{Job, Outcome, REVOKED};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
 

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
 use super::allowed_losses::AllowedLosses;
-use super::client::ValueClient;
 use super::history::{History, MeshFacts};
-use super::job::{Job, Outcome, REVOKED};
 use crate::config::Values;
 use crate::simulator::audit::CATCH_UP_MS;
 use crate::simulator::connection::Connection;
 use crate::simulator::ground_truth::Gaps;
 use crate::simulator::network::{Crash, Host, Network};
 use crate::simulator::random::Random;
+use crate::simulator::value_client::ValueClient;
+use crate::simulator::value_client::job::{Job, Outcome, REVOKED};
 use crate::simulator::world::{At, World};
 use crate::values::{Entry, Kind, Mode, ValueStats};
 

@@ -7,10 +7,10 @@ use crate::simulator::network::Host;
 use crate::values::{Entry, Kind, State};
 
 /// The prefix with a source in every simulated mesh.
-pub(super) const REVOKED: &str = "revoked/*";
+pub(in crate::simulator) const REVOKED: &str = "revoked/*";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum JobKind {
+pub(in crate::simulator) enum JobKind {
     /// Writes the drafts.
     Write,
     /// Writes the drafts, and marks the prefix as complete.
@@ -27,57 +27,57 @@ pub(super) enum JobKind {
 
 /// One call of the library.
 #[derive(Clone, Debug)]
-pub(super) struct Job {
-    pub(super) drafts: Vec<Entry>,
-    pub(super) kind: JobKind,
-    pub(super) idempotency_key: Option<u64>,
+pub(in crate::simulator) struct Job {
+    pub(in crate::simulator) drafts: Vec<Entry>,
+    pub(in crate::simulator) kind: JobKind,
+    pub(in crate::simulator) idempotency_key: Option<u64>,
     /// The application calls again after a failure.
-    pub(super) is_repeated: bool,
+    pub(in crate::simulator) is_repeated: bool,
 }
 
 impl Job {
-    pub(super) fn write(drafts: Vec<Entry>) -> Self {
+    pub(in crate::simulator) fn write(drafts: Vec<Entry>) -> Self {
         Self { drafts, kind: JobKind::Write, idempotency_key: None, is_repeated: false }
     }
 
-    pub(super) fn fill(drafts: Vec<Entry>, prefix: &'static str) -> Self {
+    pub(in crate::simulator) fn fill(drafts: Vec<Entry>, prefix: &'static str) -> Self {
         Self { kind: JobKind::Fill(prefix), ..Self::write(drafts) }
     }
 
-    pub(super) fn replace(drafts: Vec<Entry>, prefix: &'static str) -> Self {
+    pub(in crate::simulator) fn replace(drafts: Vec<Entry>, prefix: &'static str) -> Self {
         Self::slow_replace(drafts, prefix, 0)
     }
 
     /// A replace whose source takes `read_ms` to read its input.
-    pub(super) fn slow_replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
+    pub(in crate::simulator) fn slow_replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
         Self { kind: JobKind::Replace { prefix, read_ms }, ..Self::write(drafts) }
     }
 
-    pub(super) fn delete_prefix(prefix: &'static str) -> Self {
+    pub(in crate::simulator) fn delete_prefix(prefix: &'static str) -> Self {
         Self { kind: JobKind::DeletePrefix(prefix), ..Self::write(Vec::new()) }
     }
 
-    pub(super) fn get(key: &str) -> Self {
+    pub(in crate::simulator) fn get(key: &str) -> Self {
         Self { kind: JobKind::Get, ..Self::write(vec![Entry::new(Kind::Bytes, key, "", &[], None).unwrap()]) }
     }
 
     /// The key of a [`JobKind::Get`].
-    pub(super) fn key(&self) -> Topic {
+    pub(in crate::simulator) fn key(&self) -> Topic {
         self.drafts[0].key().parse().unwrap()
     }
 
-    pub(super) fn with_idempotency_key(self, key: u64) -> Self {
+    pub(in crate::simulator) fn with_idempotency_key(self, key: u64) -> Self {
         Self { idempotency_key: Some(key), ..self }
     }
 
-    pub(super) fn until_accepted(self) -> Self {
+    pub(in crate::simulator) fn until_accepted(self) -> Self {
         Self { is_repeated: true, ..self }
     }
 }
 
 /// How a call has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(in crate::simulator) enum Outcome {
     Accepted,
     /// It has had no effect, for this reason.
     Refused(String),
@@ -87,14 +87,14 @@ pub(super) enum Outcome {
 
 /// Something that an application has done or was told, in true time.
 #[derive(Debug)]
-pub(super) struct Observation {
-    pub(super) at: u64,
-    pub(super) client: Host,
-    pub(super) event: Event,
+pub(in crate::simulator) struct Observation {
+    pub(in crate::simulator) at: u64,
+    pub(in crate::simulator) client: Host,
+    pub(in crate::simulator) event: Event,
 }
 
 #[derive(Debug)]
-pub(super) enum Event {
+pub(in crate::simulator) enum Event {
     Began(Job),
     /// A source has the version for its replace, and has read these keys.
     SourceRead(Vec<Entry>),

@@ -10,25 +10,25 @@ use crate::simulator::network::{Host, Network};
 use crate::time::Time;
 use crate::values::{Change, Entry, Mirror, MirrorId, Reader, State, View};
 
-pub(super) struct App {
-    pub(super) host: Host,
-    pub(super) clock: Clock,
-    pub(super) view: View,
+pub(in crate::simulator) struct App {
+    pub(in crate::simulator) host: Host,
+    pub(in crate::simulator) clock: Clock,
+    pub(in crate::simulator) view: View,
     /// The only mirror of the view.
-    pub(super) mirror_id: MirrorId,
+    pub(in crate::simulator) mirror_id: MirrorId,
     /// The application's watch.
     reader: Reader,
     /// The last entry of each key that the watch has delivered, including tombstones.
-    pub(super) held: BTreeMap<String, Entry>,
+    pub(in crate::simulator) held: BTreeMap<String, Entry>,
     /// The last state that the watch has delivered.
-    pub(super) state: Option<State>,
+    pub(in crate::simulator) state: Option<State>,
     /// What the checker has not seen yet.
-    pub(super) observations: Vec<Observation>,
+    pub(in crate::simulator) observations: Vec<Observation>,
 }
 
 impl App {
     /// An application that watches a key or prefix.
-    pub(super) fn new(host: Host, keys: &str, network: &mut Network) -> Self {
+    pub(in crate::simulator) fn new(host: Host, keys: &str, network: &mut Network) -> Self {
         let mut clock = Clock::new(network.random.stream("clocks"));
         clock.set_error(0);
         let now = clock.at(network.now).now;
@@ -39,20 +39,20 @@ impl App {
         Self { host, clock, view, mirror_id, reader, held: BTreeMap::new(), state: None, observations: Vec::new() }
     }
 
-    pub(super) fn time(&self, network: &Network) -> Time {
+    pub(in crate::simulator) fn time(&self, network: &Network) -> Time {
         self.clock.at(network.now)
     }
 
-    pub(super) fn mirror(&mut self) -> &mut Mirror {
+    pub(in crate::simulator) fn mirror(&mut self) -> &mut Mirror {
         self.view.mirror(self.mirror_id).unwrap()
     }
 
-    pub(super) fn observe(&mut self, event: Event, network: &Network) {
+    pub(in crate::simulator) fn observe(&mut self, event: Event, network: &Network) {
         self.observations.push(Observation { at: network.now, client: self.host, event });
     }
 
     /// Takes all changes that the watch has.
-    pub(super) fn read_watch(&mut self, network: &Network) {
+    pub(in crate::simulator) fn read_watch(&mut self, network: &Network) {
         let changes = self.view.mirror(self.mirror_id).unwrap().read(&mut self.reader, usize::MAX).unwrap();
         let mut contents = BTreeMap::new();
         let mut new_state = None;

@@ -8,22 +8,22 @@ use crate::values::{Drafts, Entry, Scope, Version, Write, WriteId};
 /// How long the library tries to do one job.
 const TIMEOUT_MS: u64 = 10_000;
 
-pub(super) struct Call {
-    pub(super) job: Job,
-    pub(super) began_at: u64,
+pub(in crate::simulator) struct Call {
+    pub(in crate::simulator) job: Job,
+    pub(in crate::simulator) began_at: u64,
     /// None for a read, and while a source has no version for its replace.
-    pub(super) write: Option<Write<Drafts>>,
+    pub(in crate::simulator) write: Option<Write<Drafts>>,
     /// While a source reads its input: when it will have done so.
-    pub(super) reading_until: Option<u64>,
-    pub(super) deadline: u64,
+    pub(in crate::simulator) reading_until: Option<u64>,
+    pub(in crate::simulator) deadline: u64,
     /// While an attempt waits for its answer: when it is abandoned.
-    pub(super) abandon_at: Option<u64>,
+    pub(in crate::simulator) abandon_at: Option<u64>,
     /// Why the last attempt has failed.
-    pub(super) last_error: String,
+    pub(in crate::simulator) last_error: String,
 }
 
 impl Call {
-    pub(super) fn new(job: Job, network: &mut Network) -> Self {
+    pub(in crate::simulator) fn new(job: Job, network: &mut Network) -> Self {
         let random_id = WriteId::Random(network.random.stream("write ids").within(0..u64::MAX));
         let id = job.idempotency_key.map_or(random_id, WriteId::Idempotent);
         let scope = match job.kind {
@@ -43,16 +43,22 @@ impl Call {
         }
     }
 
-    pub(super) fn awaits_answer(&self) -> bool {
+    pub(in crate::simulator) fn awaits_answer(&self) -> bool {
         self.abandon_at.is_some()
     }
 
-    pub(super) fn poll_timeout(&self) -> u64 {
+    pub(in crate::simulator) fn poll_timeout(&self) -> u64 {
         self.abandon_at.or(self.reading_until).unwrap_or(self.deadline)
     }
 
     /// Turns the call into the replace itself, which is sent at `read_at` and gets a timeout of its own.
-    pub(super) fn prepare_replace(&mut self, prefix: &TopicFilter, version: Version, drafts: &[Entry], read_at: u64) {
+    pub(in crate::simulator) fn prepare_replace(
+        &mut self,
+        prefix: &TopicFilter,
+        version: Version,
+        drafts: &[Entry],
+        read_at: u64,
+    ) {
         self.write = Some(Write::replace(prefix, version, drafts.iter().collect(), lifetime_ms(drafts)).unwrap());
         self.abandon_at = None;
         self.reading_until = Some(read_at);
@@ -60,7 +66,7 @@ impl Call {
     }
 
     /// What the application is told if the client gives up now.
-    pub(super) fn failure(&self) -> Outcome {
+    pub(in crate::simulator) fn failure(&self) -> Outcome {
         if self.write.as_ref().is_some_and(Write::is_unconfirmed) {
             Outcome::Unconfirmed
         } else {

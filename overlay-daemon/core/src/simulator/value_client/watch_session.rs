@@ -13,17 +13,17 @@ const WANTS_SESSION: bool = true;
 /// The number of this connection among those of its client.
 const CONNECTION_NUMBER: usize = 0;
 
-pub(super) struct WatchSession {
-    pub(super) connection: Connection,
+pub(in crate::simulator) struct WatchSession {
+    pub(in crate::simulator) connection: Connection,
     mode: Mode,
     /// When it last considered going to another daemon.
     reviewed_at: u64,
     /// How many bytes of updates it has received.
-    pub(super) update_bytes: usize,
+    pub(in crate::simulator) update_bytes: usize,
 }
 
 impl WatchSession {
-    pub(super) fn new(settings: Settings, mode: Mode) -> Self {
+    pub(in crate::simulator) fn new(settings: Settings, mode: Mode) -> Self {
         let connection = Connection::new(settings, CONNECTION_NUMBER).with_protocol(AppProto::VALUES);
         Self { connection, mode, reviewed_at: 0, update_bytes: 0 }
     }
@@ -34,14 +34,14 @@ impl WatchSession {
         may_move.then_some(self.reviewed_at + MOVE_MS)
     }
 
-    pub(super) fn poll_timeout(&self, app: &mut App) -> Option<u64> {
+    pub(in crate::simulator) fn poll_timeout(&self, app: &mut App) -> Option<u64> {
         let silence = app.mirror().poll_timeout().map(|at| app.clock.when(at));
         let connection = self.connection.poll_timeout(WANTS_SESSION);
         [silence, self.next_review_at(app), connection].into_iter().flatten().min()
     }
 
     /// Runs the mirror's timer, and leaves the daemon if another one may be better.
-    pub(super) fn review(&mut self, app: &mut App, network: &mut Network) {
+    pub(in crate::simulator) fn review(&mut self, app: &mut App, network: &mut Network) {
         let time = app.time(network);
         app.mirror().handle_timeout(time);
         if self.next_review_at(app).is_none_or(|at| network.now < at) {
@@ -54,7 +54,7 @@ impl WatchSession {
         }
     }
 
-    pub(super) fn handle(&mut self, input: Input, app: &mut App, network: &mut Network) {
+    pub(in crate::simulator) fn handle(&mut self, input: Input, app: &mut App, network: &mut Network) {
         let time = app.time(network);
         let Some(notice) = self.connection.handle(input, WANTS_SESSION, network) else { return };
         let mut result = Ok(());
@@ -80,7 +80,7 @@ impl WatchSession {
     }
 
     /// Tells the daemon of the keys that reads have added or that were evicted.
-    pub(super) fn send_key_change(&mut self, app: &mut App, network: &mut Network) {
+    pub(in crate::simulator) fn send_key_change(&mut self, app: &mut App, network: &mut Network) {
         if self.connection.daemon().is_none() {
             return;
         }

@@ -1,16 +1,22 @@
 //! A simulated client of values. It has one application, one session for that application's watch, and one for its
 //! jobs.
 
+pub(super) mod job;
+mod app;
+mod watch_session;
+mod call;
+mod job_runner;
+
 use std::collections::BTreeMap;
 
-use super::app::App;
-use super::job_runner::JobRunner;
-use super::watch_session::WatchSession;
 use crate::simulator::connection::Settings;
 use crate::simulator::network::{Host, Input, Network};
 use crate::values::{Mode, State};
+use app::App;
+use job_runner::JobRunner;
+use watch_session::WatchSession;
 
-pub(in crate::simulator) struct ValueClient {
+pub(super) struct ValueClient {
     pub(super) app: App,
     pub(super) watch: WatchSession,
     pub(super) jobs: JobRunner,
@@ -62,11 +68,11 @@ impl ValueClient {
         self.app.mirror().evict_all();
     }
 
-    pub(in crate::simulator) fn poll_timeout(&mut self) -> Option<u64> {
+    pub(super) fn poll_timeout(&mut self) -> Option<u64> {
         [self.watch.poll_timeout(&mut self.app), self.jobs.poll_timeout()].into_iter().flatten().min()
     }
 
-    pub(in crate::simulator) fn handle(&mut self, input: Input, network: &mut Network) {
+    pub(super) fn handle(&mut self, input: Input, network: &mut Network) {
         let Self { app, watch, jobs } = self;
         watch.review(app, network);
         if matches!(input, Input::Timeout) {

@@ -20,27 +20,27 @@ const ANSWER_TIMEOUT_MS: u64 = 5_000;
 /// The library does not repeat a request if the daemon asks it to wait longer than this.
 const MAX_RETRY_AFTER_MS: u64 = 1_000;
 
-pub(super) struct JobRunner {
-    pub(super) connection: Connection,
+pub(in crate::simulator) struct JobRunner {
+    pub(in crate::simulator) connection: Connection,
     /// With [`Mode::Changing`], reads are answered from the mirror if possible, as in a sidecar.
     mode: Mode,
-    pub(super) queue: VecDeque<Job>,
+    pub(in crate::simulator) queue: VecDeque<Job>,
     call: Option<Call>,
     /// The version of each key that a read has last returned.
     read_versions: BTreeMap<String, Version>,
     /// What a source reads when it has the version for a replace. With None, it uses the drafts of its job.
-    pub(super) input: Option<Vec<Entry>>,
+    pub(in crate::simulator) input: Option<Vec<Entry>>,
     /// The version of the records with which it writes.
-    pub(super) records: u16,
-    pub(super) last_outcome: Option<Outcome>,
+    pub(in crate::simulator) records: u16,
+    pub(in crate::simulator) last_outcome: Option<Outcome>,
     /// The answer to the last read.
-    pub(super) last_answer: Option<Answer>,
+    pub(in crate::simulator) last_answer: Option<Answer>,
     /// How many reads the mirror has answered.
-    pub(super) copied_reads: usize,
+    pub(in crate::simulator) copied_reads: usize,
 }
 
 impl JobRunner {
-    pub(super) fn new(settings: Settings, mode: Mode) -> Self {
+    pub(in crate::simulator) fn new(settings: Settings, mode: Mode) -> Self {
         Self {
             connection: Connection::new(settings, 1).with_protocol(AppProto::VALUES),
             mode,
@@ -55,18 +55,18 @@ impl JobRunner {
         }
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub(in crate::simulator) fn is_idle(&self) -> bool {
         self.call.is_none() && self.queue.is_empty()
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<u64> {
+    pub(in crate::simulator) fn poll_timeout(&self) -> Option<u64> {
         let call = self.call.as_ref().map(Call::poll_timeout);
         let connection = self.connection.poll_timeout(self.call.is_some());
         [call, connection].into_iter().flatten().min()
     }
 
     /// Abandons a silent daemon, ends a job whose time is over, and begins the next job or attempt.
-    pub(super) fn advance(&mut self, app: &mut App, network: &mut Network) {
+    pub(in crate::simulator) fn advance(&mut self, app: &mut App, network: &mut Network) {
         let abandon_at = self.call.as_ref().and_then(|call| call.abandon_at);
         if abandon_at.is_some_and(|at| at <= network.now) {
             self.connection.leave(network);
@@ -141,7 +141,7 @@ impl JobRunner {
         call.abandon_at = Some(network.now + sent_bytes / network.bytes_per_ms + ANSWER_TIMEOUT_MS);
     }
 
-    pub(super) fn handle(&mut self, input: Input, app: &mut App, network: &mut Network) {
+    pub(in crate::simulator) fn handle(&mut self, input: Input, app: &mut App, network: &mut Network) {
         let notice = self.connection.handle(input, self.call.is_some(), network);
         if !self.call.as_ref().is_some_and(Call::awaits_answer) {
             return;

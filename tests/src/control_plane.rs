@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
 use crate::process::Process;
-use crate::programs::Kubernetes;
+use crate::programs::{Kubernetes, Parts};
 use crate::wait::{self, Poll};
 
 mod certificates;
@@ -42,6 +42,13 @@ pub enum Reach {
 }
 
 impl Reach {
+    fn parts(self) -> Parts {
+        match self {
+            Self::Loopback => Parts::ControlPlane,
+            Self::Node(_) => Parts::Cluster,
+        }
+    }
+
     /// The API server's address in kubeconfigs.
     const fn endpoint(self, free_port: u16) -> SocketAddrV4 {
         match self {
@@ -90,7 +97,7 @@ impl ControlPlane {
     }
 
     fn start_with(at: &Path, reach: Reach, checks_owners: bool) -> Result<Self> {
-        let programs = Kubernetes::find(reach)?;
+        let programs = Kubernetes::find(reach.parts())?;
         let [etcd_client, etcd_peer, free] = free_ports()?;
         let endpoint = reach.endpoint(free);
         let authority = Authority::new("overlay-tests")?;
@@ -315,14 +322,14 @@ pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::sandbox;
+    use crate::cluster::node::CONTROL_PLANE_ADDRESS;
 
     /// It only reads the files: with a wrong address, a connection would reach another machine.
     #[test]
     fn kubeconfigs_name_only_loopback() -> Result<()> {
         let authority = Authority::new("tests")?;
         let folder = tempfile::tempdir()?;
-        for reach in [Reach::Loopback, Reach::Node(sandbox::ADDRESS)] {
+        for reach in [Reach::Loopback, Reach::Node(CONTROL_PLANE_ADDRESS)] {
             let identity = Identity { endpoint: reach.endpoint(1), authority: &authority, folder: folder.path() };
             let with_certificate = identity.client("system:node:node-1", "system:nodes")?;
             let with_token = identity.kubeconfig("operator", &json!({ "token": "none" }))?;

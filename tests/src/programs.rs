@@ -8,8 +8,6 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::control_plane::Reach;
-
 /// Root folder of the repository.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
@@ -87,6 +85,15 @@ pub fn released(commit: &str) -> Result<PathBuf> {
     Ok(String::from_utf8(built.stdout)?.trim().into())
 }
 
+/// Which programs of Kubernetes a test needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Parts {
+    /// etcd, the API server, the controller manager, kubectl and helm.
+    ControlPlane,
+    /// Those of nodes too.
+    Cluster,
+}
+
 /// The programs of a Kubernetes cluster, which `tests/kubernetes/build` finds or builds.
 #[derive(Clone, Debug)]
 pub struct Kubernetes {
@@ -103,13 +110,13 @@ impl Kubernetes {
     ///
     /// # Errors
     /// A program can be neither found nor built.
-    pub fn find(reach: Reach) -> Result<Self> {
+    pub fn find(parts: Parts) -> Result<Self> {
         let script = repository().join("tests/kubernetes/build");
         let output = Command::new(&script)
-            .arg(match reach {
-                Reach::Loopback if Self::is_oldest() => "oldest",
-                Reach::Loopback => "control-plane",
-                Reach::Node(_) => "cluster",
+            .arg(match parts {
+                Parts::ControlPlane if Self::is_oldest() => "oldest",
+                Parts::ControlPlane => "control-plane",
+                Parts::Cluster => "cluster",
             })
             .stderr(std::process::Stdio::inherit())
             .output()

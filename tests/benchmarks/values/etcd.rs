@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use overlay_tests::control_plane::{Reach, free_ports};
+use overlay_tests::control_plane::free_ports;
 use overlay_tests::process::Process;
-use overlay_tests::programs::Kubernetes;
+use overlay_tests::programs::{Kubernetes, Parts};
 use overlay_tests::{http, local_mesh, wait};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -53,7 +53,7 @@ pub(super) struct Etcd {
 
 impl Etcd {
     pub(super) fn start() -> Result<Self> {
-        let program = Kubernetes::find(Reach::Loopback)?.program("etcd");
+        let program = Kubernetes::find(Parts::ControlPlane)?.program("etcd");
         let folder = local_mesh::runtime_folder()?;
         let ports = free_ports::<6>()?;
         let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));

@@ -7,11 +7,11 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use rustix::process::{WaitOptions, wait};
 
-use super::node::Node;
+use super::node::{CONTROL_PLANE_ADDRESS, Node};
 use super::{READY, RUNTIME, image, sandbox};
 use crate::control_plane::{ControlPlane, Reach};
 use crate::process::Process;
-use crate::programs::Kubernetes;
+use crate::programs::{Kubernetes, Parts};
 use crate::wait::{Poll, until};
 
 /// `OVERLAYFS_SUPER_MAGIC` (statfs(2)).
@@ -24,7 +24,7 @@ const PROXY_USER: &str = "system:kube-proxy";
 /// A program cannot start, or has ended.
 pub fn cluster(folder: &Path, cgroup: &str, nodes: &[Node]) -> Result<()> {
     sandbox::set_up(folder, cgroup, nodes)?;
-    let plane = ControlPlane::start_in(folder, Reach::Node(sandbox::ADDRESS))?;
+    let plane = ControlPlane::start_in(folder, Reach::Node(CONTROL_PLANE_ADDRESS))?;
     plane.admin().apply("kube-system", include_str!("dns.yaml"))?;
     let identity = plane.identity();
     let programs = plane.programs();
@@ -59,7 +59,7 @@ pub fn cluster(folder: &Path, cgroup: &str, nodes: &[Node]) -> Result<()> {
 /// # Errors
 /// As [`cluster`].
 pub fn node(folder: &Path, cgroup: &str, node: Node) -> Result<()> {
-    let programs = Kubernetes::find(Reach::Node(sandbox::ADDRESS))?;
+    let programs = Kubernetes::find(Parts::Cluster)?;
     sandbox::set_up_node(folder, cgroup, node)?;
     let processes = start_node(&programs, folder, &format!("{cgroup}/{}", node.name()), node)?;
     supervise(&node.folder(folder), processes.iter())

@@ -18,7 +18,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::kubectl::Kubectl;
 use crate::process::Process;
-use crate::programs::{self, Kubernetes};
+use crate::programs::{self, Kubernetes, Parts};
 use crate::wait::{self, Poll};
 
 pub mod footprint;
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     fn attach(record: Record) -> Result<Self> {
-        let programs = Kubernetes::find(crate::control_plane::Reach::Node(sandbox::ADDRESS))?;
+        let programs = Kubernetes::find(Parts::Cluster)?;
         let folder = record.folder();
         let admin = Kubectl::inside(
             record.pid(),

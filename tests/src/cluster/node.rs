@@ -6,8 +6,8 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use super::sandbox::ADDRESS;
-
+/// Address of the control plane, and of the node if there is only one. Use it only inside the sandbox.
+pub const CONTROL_PLANE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 1);
 /// The most nodes of a cluster.
 pub const MAX_NODES: u8 = 9;
 
@@ -51,7 +51,7 @@ impl Node {
     }
 
     pub(super) const fn address(self) -> Ipv4Addr {
-        if self.is_only() { ADDRESS } else { Ipv4Addr::new(10, 200, self.number, 2) }
+        if self.is_only() { CONTROL_PLANE_ADDRESS } else { Ipv4Addr::new(10, 200, self.number, 2) }
     }
 
     /// The other end of its link, in the sandbox of the control plane.

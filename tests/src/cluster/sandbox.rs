@@ -10,13 +10,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::node::Node;
+use super::node::{CONTROL_PLANE_ADDRESS, Node};
 use crate::control_plane::CLUSTER_ENDPOINT;
 use crate::wait::{self, Poll};
 
-/// Address of the control plane, and of the node if there is only one. Use it only inside the sandbox.
-pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 1);
-/// Address of its default gateway, behind which is nothing.
+/// Address of the control plane's default gateway, behind which is nothing.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 2);
 /// The network device of a sandbox.
 pub(super) const LINK: &str = "node0";
@@ -62,7 +60,7 @@ pub(super) fn set_up(folder: &Path, cgroup: &str, nodes: &[Node]) -> Result<()> 
     run("hostname", &[&name])?;
     run("ip", &["link", "add", LINK, "type", "veth", "peer", "name", "router0"])?;
     run("ip", &["link", "set", "router0", "up"])?;
-    configure_network(ADDRESS, ROUTER)?;
+    configure_network(CONTROL_PLANE_ADDRESS, ROUTER)?;
     resolve_locally(folder)
 }
 
@@ -92,8 +90,10 @@ fn forward_api_server() -> Result<()> {
     let address = CLUSTER_ENDPOINT.ip();
     let port = CLUSTER_ENDPOINT.port();
     for rule in [
-        format!("OUTPUT --destination {address} --protocol tcp --dport {port} --jump DNAT --to-destination {ADDRESS}"),
-        format!("POSTROUTING --source 127.0.0.0/8 --destination {ADDRESS} --jump MASQUERADE"),
+        format!(
+            "OUTPUT --destination {address} --protocol tcp --dport {port} --jump DNAT --to-destination {CONTROL_PLANE_ADDRESS}"
+        ),
+        format!("POSTROUTING --source 127.0.0.0/8 --destination {CONTROL_PLANE_ADDRESS} --jump MASQUERADE"),
     ] {
         let arguments = format!("--wait --table nat --append {rule}");
         run("iptables", &arguments.split(' ').collect::<Vec<_>>())?;
@@ -122,7 +122,7 @@ fn configure_network(address: Ipv4Addr, gateway: Ipv4Addr) -> Result<()> {
 /// With the cluster's own DNS server, lookups of outside names fail at once.
 fn resolve_locally(folder: &Path) -> Result<()> {
     let names = folder.join("resolv.conf");
-    fs::write(&names, format!("nameserver {ADDRESS}\n"))?;
+    fs::write(&names, format!("nameserver {CONTROL_PLANE_ADDRESS}\n"))?;
     let real = Path::new("/etc/resolv.conf");
     // It is often a link into /run, which is empty now.
     if let Ok(target) = fs::read_link(real) {

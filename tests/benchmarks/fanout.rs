@@ -105,13 +105,11 @@ pub(crate) fn small(cores: &Cores, scale: Scale, servers: &[Kind]) -> Result<()>
     Ok(())
 }
 
-/// The rounds of each target. Targets take turns, so that a slow minute of the machine affects all of them.
+/// The rounds of each target.
 fn take_turns<T: Clone>(targets: &[Target], scale: Scale, run: impl Fn(&Target) -> Result<T>) -> Result<Vec<Vec<T>>> {
     let mut all = vec![Vec::new(); targets.len()];
-    for _ in 0..scale.repeat {
-        for (target, rounds) in targets.iter().zip(&mut all) {
-            rounds.push(run(target)?);
-        }
+    for index in scale.turns(targets.len()) {
+        all[index].push(run(&targets[index])?);
     }
     Ok(all)
 }

@@ -79,13 +79,12 @@ pub(crate) fn rows(scale: Scale, meshes: &[Kind], publishers: u8) -> Result<()> 
         "idle: % of a core, all nodes",
     ]);
     let mut rows_of_meshes = vec![[Row::default(), Row::default()]; meshes.len()];
-    for _ in 0..scale.repeat {
-        for (kind, [after_start, after_restarts]) in meshes.iter().zip(&mut rows_of_meshes) {
-            let mut mesh = kind.start()?;
-            after_start.measure(mesh.as_ref(), scale, publishers)?;
-            mesh.restart(KILLED)?;
-            after_restarts.measure(mesh.as_ref(), scale, publishers)?;
-        }
+    for index in scale.turns(meshes.len()) {
+        let [after_start, after_restarts] = &mut rows_of_meshes[index];
+        let mut mesh = meshes[index].start()?;
+        after_start.measure(mesh.as_ref(), scale, publishers)?;
+        mesh.restart(KILLED)?;
+        after_restarts.measure(mesh.as_ref(), scale, publishers)?;
     }
     for (kind, [after_start, after_restarts]) in meshes.iter().zip(&rows_of_meshes) {
         println!("| {} | a start | {} |", kind.name(), after_start.cells());

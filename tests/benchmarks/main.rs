@@ -139,6 +139,12 @@ struct Scale {
 }
 
 impl Scale {
+    /// The index of the system to measure next, for all rounds. Systems take turns, so that a slow minute of the machine
+    /// affects all of them.
+    fn turns(self, systems: usize) -> impl Iterator<Item = usize> {
+        (0..self.repeat).flat_map(move |_| 0..systems)
+    }
+
     fn time(self, whole: Duration) -> Duration {
         if self.short { whole / 4 } else { whole }
     }

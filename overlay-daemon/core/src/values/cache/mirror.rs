@@ -1,8 +1,12 @@
 //! A client's copy of the values that it reads and watches. It lets the client answer at once, also while no daemon can
 //! be reached. So it outlasts sessions and daemons, and any number of readers follow it.
 //!
-//! The shell calls [`Mirror::handle_start`] for each session, passes on its updates and the answers to its pings, and
-//! does what [`Mirror::poll_step`] says.
+//! The *shell* is the code in `overlay-client` that does the I/O. It calls [`Mirror::handle_start`] for each session,
+//! passes on its updates and the answers to its pings, and does what [`Mirror::poll_step`] says.
+//!
+//! The keys and prefixes that a mirror holds are its *interests*. One is *loaded* once a daemon has sent all its
+//! entries. A daemon's *standing* says how far it can be trusted. A *question* is a ping, or the request that opens the
+//! stream.
 //!
 //! A mirror is *up to date* when its daemon knows all loaded interests, and has nothing more to send. Only then is it
 //! as current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new
@@ -278,6 +282,7 @@ impl Mirror {
         }
         self.begin_loading(&update);
         for entry in &update.entries {
+            // In an update, an entry whose key is a prefix is a cutoff: the older keys under that prefix are deleted.
             if entry.is_mark() {
                 self.entries.handle_cutoff(entry, &mut self.interests);
             } else {
@@ -361,7 +366,8 @@ impl Mirror {
         }
     }
 
-    /// Until when the mirror is as current as its daemon, unless that shows more. None if that time has passed.
+    /// Until when the mirror is as current as its daemon, if nothing more comes from that daemon. None if that time has
+    /// passed.
     #[must_use]
     pub fn current_until(&self) -> Option<Millis> {
         self.own_doubt.is_none().then_some(self.doubt_at)
@@ -393,7 +399,8 @@ impl Mirror {
         self.own_doubt.is_some_and(|doubt| doubt.cause == Cause::Disconnected)
     }
 
-    /// What a daemon says explains more than a slow link does, unless that daemon is gone.
+    /// Why the mirror is not current. The daemon's doubt names a more useful cause than the mirror's own, so it comes
+    /// first, unless the mirror is disconnected from that daemon.
     fn doubt(&self) -> Option<Doubt> {
         let of_daemon = self.standing.as_ref().and_then(|standing| standing.doubt);
         if self.is_disconnected() { self.own_doubt } else { of_daemon.or(self.own_doubt) }

@@ -4,6 +4,10 @@
 //! the client was away, it may still be on its way to that daemon, or the mesh may have lost it. Only the first
 //! case is a deletion, and the daemon's standing tells the three apart. A lost value stays for the open watches
 //! that have it, and is *hidden* from everybody else.
+//!
+//! A *mirror* is a client's copy of some keys and prefixes, its *interests*. The *standing* comes with a daemon's
+//! updates, and says whether it is current and how far back it remembers. To *purge* a tombstone is to remove it for
+//! good. A *lost content* is the object of a large value that no daemon has any more.
 
 use super::interests::Interests;
 use crate::identity::TopicFilter;
@@ -28,7 +32,8 @@ pub(crate) struct MirrorEntries {
     lost: Store,
     /// [`Self::review`] has nothing to do before this time, unless the standing changes.
     next_review_ms: u64,
-    /// The tombstones of versions up to this time are purged.
+    /// The mirror does not keep the tombstones that began up to this time. It follows the time up to which the daemon
+    /// has purged its own.
     purged_ms: u64,
 }
 

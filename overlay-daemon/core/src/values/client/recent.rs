@@ -1,5 +1,7 @@
 //! The entries that a client has last read or written. A daemon that is behind may answer with older ones, and the
 //! client then shows these instead.
+//!
+//! A *replace* sets all keys of a prefix, and its *cutoff* says that all older keys under the prefix are deleted.
 
 use std::collections::VecDeque;
 

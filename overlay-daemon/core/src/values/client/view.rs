@@ -3,6 +3,10 @@
 //! A client's sessions may be with daemons that differ, for a moment or for the length of a partition. Its application
 //! must still see its own writes, and never an older version after a newer one. So all reads, writes and updates pass
 //! through the view, which replaces each entry with the newest one that it knows.
+//!
+//! A *mirror* is a copy of some keys and prefixes, its *interests*, which one stream keeps current. A *replace* sets
+//! all keys of a prefix. Its *cutoff* deletes the older ones, and has the form of an entry whose key is the prefix, for
+//! which `is_mark` is true. A daemon's *standing* says whether it is current, and how far back it remembers.
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,10 @@
 //!
 //! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
 //! answers, or call [`Write::handle_no_answer`].
+//!
+//! A *clock* is the timestamp in a version, and *drafts* are entries that have no version yet. A *source* is a program
+//! that writes all keys of a prefix, with a *fill* or a *replace* (see `Scope`). For a replace, it gets the version
+//! with `begin` before it reads its data, so that writes made during the reading win.
 
 use std::borrow::Borrow;
 
@@ -62,7 +66,8 @@ pub struct Write<D> {
     scope: Scope,
     drafts: D,
     ttl_ms: Option<u64>,
-    /// The clock that every further attempt must carry.
+    /// The clock that every further attempt must carry. None until an attempt may have been stored with a known clock.
+    /// A replace has its clock from the start.
     clock: Option<u64>,
     is_unconfirmed: bool,
     attempt: Attempt,

@@ -19,10 +19,11 @@ pub(crate) const ALL_HOPS: u8 = u8::MAX;
 /// How far a daemon has caught up.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUpRound {
+    /// The number of the present round, which peers echo.
     round: u32,
     /// The daemon has the entries of all daemons within this many hops.
     hops: u8,
-    /// False after a restart, until the next round begins.
+    /// False at first and after `restart`, until the next round begins.
     has_round_begun: bool,
 }
 
@@ -45,7 +46,14 @@ impl CatchUpRound {
         self.has_round_begun = false;
     }
 
-    /// Updates the count from the last progress of each peer. `daemons` is the size of the mesh.
+    /// Updates the count. `daemons` is the size of the mesh.
+    ///
+    /// `peers` has the last *progress* of each connected peer: the status that it sends whenever it has sent all its
+    /// entries, or None if it has sent none yet. Peers that have dropped entries for lack of memory are left out.
+    ///
+    /// Without any peers there is nothing to wait for, so the round is complete at once. That can't make an isolated
+    /// daemon current: the caller restarts the round instead of advancing it while gossip suspects that a part of the
+    /// mesh is out of reach. `currency` has its own check for a daemon whose peers have all dropped entries.
     pub(crate) fn advance(&mut self, peers: impl Iterator<Item = Option<ReplicaStatus>>, daemons: usize) {
         if self.is_complete() {
             return;

@@ -16,7 +16,8 @@ pub(crate) struct Evidence {
     pub(crate) is_loaded: bool,
     /// The entries of the whole mesh have arrived since the last partition or start. See `catch_up`.
     pub(crate) has_caught_up: bool,
-    /// The daemon has the writes that gossip had announced 5 s ago, and all that are overdue. See `write_counts`.
+    /// The daemon has the writes that gossip had announced 5 s ago. It also has the *overdue* ones, which are due
+    /// sooner because their announcement may itself have been delayed. See `write_counts`.
     pub(crate) has_announced_writes: bool,
     /// Some peer has had more entries to send for over 5 s, so its link does not keep up with the writes.
     pub(crate) has_lagging_link: bool,

@@ -26,9 +26,10 @@ pub(crate) const PAUSE_MS: u64 = 3 * TICK_MS;
 
 /// A link between daemons is cut or congested. The daemons at its ends get no answers in time, and tell the others.
 const CUT_BETWEEN_DAEMONS_MS: u64 = FRESH_MS + MAX_ANNOUNCE_MS;
-/// A link between daemons answers in time, and what it has announced is still on its way when the answer before expires.
+/// A link between daemons answers pings in time, but the entries of a write that it has announced are late. The daemon
+/// stops being current when the link's last answer before the announcement is no longer fresh.
 const LATE_ANNOUNCEMENT_MS: u64 = MAX_ANNOUNCE_MS + FRESH_MS;
-/// The link to the client is cut or congested. A subscription keeps quiet about the second for a moment.
+/// The link to the client is cut or congested. A subscription reports congestion only after a grace period.
 const STALE_CLIENT_MS: u64 = FRESH_MS + GRACE_MS;
 /// The client's session ends just before its daemon would have noticed a cut, and the client finds no other daemon.
 const LOST_SESSION_MS: u64 = FRESH_MS + GRACE_MS;

@@ -42,6 +42,7 @@ pub(crate) struct WriteCounts {
     /// The writes of each origin that this daemon lacks. Only origins that gossip knows are listed, which limits the
     /// size.
     missing: BTreeMap<Incarnation, MissingWrites>,
+    /// Measures for how long announced writes have been missing.
     lag: LagTracker,
 }
 

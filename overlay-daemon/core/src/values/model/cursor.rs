@@ -3,6 +3,9 @@
 //! A cursor first *lists* the entries that the store had when it began, in the order of their keys. It then follows the
 //! changes, in the order of their arrival. An entry that changes during the listing is left out there, and comes as a
 //! change.
+//!
+//! The store numbers its arrivals, and such a number is a *position*. It also holds *marks*: entries whose key is a
+//! prefix, such as `flags/*`, and which say that the prefix is complete. They are no values, so a cursor skips them.
 
 use std::collections::VecDeque;
 
@@ -13,11 +16,14 @@ use crate::identity::TopicFilter;
 
 #[derive(Debug)]
 pub(crate) struct StoreCursor {
+    /// The keys and prefixes that the watcher wants.
     filters: FilterMap<()>,
     /// The filters whose entries are still to be listed.
     unlisted: VecDeque<TopicFilter>,
     /// The last entry that was listed for the first of those filters.
     last_listed: Option<Entry>,
+    /// The position up to which the cursor has read all changes. The listing covers the entries up to here, and later
+    /// ones come as changes.
     position: u64,
 }
 
@@ -62,6 +68,8 @@ impl StoreCursor {
         }
     }
 
+    /// Stops following a filter. Call it only while `is_listing` is false, since a filter that is still to be listed
+    /// would be listed anyway.
     pub(crate) fn remove(&mut self, filter: &TopicFilter) {
         self.filters.remove(filter);
     }
@@ -81,6 +89,7 @@ impl StoreCursor {
         self.read_changes(store, &mut take)
     }
 
+    /// Offers the entries of the unlisted filters to `take`. Returns whether the listing is complete.
     fn list(&mut self, store: &Store, take: &mut impl FnMut(&Entry) -> bool) -> bool {
         while let Some(filter) = self.unlisted.front() {
             let mut last_taken: Option<&Entry> = None;
@@ -120,7 +129,8 @@ impl StoreCursor {
         true
     }
 
-    /// A shortcut for a cursor with a few keys: looking each of them up is cheaper than walking through many changes.
+    /// Whether none of the unread changes concerns the cursor, if that is cheap to find out. For a few keys without
+    /// prefixes, looking each of them up is cheaper than walking through many changes.
     fn can_skip_changes(&self, store: &Store) -> bool {
         if self.filters.has_prefixes() {
             return false;

@@ -1,5 +1,8 @@
 //! The requests of clients about values, and the updates with which a daemon answers readers. The answers to writers
 //! are in `write_record`. `docs/client-protocol.md` has the bytes.
+//!
+//! A *source* is a program that has the authoritative data of a prefix, and writes all its keys at once. A write's
+//! *clock* is the timestamp in its version. A daemon's *standing* tells a reader how far it can trust that daemon.
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
@@ -126,7 +129,10 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Whether a draft is accepted and not stored. A saved list of `*` has targets, and must still be restorable.
+    /// Whether a draft, which is an entry that a client has sent, is accepted but not stored.
+    ///
+    /// That applies to the operator's keys under `.overlay/targets/`, which a replace of a wider prefix leaves alone. A
+    /// saved list of `*` contains such keys, and restoring it must not fail because of them.
     pub(crate) fn ignores(&self, draft: &Entry) -> bool {
         matches!(self, Self::Replace(prefix) if is_spared(draft.key_bytes(), prefix.as_str()))
     }
@@ -135,7 +141,8 @@ impl Scope {
         *self == Self::Keys
     }
 
-    /// The prefix for which the write leaves a cutoff.
+    /// The prefix for which the write leaves a *cutoff*: a record that deletes all older entries under the prefix, even
+    /// those that arrive later.
     pub(crate) fn replaced_prefix(&self) -> Option<&TopicFilter> {
         match self {
             Self::Keys | Self::Complete(_) => None,

@@ -1,6 +1,10 @@
 //! A reader that gets no value for a key must know whether the key is really absent. So each answer carries the
 //! daemon's *standing*: whether it is current, how far back it remembers, and which prefixes with a source are
 //! complete.
+//!
+//! A *source* is a program that has the authoritative data of a prefix. When it has written all keys of the prefix, it
+//! has *filled* it. The prefix is then *complete* until the mesh may have lost one of these keys, and *unknown* from
+//! then until the next fill. A key's *content is lost* if its value names an object that no daemon has any more.
 
 use bytes::{Buf, BufMut};
 

@@ -1,7 +1,17 @@
 //! The frames in which a client and a daemon agree on the clock of a write. `docs/client-protocol.md` has the bytes.
 //!
-//! After its batches, the client sends a [`Commit`]. The daemon either stores the write and answers with [`Accepted`],
-//! or sends an [`Offer`] of another clock, with which the client commits again.
+//! Of two writes to a key, the one with the higher version wins. A version consists of a *clock*, which is a timestamp
+//! with a counter, and a *tag*, which breaks ties.
+//!
+//! The daemon can't simply choose the clock when it stores a write. Suppose that a client sets `a`, gets no answer, and
+//! repeats the request, and that somebody else then changes `a`. If the first attempt arrived only now and got a new
+//! clock, it would undo that change. So the client knows the clock before any daemon stores the write, and sends the
+//! same clock in every further attempt. A late attempt is then just an older write, and loses.
+//!
+//! The client first sends batches of *drafts*, which are entries without a version, and then a [`Commit`] with a clock.
+//! The daemon either stores the write and answers with [`Accepted`], or sends an [`Offer`] of another clock, with which
+//! the client commits again. A draft becomes an entry by getting its *stamp*: its version, and the time at which it
+//! expires.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -9,23 +19,36 @@ use crate::status::Rejection;
 use crate::values::model::entry::{Entry, STAMP_BYTES, Stamp, Version};
 use crate::values::model::wire::{Batch, pack, unpack};
 
-/// Daemons answer this while their mesh has an older daemon. A client says the same if its own daemon is that one.
+/// The refusal to replace or delete all keys of a prefix, which daemons of version 0.3 can't do. A newer daemon sends
+/// it while its mesh has such a daemon. A client uses the same text if its own daemon is of version 0.3.
 pub(crate) const NO_REPLACE: Rejection =
     Rejection::unavailable("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade");
 
-/// Reads the stamps with which a daemon answers a write of version 0.3.
+/// Reads the answer to a write in the protocol of version 0.3. That has no commit: the daemon chooses the clocks, and
+/// answers with one stamp for each draft.
 pub(crate) fn decode_stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
     payload.chunks_exact(STAMP_BYTES).map(Stamp::decode)
 }
 
-/// What a client wants to happen with the entries that it has sent.
+/// What a client wants to happen with the drafts that it has sent.
+///
+/// The daemon ignores the intent if it recognises the request as stored before, and for the replace of a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intent {
     /// Store nothing, and offer a clock that is at least this one.
+    ///
+    /// A client asks if it doesn't know the time of the mesh, or if the write may already be stored with a clock that
+    /// it doesn't know, such as a write with an idempotency key.
     Ask,
     /// Store them with this clock if the daemon could have offered it just now. Otherwise offer one.
+    ///
+    /// A client proposes for a new write if a recent answer has told it the time of the mesh. That saves a round trip.
     Propose,
-    /// Store them with this clock, even if they then lose to a later write.
+    /// Store them with this clock, even if they then lose to a later write. The daemon answers with an offer only if
+    /// the clock is far ahead, or too old to be stored.
+    ///
+    /// A client insists once the clock is settled: after an offer, after an attempt that may have stored the write, and
+    /// for a replace, whose clock it has got beforehand.
     Insist,
 }
 
@@ -96,10 +119,11 @@ pub(crate) struct Accepted {
     pub(crate) stamping: Stamping,
     /// The time of the mesh.
     pub(crate) now_ms: u64,
-    /// What the daemon has for the keys of the write, as far as one batch takes it.
+    /// What the daemon has for the keys of the write, as far as that fits into one batch. Normally None.
     ///
-    /// Present if a replace or a purge has passed the write's clock. The write's entries may then have lost without
-    /// leaving a trace, so the client shows these to its readers instead.
+    /// It is present if the write was overtaken: its prefix was replaced with a later clock, or tombstones up to its
+    /// clock may have been removed. The write's entries may then have lost without leaving a trace, so the client shows
+    /// these to its readers instead.
     pub(crate) winners: Option<Vec<Entry>>,
 }
 
@@ -128,8 +152,12 @@ impl Accepted {
     }
 }
 
-/// Hashes the id and the drafts of a write into the tag of its first entry. For a write of one entry, the result is the
-/// tag that a daemon of version 0.3 gives it.
+/// Hashes the id and the drafts of a write into the tag of its first entry.
+///
+/// A hash gives every attempt the same tag at every daemon, so a daemon can recognise a repeated request by it. A
+/// request that reuses an id for other drafts gets another tag, and counts as a new write.
+///
+/// For a write of one entry, the result is the tag that a daemon of version 0.3 gives it.
 #[derive(Debug)]
 pub(crate) struct Tagger(Box<blake3::Hasher>);
 
@@ -141,10 +169,11 @@ impl Tagger {
     }
 
     pub(crate) fn add(&mut self, draft: &Entry) {
-        // A draft has no version yet. The last 8 bytes of its stamp are its lifetime.
+        // Skip the version, which a draft lacks. Keep the last 8 bytes of the stamp, which hold a draft's lifetime.
         self.0.update(&draft.encoded()[STAMP_BYTES - 8..]);
     }
 
+    /// Adds the prefix of a write that applies to a whole prefix.
     pub(crate) fn add_text(&mut self, text: &str) {
         self.0.update(text.as_bytes());
     }

@@ -3,6 +3,10 @@
 //! A queue for each peer would grow without bound behind a slow link. So a feed only has a position in each of three
 //! sequences: the entries, the notes and the write counts. It sends them in that order. A peer that gets a note or a
 //! count therefore has all entries that came before it.
+//!
+//! A *comparison* is a peer's request with the digests of its table. *Notes* record effects of requests that their
+//! entries don't show, and a *write count* says up to which number this daemon has the writes of one daemon process. A
+//! record that leaves no entries or notes to send also has a *progress*, which is this daemon's status.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -3,6 +3,10 @@
 //! The peer numbers its records, beginning with a number that this daemon chooses in each comparison. A gap in the
 //! numbers means that a record was lost, and the remedy is a new comparison. The first numbers of two comparisons are
 //! 2^32 apart, so a late record of the old one can't be taken for one of the new.
+//!
+//! A *comparison* sends the peer this daemon's digests, and asks for the entries that differ and then for all changes.
+//! A record has a *progress*, the peer's status, if the peer has no more entries to send. A *mark* is an entry which
+//! says that a prefix is complete.
 
 use crate::time::{Millis, TICK_MS};
 use crate::values::freshness::promise::{BACKLOG_MS, LINK_LAG_MS};

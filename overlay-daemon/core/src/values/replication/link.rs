@@ -1,5 +1,9 @@
 //! The exchange with one peer for one tenant: the greeting, what the peer has said about itself, and which record goes
 //! into which lane of its outbox.
+//!
+//! After the greeting, each side sends a *comparison* with the digests of its table. The other side answers with the
+//! entries that differ, and then with every change. Whenever it has sent them all, it adds its status, called a
+//! *progress*. Daemons from version 0.4 on also add an *extension*, with their part in the early removal of tombstones.
 
 use bytes::Bytes;
 

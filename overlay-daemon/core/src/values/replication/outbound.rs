@@ -1,5 +1,9 @@
 //! The sending half of a link: starts a feed for each comparison that the peer sends, and remembers how much the peer
 //! has acknowledged. A write is confirmed, and a drain may end, only on the strength of these acknowledgements.
+//!
+//! A *comparison* has the digests of the peer's table, and the *feed* answers it with the entries that differ and then
+//! with every change. A *checkpoint* is a moment at which the feed had sent everything. Its *total position* is a
+//! number that grows with each change at this daemon, and so tells which writes the peer had been sent by then.
 
 use std::ops::Range;
 

@@ -1,5 +1,13 @@
-//! A replica's part in a purge. A tombstone may go early only if every daemon has it, so a daemon takes part only while
-//! it is current and all its peers take part too. `purge` has the agreement itself.
+//! Decides when this daemon may take part in a *purge*, which removes tombstones before their time to make room.
+//!
+//! A tombstone keeps an older value of its key from coming back. If A purged the tombstone of `a` while B still had the
+//! old value, B would bring `a` back. So a tombstone may go early only when every daemon has it, and the daemons first
+//! agree on that by counting *steps*. A daemon's step is one more than the lowest step of its peers, and travels behind
+//! all its entries. Step 3 therefore says that it has the entries of all daemons within three hops. The tombstones are
+//! purged once the step exceeds twice the most hops that the mesh can have.
+//!
+//! A daemon that may lack entries must not count. It stays at step 0, which holds back all other daemons too.
+//! `storage::purge` has the agreement itself.
 
 use super::replica::Replica;
 use crate::values::records::hop_countdown::max_hops;
@@ -7,6 +15,10 @@ use crate::values::storage::purge::{PurgeAgreement, Watermark};
 use crate::values::storage::table::TableContext;
 
 /// What each peer last said about a purge. None unless this daemon and all its peers can take part in one.
+///
+/// A step claims that this daemon has all entries of its peers. It can't claim that before it has loaded them after its
+/// start, while it is not current, or while it is *full*, which means that it has dropped entries for lack of memory.
+/// Each peer must be connected, not full, and of version 0.4 or later.
 fn peer_agreements(replica: &Replica) -> Option<Vec<PurgeAgreement>> {
     if !replica.is_loaded() || replica.is_full() || !replica.is_current() {
         return None;
@@ -15,6 +27,10 @@ fn peer_agreements(replica: &Replica) -> Option<Vec<PurgeAgreement>> {
 }
 
 /// Whether the daemons can agree on a purge, as far as this one sees.
+///
+/// A daemon of version 0.3 counts no steps, so an agreement can't end while one is anywhere in the mesh.
+/// `peer_agreements` notices it only among the direct peers, and `older_daemon` at any distance. Callers check this so
+/// that they neither begin nor wait for such an agreement.
 pub(crate) fn is_possible(replica: &Replica) -> bool {
     peer_agreements(replica).is_some() && !replica.peers().older_daemon().is_on()
 }
@@ -24,12 +40,16 @@ pub(crate) fn is_progressing(replica: &Replica) -> bool {
     replica.table.purge().is_under_way() && is_possible(replica)
 }
 
-/// Begins an agreement to purge the tombstones up to `watermark`, unless one is under way.
+/// Begins an agreement to purge the tombstones up to the times in `watermark`, unless one is under way.
 pub(crate) fn request(replica: &mut Replica, watermark: Watermark, cx: TableContext<'_>) {
     replica.table.change_purge(cx, |purge| purge.request(watermark));
 }
 
-/// Takes the next step in the agreement, if one is under way.
+/// Updates this daemon's step from those of its peers, and purges if that ends the agreement. The step is 0 while no
+/// agreement is under way, or while this daemon or a peer can't take part.
+///
+/// Unlike `is_possible`, this needs no check for a distant daemon of version 0.3. The peers of that daemon stay at step
+/// 0, so no daemon counts far enough.
 pub(crate) fn advance(replica: &mut Replica, cx: TableContext<'_>) {
     let peers = if replica.table.purge().is_under_way() { peer_agreements(replica) } else { None };
     let max_hops = max_hops(replica.peers().situation.daemons);

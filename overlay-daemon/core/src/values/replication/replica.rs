@@ -2,6 +2,13 @@
 //!
 //! Records of peers come in through [`Replica::handle_record`]. Before anything is sent, [`Replica::review`] gathers
 //! the evidence on whether the values are current. [`Replica::flush`] then sends each peer what it lacks.
+//!
+//! - A peer's *feed* is the sequence of records with its entries. Whenever it has sent them all, it adds its status,
+//!   which is called a *progress*.
+//! - A *mark* is an entry which says that a prefix is complete. A *note* records an effect of a request that its
+//!   entries don't show, such as a *cutoff*, which deletes all older keys of a prefix.
+//! - A *write count* says up to which number a daemon has the writes of one *origin*, which is a daemon process.
+//! - A *purge* removes tombstones early, and the *horizon* says how far back the mesh has lost no write.
 
 use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
 use super::inbound::Arrival;
@@ -157,6 +164,8 @@ impl Replica {
         }
     }
 
+    /// Computes the time of the mesh again. `answering` is a link whose peer has just answered a comparison. Its clock
+    /// counts even if gossip doesn't report the link as working yet.
     fn update_clock(&mut self, answering: Option<LinkId>) {
         if !self.peers.situation.has_peers {
             self.clock.forget_peers();
@@ -301,7 +310,8 @@ impl Replica {
         }
     }
 
-    /// Decides whether the values are current. `reaches` says whether gossip has a path to an origin.
+    /// Decides whether the values are current. `reaches` says whether gossip has a path to an origin. `overdue_writes`
+    /// are those without which the daemon is not current, however recently it has heard of them.
     pub(crate) fn review(
         &mut self,
         situation: Situation,
@@ -419,6 +429,7 @@ impl Replica {
             hops: self.catch_up.hops(),
             backlog: self.backlog,
             horizon: self.table.horizon,
+            // Unlike in `is_full`, a daemon that is recovering does not count as full here: it has room again.
             availability: Availability { is_full: self.capacity == Capacity::Exceeded, is_draining: self.is_draining },
         };
         let extension = Extension { purge: self.table.purge(), older_daemon: self.peers.older_daemon() };

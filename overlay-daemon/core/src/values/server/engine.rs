@@ -2,6 +2,9 @@
 //!
 //! The `handle_*` methods only change state. [`Engine::flush`] then works out what peers and clients have to be sent,
 //! so that a burst of changes costs one pass.
+//!
+//! A client's stream has either a *writer* or a *watcher*. A watcher whose keys can change is a *copy*. A *large value*
+//! only names an object, which has its content. A *purge* is an agreement among all daemons to remove tombstones early.
 
 use super::objects::NamedObjects;
 use super::report_eviction;
@@ -150,6 +153,9 @@ impl Engine {
 
     /// Whether a stream is that of a watcher whose last update says that there is nothing more to send, while the last
     /// flush had no room to send it more.
+    ///
+    /// The daemon then holds back its answer to the client's ping, which the client would take as proof that it is
+    /// current.
     #[must_use]
     pub fn may_withhold_update(&self, stream: StreamId, id: TenantId) -> bool {
         self.tenants.by_id.get(&id).is_some_and(|tenant| tenant.watchers.may_withhold_update(stream))

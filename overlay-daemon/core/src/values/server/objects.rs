@@ -1,5 +1,9 @@
 //! Keeps the objects of large values alive. The entry of such a value only names an object, and [`crate::transfer`] has
 //! the content. It must be told when an object gets a value that names it, and when it loses the last one.
+//!
+//! That module also reports when an object is *lost*: it has searched the mesh, and no daemon has a copy. The values
+//! that name the object can then never be read, and this module finds them so that the engine can turn them into
+//! tombstones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +15,17 @@ use crate::values::model::entry::Entry;
 /// The large values as they were at the last update, and the objects that they name.
 #[derive(Debug, Default)]
 pub(crate) struct NamedObjects {
-    /// The engine's count of changes to large values at that time.
+    /// The engine's `large_value_changes` at the last update. Only the engine uses it: while that count stays the same,
+    /// it skips `update`, which walks through all large values.
     pub(crate) seen_changes: u64,
     /// The large values of each tenant, the earliest arrival first.
     values: BTreeMap<TenantId, Vec<Entry>>,
     objects: BTreeMap<(TenantId, ObjectName), NamedObject>,
-    /// How many large values have arrived.
+    /// How many large values have arrived. This count gives each arrival its number.
     arrivals: u64,
-    /// The changes that [`Self::take_events`] has not returned yet.
+    /// The arrivals that [`Self::take_events`] has not returned yet.
     named: Vec<Naming>,
+    /// The objects whose last value has gone since that call.
     unnamed: Vec<(TenantId, ObjectName)>,
 }
 
@@ -96,10 +102,11 @@ impl NamedObjects {
         events
     }
 
-    /// The values that name lost objects.
+    /// The values that name lost objects. Each item of `lost` has the number of the arrival for which `transfer` has
+    /// searched.
     ///
-    /// An object is left out if another value has named it since the search for it began. The writer of that value may
-    /// have uploaded it again.
+    /// An object is left out if another value has named it since that arrival. The writer of that value may have
+    /// uploaded it again.
     pub(crate) fn values_naming(&self, lost: &[Naming]) -> Vec<(TenantId, Entry)> {
         let mut still_lost = BTreeSet::new();
         for naming in lost {

@@ -1,4 +1,7 @@
-//! Admits a report for which no purge can free capacity, at the expense of the application that `report_shares` chooses.
+//! Admits a follower's report when the capacity for reports is used up, and removing tombstones can't free enough.
+//!
+//! Otherwise one application could use all that capacity, and keep the others from reporting. So an application that
+//! uses more than the writer gives way: some of its reports are evicted. `report_shares` chooses that application.
 
 use std::cmp::Reverse;
 
@@ -14,7 +17,8 @@ use crate::values::storage::capacity::Usage;
 use crate::values::storage::report_shares::{choose_victim, owner};
 use crate::values::writes::writer::WriterEffect;
 
-/// Evicts reports for the write of this stream, and resumes it. None if it is no report, or nobody has to give way.
+/// Evicts reports for the write of this stream, which lacks `shortfall`, and returns the result of resuming it. None if
+/// the write is not a single report, or if no other application has to give way.
 pub(crate) fn admit(
     tenants: &mut Tenants,
     id: TenantId,
@@ -26,7 +30,8 @@ pub(crate) fn admit(
     let shares = tenants.replicas().map(|replica| replica.table.report_shares());
     let victim = choose_victim(shares, report)?.to_owned();
 
-    // Tombstones go with the next purge. And a write frees only its own size, even if the mesh is far above its limit.
+    // Nothing is evicted for bytes that tombstones take, since those can be removed later. And a write evicts only as
+    // much as its own size, even if the mesh is far above its limit.
     let live_excess = shortfall.saturating_sub(tenants.tombstone_usage()).report_bytes;
     let bytes = live_excess.min(report.memory());
     if bytes > 0 {
@@ -37,7 +42,8 @@ pub(crate) fn admit(
     Some(writers.get_mut(&stream)?.resume_above_limit(replica, cx, now))
 }
 
-/// The reports that would stay longest go first, since those of running followers have short lifetimes.
+/// Evicts at least `bytes` of the application's reports, or all of them. Those that would stay longest go first, since
+/// the reports of running followers have short lifetimes.
 fn evict(tenants: &mut Tenants, victim: &str, bytes: u64, now: Millis) {
     let Ok(all_reports) = format!("{REPORT_PREFIX}*").parse::<TopicFilter>() else { return };
     let mut evictable: Vec<(TenantId, Entry)> = Vec::new();

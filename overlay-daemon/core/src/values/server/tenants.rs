@@ -1,5 +1,8 @@
 //! All tenants of a daemon share its limits for values. This module adds up what they use, and purges the tombstones of
 //! any tenant when one of them needs room.
+//!
+//! A *purge* removes tombstones before their time. All daemons have to agree on it first, so the room is not free at
+//! once.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,10 @@
 //! session has room, so a slow client skips versions instead of filling a queue.
 //!
 //! The stream is a *watch*, which names its keys once, or a *copy*, which adds and removes keys while it runs.
+//!
+//! Besides entries, an update can carry two things. The daemon's *standing* says how far the client can trust it. A
+//! *cutoff* says that a prefix was replaced, so that all older keys under it are deleted. The table keeps cutoffs in
+//! its *notes*, which have positions of their own.
 
 use bytes::Bytes;
 

@@ -37,11 +37,12 @@ pub(crate) struct Watchers {
     due: BTreeSet<StreamId>,
     /// The table's heads at the last flush.
     flushed: Heads,
-    /// The daemon's standing at the last flush.
+    /// The daemon's *standing* at the last flush, which tells readers how far they can trust it. None before the first.
     standing: Option<Standing>,
-    /// The table's count of changes to lost contents at that time. A watch is told of those in its standing.
+    /// The table's count of changes to the keys whose object is lost, at the last flush. A watch learns of such keys
+    /// through its standing, so a change of this count is treated as a new standing.
     lost_changes: u64,
-    /// It grows whenever one of those two changes.
+    /// It grows whenever `standing` or `lost_changes` changes, so that a watcher can skip comparing its standing.
     generation: u64,
     /// The memory for the names of the keys of all copies.
     name_bytes: u64,

@@ -1,5 +1,8 @@
 //! Everything that can be derived from the entries of a table: digests, totals, and indexes of large values. It is
 //! updated with each entry that comes or goes, because a walk through millions of entries would take too long.
+//!
+//! Two daemons compare their digests to find the entries in which they differ. A *mark* is an entry that holds no
+//! value, and only says that a prefix is complete. A *source* is a program that can write all keys of its prefix again.
 
 use super::marks::has_source;
 use super::report_shares::ReportShares;
@@ -31,7 +34,7 @@ pub(crate) struct TableStats {
     pub(crate) values: u64,
     /// The values that no source would write again.
     pub(crate) without_source: u64,
-    /// The targets among them, which the operator writes again.
+    /// Those among them in which the operator tells followers which files to have. The operator writes them again.
     pub(crate) targets: u64,
     pub(crate) tombstones: u64,
     pub(crate) tombstone_bytes: u64,
@@ -43,7 +46,7 @@ pub(crate) struct TableStats {
     pub(crate) report_evictions: u64,
     /// How often a large value has come or gone.
     pub(crate) object_changes: u64,
-    /// How often the tombstone of a lost content has come or gone.
+    /// How often the tombstone of a value whose object is lost has come or gone.
     pub(crate) lost_changes: u64,
     /// How many keys have come from a peer although they are older than a purged tombstone.
     pub(crate) returned: u64,

@@ -2,6 +2,9 @@
 //!
 //! A cache would evict old values for new ones. That would make their keys absent, so here the new write is refused
 //! instead. Only tombstones are removed for room, and reports as `report_shares` describes.
+//!
+//! Removing tombstones early is a *purge*, on which all daemons have to agree (`purge`). A *fill* or *replace* is a
+//! write of all keys of a prefix, which leaves tombstones for keys that it doesn't list.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign};
@@ -160,7 +163,8 @@ impl Growth {
     }
 }
 
-/// Whether a full daemon is down to three quarters of the hard cap, and so can fetch what it has dropped.
+/// Whether a daemon that has dropped entries of peers is down to three quarters of the hard cap, and so can fetch them
+/// again.
 pub(crate) fn has_recovered(used: Usage, limits: &ValueLimits) -> bool {
     let threshold = Usage::limit(limits).scaled(3 * HARD_CAP_FACTOR, 4);
     used.without_reports().fits_into(threshold)

@@ -55,8 +55,11 @@ impl Watermark {
 /// A daemon's part in the agreement. It tells its peers all of this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PurgeAgreement {
+    /// The tombstones that the daemons want to purge.
     fence: Watermark,
+    /// The last fence on which they have agreed. The tombstones up to it may be removed.
     released: Watermark,
+    /// This daemon's step towards releasing `fence`.
     step: u8,
 }
 
@@ -99,6 +102,9 @@ impl PurgeAgreement {
     }
 
     /// Counts the steps of an agreement that is under way, from what each peer has said last.
+    ///
+    /// A peer with another fence is counting for another agreement, and keeps the step at 0. A daemon without peers has
+    /// nobody to wait for, and releases the fence at once.
     pub(crate) fn advance(&mut self, peers: &[Self], max_hops: u8) {
         let step_after = |peer: &Self| if peer.fence == self.fence { peer.step.saturating_add(1) } else { 0 };
         self.step = peers.iter().map(step_after).min().unwrap_or(u8::MAX);

@@ -3,6 +3,15 @@
 //! Entries reach the daemons in different orders, and all tables must still end the same. So the entry with the higher
 //! version always wins, and a deleted key leaves a tombstone that beats its older values. This module also applies the
 //! cutoffs of replaces, expires values, and removes the tombstones that are no longer needed.
+//!
+//! - A *replace* sets all keys of a prefix and deletes the rest. Its *cutoff* is its clock, the timestamp in its
+//!   version: older entries under the prefix are deleted, whenever they arrive. Cutoffs are kept in *notes* (`notes`).
+//! - A *source* is a program that has the authoritative data of a prefix. When it *fills* the prefix with all its keys,
+//!   it leaves a *mark*: an entry which says that the prefix is complete (`marks`).
+//! - A tombstone that says *forgotten* is no deletion: the mesh has lost the value, which may still exist at its
+//!   source.
+//! - A *purge* removes tombstones early, once all daemons have them. It first raises a *fence*, the time up to which
+//!   writes are refused, and *releases* that fence when the daemons have agreed (`purge`).
 
 use std::num::NonZeroUsize;
 
@@ -51,7 +60,7 @@ pub(crate) enum Merged {
     Done,
     /// It has caused a tombstone that the peer may lack.
     CreatedTombstone,
-    /// It was dropped, because it would exceed the hard cap.
+    /// It was dropped, because it would exceed the hard cap, which is twice the limits for values.
     NoCapacity,
 }
 
@@ -130,6 +139,7 @@ impl ValueTable {
         Usage { keys: stats.tombstones, bytes: stats.tombstone_bytes, report_bytes: stats.report_tombstone_bytes }
     }
 
+    /// Whether the prefix of a source is complete.
     pub(crate) fn fill(&self, source: &TopicFilter) -> FillState {
         FillState::of(source, &self.store, self.horizon)
     }
@@ -262,7 +272,8 @@ impl ValueTable {
         self.insert(report.ended(Kind::Expired, cx.now_ms), cx);
     }
 
-    /// Makes each prefix with a source unknown that has this entry, unless it was filled after `until_ms`.
+    /// Ends the mark of each source whose prefix contains this entry, so that the prefix is no longer complete. A mark
+    /// from after `until_ms` stays.
     fn end_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, cx: TableContext<'_>) {
         for source in cx.limits.sources.iter().filter(|source| entry.matches(source)) {
             let Some(mark) = self.store.get(source.as_str().as_bytes()) else { continue };

@@ -1,5 +1,14 @@
 //! Carries out a client's commit. `versioning` decides what should happen to the write. This module stores it, or
 //! starts the purge that has to come first.
+//!
+//! A *commit* is the frame in which a client asks the daemon to store its write with a certain *clock*, the timestamp
+//! in a version. A *purge* is an agreement among all daemons on a *fence*: a time up to which no write is accepted any
+//! more, and tombstones can be removed. A *replace* of a prefix can need that agreement even if the table has room:
+//!
+//! - It leaves a *cutoff* in a note, which deletes older writes to the prefix whenever they arrive. The notes are
+//!   limited in number, and the oldest cutoff may be evicted only when the fence refuses these writes anyway.
+//! - If the fence has passed its clock, it must be *lifted*: stored with a clock just above the fence. Only one of two
+//!   overlapping replaces may be lifted, so each first *claims* the lift in a note, and waits for the other claims.
 
 use super::stage::StagedWrite;
 use super::storing;
@@ -80,6 +89,7 @@ fn raise_fence_past_cutoff(cutoff: u64, replica: &mut Replica, cx: TableContext<
     if !purging::is_possible(replica) {
         return Err(TOO_MANY_PREFIXES);
     }
+    // The fence rises to at least a second ago, so the same agreement lets the other old cutoffs be evicted too.
     let version_ms = Version::ms_of(cutoff).max(cx.now_ms.saturating_sub(TOLERANCE_MS));
     purging::request(replica, Watermark::fence_only(version_ms), cx);
     Ok(())
@@ -90,6 +100,7 @@ fn claim_lift(staged: &StagedWrite, clock: u64, replica: &mut Replica, cx: Table
     let Some(prefix) = staged.scope.prefix() else { return };
     let claim = PrefixClocks { claimed: clock, ..PrefixClocks::default() };
     replica.table.add_note(Note::Prefix(prefix.clone(), claim), cx);
+    // The fence rises by a millisecond only because an agreement needs a new fence. No further tombstone is selected.
     let next_fence = Watermark::fence_only(replica.table.fence_ms() + 1);
     purging::request(replica, next_fence, cx);
 }

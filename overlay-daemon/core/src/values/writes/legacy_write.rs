@@ -2,6 +2,10 @@
 //!
 //! Such a client sends no commit. The daemon stores each entry as it comes, with a clock of its own choice, and answers
 //! with the stamps of the entries. An empty frame ends the write.
+//!
+//! A *draft* is an entry as the client sends it. Its *stamp* is what the daemon adds: its version, and when it expires.
+//! A *fill* is a write of all keys of a prefix. It ends by deleting the *stale* keys, which were last set up to
+//! `stale_ms`.
 
 use bytes::Bytes;
 

@@ -1,5 +1,10 @@
 //! A write is stored as a whole or not at all. So a daemon first *stages* its drafts, and then makes a plan of all that
 //! storing them would change. Only a plan that fits is applied.
+//!
+//! A *draft* is an entry without its version. Two kinds of write have all keys of a prefix. A *replace* deletes the
+//! older keys that it leaves out. A *fill* (`Scope::Complete`) deletes only the *stale* ones, which date from before
+//! the mesh last lost a part of the prefix. If the prefix is one of `values.sources`, both leave a *mark*: an entry
+//! which says that the prefix is complete.
 
 use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind, Version};
@@ -16,7 +21,8 @@ use crate::values::storage::table::{TableContext, ValueTable};
 pub(crate) struct WriteClocks {
     /// The write wins over what is older than this.
     pub(crate) order: u64,
-    /// Its entries get this clock. It is later than `order` only for a replace that is lifted. See `versioning`.
+    /// Its entries get this clock. It is later than `order` only for a replace whose own clock has become too old to be
+    /// stored. See "Slow replaces" in `versioning`.
     pub(crate) stored: u64,
 }
 
@@ -60,7 +66,8 @@ pub(crate) struct StagedWrite {
     pub(crate) stale_ms: u64,
     /// Whether daemons must recognise the request if it is repeated without its version.
     pub(crate) needs_receipt: bool,
-    /// Another application has given way to this report, so only the hard cap applies to it.
+    /// This write is a report for which another application has had to give way. Only the hard cap, which is twice the
+    /// limits, then applies to it.
     pub(crate) may_exceed_limit: bool,
     drafts: Vec<Entry>,
     usage: Usage,
@@ -179,7 +186,8 @@ impl StagedWrite {
         drafts.map(|draft| draft.written(version, stamping.start_ms, stamping.max_ttl_ms)).collect()
     }
 
-    /// The cutoff and the receipt, as far as this write leaves them.
+    /// The notes that this write leaves. A *cutoff* deletes the older entries under its prefix that arrive later, and a
+    /// *receipt* lets daemons recognise a repetition of the request.
     fn notes(&self, clocks: WriteClocks, stamping: Stamping) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Some(prefix) = self.scope.replaced_prefix() {

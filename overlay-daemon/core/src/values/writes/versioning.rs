@@ -5,7 +5,13 @@
 //! clock that its client knows already, and every further attempt carries the same clock. A late one is then an
 //! ordinary older entry, and loses.
 //!
+//! A *clock* is the timestamp in a version, and a *tag* is the hash that identifies a request. A *receipt* records the
+//! tag and clock of a request that was stored.
+//!
 //! # Slow replaces
+//!
+//! A *replace* sets all keys of a prefix and deletes the rest, and its *source* is the program that writes it. A
+//! *purge* removes tombstones early. It first raises the *fence*, the time up to which no write is accepted any more.
 //!
 //! A replace takes its clock even earlier, before its source reads its input. Suppose that it takes the clock 100,
 //! and that a purge raises the fence to 130 while the source reads. No entry with the clock 100 may be stored any more.
@@ -96,6 +102,8 @@ impl Versioning<'_> {
         if has_all_entries { Decision::Done(clock) } else { Decision::Store(WriteClocks::at(clock)) }
     }
 
+    /// Decides about a request that this daemon does not know as stored. `Intent` says when a client chooses each
+    /// intent.
     fn decide_new(self, staged: &StagedWrite, commit: Commit) -> Decision {
         let Commit { intent, clock } = commit;
         let lowest = self.lowest_winning_clock(staged);

@@ -3,6 +3,9 @@
 //! A write must be stored as a whole, and may be answered only when a second daemon has it. So a writer collects the
 //! client's batches, stores them when the commit comes, and then waits for a peer's confirmation. If the write needs a
 //! purge first, it waits for that in between. Clients of version 0.3 send no commit: see `legacy_write`.
+//!
+//! The *commit* is the frame with the clock that the write's version is to have. A *purge* is an agreement among all
+//! daemons to remove tombstones early. A *fill* writes all keys of a prefix, and marks the prefix as complete.
 
 use bytes::Bytes;
 
@@ -27,7 +30,8 @@ use crate::values::storage::table::TableContext;
 
 /// How long a write waits for a purge. Together with [`CONFIRM_MS`], that is less than a client waits for its answer.
 const PURGE_WAIT_MS: u64 = 1_000;
-/// A client that sends nothing for this long loses what it has not committed.
+/// A client that sends nothing for this long loses the entries that it has sent and not committed. A writer that holds
+/// no such entries does not time out.
 const STALL_MS: u64 = 60_000;
 /// A write with more bytes than this has to yield to larger ones when memory is short.
 const LARGE_WRITE_BYTES: u64 = 2 * MAX_CONTENT_BYTES as u64;
@@ -122,7 +126,9 @@ pub(crate) struct Writer {
     phase: Phase,
 }
 
-/// For a fill, the time until which the keys of its prefix are stale. It is 0 for any other write.
+/// For a fill, the time until which the keys of its prefix are *stale*, so that the fill deletes those that it leaves
+/// out. It is when the mesh last lost a part of the prefix, or 0 if the prefix is complete. It is 0 for any other
+/// write.
 fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
     match scope {
         Scope::Complete(source) => replica.table.fill(source).stale_ms(),

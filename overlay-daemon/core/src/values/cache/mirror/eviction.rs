@@ -1,4 +1,7 @@
 //! Keeps a mirror small. Reads add interests all the time, so those that are unused or don't fit are evicted again.
+//!
+//! An *interest* is a key or prefix that the mirror holds. It is *watched* while a reader has it open. A *fixed*
+//! session names its keys once, and can't add or remove any.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,8 @@
 //! What applications get from a mirror: single values, lists, and the changes of a watch.
+//!
+//! A key is *loaded* once a daemon has sent all that it has of it. A *hidden* value is one that the mesh has lost:
+//! watches that already have it keep it, and nobody else gets it. A key has a *source* if it is under a prefix of
+//! `values.sources`.
 
 use std::collections::BTreeSet;
 

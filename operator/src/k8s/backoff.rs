@@ -25,8 +25,8 @@ impl Backoff {
         Self { failures: Mutex::default(), longest }
     }
 
-    /// Counts a failure. Returns the delay before the next attempt. `existing` are all
-    /// OverlayNodes.
+    /// Counts a failure, and returns the delay before the next attempt. `existing` is the cache of all OverlayNodes,
+    /// which is needed only to drop the counts of deleted ones.
     pub(crate) fn failed(&self, node: &OverlayNode, existing: &Store<OverlayNode>) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let key = ObjectRef::from_obj(node);

@@ -14,7 +14,7 @@ pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
     texts.chain(binaries).collect()
 }
 
-/// The version of these files: the name of the object that holds them in the mesh.
+/// The version of these files: their hash, by which the mesh names them too.
 pub(crate) fn content(files: &BTreeMap<String, Bytes>) -> Result<ObjectName, SyncError> {
     Snapshot::of_files(files.clone())?.content_name()
 }

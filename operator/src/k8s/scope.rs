@@ -93,6 +93,7 @@ impl<K: Send + 'static> NamespaceWatch<K> {
     /// The next event of the watch, or the events of an empty list if the namespace is deleted.
     async fn next_events(&mut self) -> Option<Vec<watcher::Result<Event<K>>>> {
         if self.is_deleted {
+            // If a lookup fails, the namespace keeps its last known state: deleted here, and present below.
             while super::namespace::is_deleted(&self.client, &self.namespace).await.unwrap_or(true) {
                 tokio::time::sleep(LONGEST_RETRY).await;
             }

@@ -7,7 +7,8 @@
 //! *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
 //!
 //! A pod must start even while the mesh is down, so the follower mounts a ConfigMap too. With a rollout, that is the
-//! operator's copy of the *stable* version, the last that has passed. The user's ConfigMap has the *latest* version.
+//! operator's copy of the *stable* version, the last one that was rolled out successfully. The user's ConfigMap has the
+//! *latest* version.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -34,8 +35,11 @@ pub(super) struct VolumeSettings<'a> {
     pub(super) path: String,
     /// The user's ConfigMap or, with a rollout, the operator's copy of the stable version.
     pub(super) config_map: &'a str,
+    /// Whether the follower may start without the ConfigMap.
     pub(super) optional: bool,
+    /// The `defaultMode` of the user's volume.
     pub(super) default_mode: u64,
+    /// The `items` of the user's volume. Empty if that lists none.
     pub(super) items: Vec<Item<'a>>,
     /// The relative paths at which other volumes are mounted within the user's volume. The follower creates them,
     /// since the program's mount is read-only.

@@ -38,6 +38,7 @@ pub(super) enum LookupError {
 /// The sidecar that an OverlayNode offers to applications, and the parts of its spec that affect an injection.
 #[derive(Clone, Debug)]
 pub(super) struct Offer {
+    /// `status.sidecar`: the sidecar with the shared credentials, and what differs for each listed application.
     pub(super) sidecar: SidecarStatus,
     /// Whether `spec.sidecar.resources` has cpu or memory.
     pub(super) has_configured_resources: bool,

@@ -36,7 +36,8 @@ pub(super) struct TakeoverPlan<'a> {
     /// From the OverlayNode's status. Its `entry` is the index in the application's `files`, and its `original` is the
     /// ConfigMap of the kubelet volume: the user's, or the stable copy.
     takeover: &'a Takeover,
-    /// The user's volume that the follower's volume replaces, in all mounts without `subPath`.
+    /// The user's volume that the follower's volume replaces, in all mounts without `subPath`. None if the pod has no
+    /// volume of the ConfigMap that can be replaced.
     replaced: Option<ConfigMapVolume<'a>>,
     /// Whether any volume of the ConfigMap has a mount with `subPath`.
     has_sub_path: bool,
@@ -71,8 +72,10 @@ impl<'a> TakeoverPlan<'a> {
         files_volume(self.takeover.entry)
     }
 
-    /// A mount with `subPath` needs it too, although nothing is replaced: the follower reports the version at the pod's
-    /// start, from which the status tells whether the pod needs a restart.
+    /// Whether the follower must mount the ConfigMap.
+    ///
+    /// It must even if the pod has only mounts with `subPath`, which are not replaced. Those keep the version from the
+    /// pod's start. The follower reports that version, so that the status can tell whether the pod needs a restart.
     fn needs_kubelet_volume(&self) -> bool {
         self.replaced.is_some() || self.has_sub_path
     }
@@ -189,7 +192,8 @@ pub(super) fn apply(
     }
 
     // Each startup probe delays the program by a second. The sidecar needs none if its only client is a follower that
-    // can start without the mesh.
+    // can start without the mesh, as it can with a takeover. The OverlayNode offers `sidecar_resources` only for a
+    // sidecar that has no other client.
     let serves_only_follower = files.sidecar_resources.is_some();
     if serves_only_follower
         && !plans.is_empty()

@@ -26,6 +26,7 @@ pub(crate) struct Plan {
     pub(super) uid: String,
     /// The addresses at which the operator reaches the daemons: that of the ready daemons, and that of all daemons.
     pub(super) addresses: Vec<String>,
+    /// The tenant in which the link reads and writes keys.
     pub(super) tenant: TenantId,
     pub(super) config_maps: Vec<PlannedConfigMap>,
     pub(super) applications: Vec<PlannedApplication>,
@@ -37,6 +38,7 @@ pub(crate) struct PlannedConfigMap {
     pub(super) name: String,
     /// The key that gets the whole ConfigMap, or the prefix under which each of its files gets a key.
     pub(super) destination: TopicFilter,
+    /// The settings of its rollout. None if all pods get each change at once. The schema allows none with a prefix.
     pub(super) rollout: Option<Rollout>,
 }
 

@@ -10,7 +10,7 @@
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
 //! - A *survey* reads keys, and the reports about them, from the mesh.
 //! - A *target* is a small value in the mesh that tells followers which version to have.
-//! - A *director* runs the rollout of one ConfigMap.
+//! - A *director* runs the rollout of one ConfigMap. Each *step* gives the new version to more pods, and observes them.
 //! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
 //!   `newTemplates: Latest` needs it.
@@ -35,7 +35,7 @@ pub(super) const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 // Writing targets, which confirm to followers which version they should have.
 
-/// Changes within this time are handled together, because drafting a target scans all reports.
+/// Changes within this time are handled together, because preparing a target scans all reports.
 pub(super) const TARGET_BATCH_TIME: Duration = Duration::from_millis(20);
 /// The time between two writes of a target after a failure, or while followers keep connecting.
 pub(super) const SHORTEST_RENEWAL: Duration = Duration::from_secs(1);

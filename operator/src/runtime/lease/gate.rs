@@ -1,5 +1,8 @@
 //! Blocks writes to the API server while the operator does not hold the lease. The gate is a layer of
 //! the client, so no write can bypass it.
+//!
+//! A leader that is paused or cut off may not notice that another operator has taken over. So each renewal of the lease
+//! opens the gate only until a deadline. It is unrelated to the gate that decides whether a daemon may be stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

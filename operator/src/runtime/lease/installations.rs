@@ -47,6 +47,7 @@ impl Installations {
             }
         };
         let is_own = |lease: &Lease| lease.metadata.namespace.as_ref() == Some(&self.namespace);
+        // This installation runs even if nobody holds its Lease yet, as after a restart, so that Lease always counts.
         let running = leases.into_iter().filter(|lease| is_own(lease) || is_held(lease));
         let oldest = running.min_by_key(|lease| (lease.creation_timestamp(), lease.namespace()))?;
         if is_own(&oldest) { None } else { oldest.namespace() }

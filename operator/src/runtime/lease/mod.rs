@@ -64,7 +64,7 @@ pub(crate) struct Candidate {
     identity: String,
     gate: Arc<WriteGate>,
     election: Election,
-    /// The Lease as this operator last wrote it.
+    /// The Lease as this operator last wrote it. None unless the last attempt has succeeded, so that the next reads it.
     written: Option<Lease>,
     /// Until when the operator may write. None if it has never held the lease.
     trusted_until: Option<Instant>,

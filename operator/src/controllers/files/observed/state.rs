@@ -90,6 +90,7 @@ pub(crate) struct SourceState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Written {
     /// Identifies the input of the write: the ConfigMap's `resourceVersion`, or the [`State::stamp`] of a stable copy.
+    /// The latter changes only with the stable version, or when the user asks to skip or retry a rollout.
     pub(crate) stamp: String,
     /// Targets pass this on to followers, because the kubelet never updates the volume of an immutable ConfigMap.
     pub(crate) is_immutable: bool,

@@ -1,4 +1,7 @@
 //! The clients and the shared state that all parts of one rollout use.
+//!
+//! Each ConfigMap that is written to a single key has a context, even if the spec has no `rollout` for it. The user may
+//! have turned `rollout` off while pods still mount the stable copy, which must then follow the user's ConfigMap.
 
 use overlay_client::{TopicFilter, Values};
 use tokio::sync::watch;
@@ -14,7 +17,7 @@ pub(crate) struct RolloutContext<'a> {
     pub config_maps: &'a ConfigMaps,
     /// All ConfigMaps and applications of the mesh.
     pub plan: &'a Plan,
-    /// The user's ConfigMap.
+    /// The name, the key and the settings of the user's ConfigMap. Its `rollout` is None if the spec has none.
     pub config_map: &'a PlannedConfigMap,
     /// A client that may read the key of that ConfigMap.
     pub values: Values,
@@ -24,6 +27,9 @@ pub(crate) struct RolloutContext<'a> {
 
 impl RolloutContext<'_> {
     /// The key in the mesh that has the stable version: the last version that was rolled out successfully.
+    ///
+    /// The type is a filter because other ConfigMaps are written to a prefix, such as `flags/*`. Those have no context,
+    /// so this filter always names exactly one key.
     pub(crate) fn key(&self) -> &TopicFilter {
         &self.config_map.destination
     }

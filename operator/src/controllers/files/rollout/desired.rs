@@ -3,6 +3,9 @@
 //! A rollout can take hours, and a mesh can have many. So [`Desired`] keeps only the hash of the files. When a version
 //! becomes stable, [`read_files`] reads the ConfigMap again, and checks that the hash is still the same.
 //!
+//! The ConfigMap's *request* is that hash (`content`), with the hashes of two annotations. A new value of
+//! `skip-rollout` makes the version stable at once, and a new value of `retry-rollout` tries a failed version again.
+//!
 //! A *permit* limits how many whole ConfigMaps the operator has in memory at once.
 
 use std::collections::BTreeMap;
@@ -36,7 +39,7 @@ impl Desired {
     }
 }
 
-/// The user's request. A deleted ConfigMap counts as a request for the version `if_missing`.
+/// Returns the request of the user's ConfigMap. If that is missing, returns a request for the version `if_missing`.
 pub(super) fn request(desired: Option<&Desired>, if_missing: ObjectName) -> Request {
     desired.map_or(Request { content: if_missing, skip: None, retry: None }, |desired| desired.request.clone())
 }

@@ -69,6 +69,8 @@ pub(crate) struct Director<'a> {
 }
 
 impl<'a> Director<'a> {
+    /// `status` is this rollout's part of the OverlayNode's status, if it has one. It names the stable version, which
+    /// shows whether the stable copy is outdated.
     pub(crate) fn new(context: RolloutContext<'a>, status: Option<&RolloutStatus>) -> Self {
         Self {
             copy: OwnedConfigMap::new(Purpose::StableCopy, context.plan.stable_copy(context.config_map)),
@@ -136,8 +138,8 @@ impl<'a> Director<'a> {
             let desired = Desired::read(&self.context).await?;
             let resource_version = desired.as_ref().map(|desired| desired.resource_version.as_str());
 
-            // Restoring the copy may wait for the mesh. An edit interrupts that, so that a revert or `skip-rollout`
-            // works without the mesh.
+            // Restoring the copy may wait for the mesh. An edit interrupts that, so that the user can revert the
+            // ConfigMap, or make it stable at once with the annotation `skip-rollout`, while the mesh is down.
             let state = tokio::select! {
                 biased;
                 prepared = self.prepare(desired.as_ref(), cause) => prepared?,

@@ -158,7 +158,8 @@ fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     } else if pod.has_failed {
         Phase::Failed
     } else if !pod.is_running && pod.vitals.last_crash.is_none() {
-        // The program cannot start while the follower refuses the stable version, as for a missing key of `items`.
+        // The program cannot start while the follower refuses the stable version, for example because that version
+        // lacks a file that the pod's ConfigMap volume lists in `items`.
         let is_blocked = about_stable.is_some_and(|report| report.state == FollowerState::Refused);
         if is_blocked { Phase::Blocked } else { Phase::Pending }
     } else if pod.vitals.is_starting() {

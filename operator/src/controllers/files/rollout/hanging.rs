@@ -1,8 +1,8 @@
 //! Finds the *hanging* pods: those in which the kubelet is stopping a container that has failed its liveness probe.
 //!
 //! A pod's status shows the failure only after `preStop` and the grace period. With a grace period of five minutes, for
-//! example, a deadlocked canary could pass its step. The event `Killing` comes at once, so the operator reads those
-//! events before a step passes.
+//! example, a deadlocked canary could look healthy until more pods get its version. The event `Killing` comes at once,
+//! so the operator reads those events before a rollout goes on to more pods.
 
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;

@@ -2,7 +2,8 @@
 //!
 //! The status of the OverlayNode usually has the answer. But if the user deletes the copy and creates the OverlayNode
 //! again, for example, only the running pods remember. Each pod reports the stable and the failed version that the
-//! operator has last announced, and the version with the most reports wins.
+//! operator has last announced, and the version with the most reports wins. A pod may never report, so the wait for
+//! reports has a timeout, `REPORT_TIMEOUT`.
 //!
 //! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. [`SelectionReport`]
 //! is the part of a pod's report that has the two announced versions.
@@ -21,12 +22,15 @@ use crate::api::{RolloutState, RolloutStatus};
 use crate::controllers::files::observed::{Observed, reports_by_name};
 use crate::controllers::files::timing::REPORT_TIMEOUT;
 
-/// Whether the rollout is known to have had a stable copy.
+/// Whether the rollout is known to have had a stable copy. This decides which pods are asked, and when the timeout for
+/// their reports starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EarlierCopy {
-    /// The copy is still there, or its stable version is known. The wait for reports times out even without a mesh.
+    /// The copy is still there, or its stable version is known. All running pods that follow the key are asked, and the
+    /// timeout starts at once, even if the mesh is down.
     Existed,
-    /// The copy may have been deleted, or `rollout` may just have been turned on.
+    /// The copy may have been deleted, or `rollout` may just have been turned on. Only pods that have the copy among
+    /// their volumes are asked, and the timeout starts only once the mesh works.
     Unknown,
 }
 
@@ -36,6 +40,7 @@ pub(super) struct KnownVersions {
     pub(super) stable: Option<ObjectName>,
     /// The version that was being tried, and may have become stable since.
     pub(super) new_version: Option<ObjectName>,
+    /// The version that was rolled back.
     pub(super) failed: Option<ObjectName>,
 }
 
@@ -51,7 +56,8 @@ impl KnownVersions {
         Self { stable: parse(&status.stable), new_version, failed }
     }
 
-    /// Waits for the reports of the running pods, and counts them. None if no pod has run under this rollout.
+    /// Waits for the reports of the running pods, and counts them. None if no pod has run under this rollout, or if
+    /// the pods are still not listed at the timeout.
     pub(super) async fn of_pods(context: &RolloutContext<'_>, copy: EarlierCopy) -> Option<Self> {
         let have_answered =
             |observed: &Observed| reports(context, copy, observed).is_some_and(|reports| is_conclusive(&reports));

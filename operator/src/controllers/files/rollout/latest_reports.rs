@@ -23,7 +23,7 @@ pub(super) enum NoReports {
     MeshTrouble(String),
 }
 
-/// Returns the reports about this `resource_version` of the user's ConfigMap.
+/// Returns the reports about this `resource_version` of the user's ConfigMap, which is None if that is missing.
 pub(super) fn reports_about_latest<'a>(
     plan: &Plan,
     key: &TopicFilter,
@@ -44,6 +44,7 @@ pub(super) fn reports_about_latest<'a>(
     }
 
     // The write must come from this `resource_version`, and the mesh must show that write and not an earlier one.
+    // `stamp` is the `resourceVersion` that was written, and `contents` has the hash of the written files.
     let written = source.written.as_ref().ok_or(NoReports::NotWritten)?;
     let is_latest = resource_version == Some(written.stamp.as_str());
     let is_read_back = !written.is_ahead_of(&new_version_key, read_back)

@@ -5,11 +5,24 @@
 //! again without its status. For example, version B is rolled back to A, and then somebody deletes the copy. The user's
 //! ConfigMap still has B, so simply copying it again would bring B to all pods.
 //!
-//! So recovery first decides which version is stable, and then looks for its files. A version is named by the hash of
-//! its files, so it can be known although the files are lost. A *substitute* then becomes stable.
+//! So recovery first decides which version is stable, by the table in `stable_version.rs`. If the operator has no
+//! record of that version, it asks the running pods, whose reports name the stable and the rolled-back version. A pod
+//! may never report, so this wait has a timeout, `REPORT_TIMEOUT`.
 //!
-//! `stored` is the copy as it was read, with the saved [`State`] of the rollout. It is *intact* if its files are that
-//! state's stable version. `desired` is the user's ConfigMap, which has the *latest* version. Each is None if missing.
+//! Then recovery looks for the files. A version is named by the hash of its files, so it can be known although the
+//! files are lost. A *substitute* then becomes stable: the version in an intact copy, or else the user's ConfigMap.
+//!
+//! Terms:
+//!
+//! - `stored` is the copy as it was read, with the saved [`State`] of the rollout. It is *intact* if its files are that
+//!   state's stable version. `stored` is None if the copy is missing.
+//! - `desired` is the user's ConfigMap, which has the *latest* version. It is None if that ConfigMap is missing.
+//! - A `Request` is what the user's ConfigMap asks for: its version (`content`), and the hashes of its annotations
+//!   `skip-rollout` and `retry-rollout`. `request(desired, version)` returns it. Only if the ConfigMap is missing does
+//!   that function use `version`, for a request without annotations.
+//! - By giving `skip-rollout` a new value, the user makes the latest version stable at once, without canaries. The
+//!   annotation stays on the ConfigMap, so a `State` lists the values that are old. `State::new` counts the value in
+//!   its request as old.
 
 use overlay_client::ObjectName;
 use overlay_files::rollout::{Request, State};
@@ -32,10 +45,10 @@ pub(super) struct Recovery {
     known: KnownVersions,
     /// The last saved state, for a copy that must be restored.
     last_state: Option<State>,
-    /// The user's request at the first recovery. Without any state, this shows whether `skip-rollout` has changed
-    /// since.
+    /// The request of the user's ConfigMap when recovery first needed it. If no state lists the old values of
+    /// `skip-rollout`, a value counts as new if it differs from the one here.
     first_request: Option<Request>,
-    /// Set when the stable version was lost, until the next version.
+    /// The status message that the user's ConfigMap has become stable as a substitute. It stays until the next version.
     pub(super) warning: Option<&'static str>,
 }
 
@@ -93,6 +106,7 @@ impl Recovery {
     }
 
     /// Finds out which version should be stable. If that takes the pods' reports, waits for them and updates `known`.
+    /// None if the user's ConfigMap and the copy are missing, and no version is known.
     async fn learn_stable_version(
         &mut self,
         context: &RolloutContext<'_>,
@@ -115,8 +129,9 @@ impl Recovery {
         match sources.stable_version()? {
             StableVersion::Decided(stable) => Some(stable),
             StableVersion::AskPods { fallback } => {
-                // Without a copy, a timeout would make the user's ConfigMap stable untried. So with `Unknown`, the
-                // timeout for the reports starts only once the mesh works.
+                // `EarlierCopy` says when the timeout for the reports starts: with `Existed` at once, and with
+                // `Unknown` only when the mesh works. Without a copy, `fallback` is the user's ConfigMap, and an outage
+                // of the mesh must not make that stable untried.
                 let copy = if stored.is_some() { EarlierCopy::Existed } else { EarlierCopy::Unknown };
                 self.known = KnownVersions::of_pods(context, copy).await.unwrap_or_default();
                 Some(self.known.stable.unwrap_or(fallback))
@@ -124,8 +139,8 @@ impl Recovery {
         }
     }
 
-    /// An earlier state that has this stable version, or else a new state. The state of another version would mistake
-    /// an old value of the annotation `skip-rollout` for a new request to skip the rollout.
+    /// Returns an earlier state that has this stable version, or else a new state. The state of another version may
+    /// lack the present value of `skip-rollout`, and would then mistake it for a new one.
     fn restored_state(&self, stable: ObjectName, stored: Option<&StoredConfigMap>, desired: Option<&Desired>) -> State {
         let saved = stored.and_then(|stored| stored.state.as_ref());
         let earlier = saved.into_iter().chain(&self.last_state).find(|state| state.stable() == stable);
@@ -154,11 +169,14 @@ impl Recovery {
         Ok((latest, NewFiles::OfUser(latest)))
     }
 
-    /// Sets `known.failed` from the pods' reports, unless a saved state or the status has the answer. The status does
-    /// not show a failure while a rolling update may still replace the pods that have failed.
+    /// Sets `known.failed`, the version that was rolled back, from the pods' reports. That is not needed if a saved
+    /// state is remembered, or if a failed version is already known.
+    ///
+    /// A status without a failed version proves nothing. With `newTemplates: Latest`, it says `Waiting` instead of
+    /// `RolledBack` while the rollout may still go on, for example once pods with a new image replace the failed ones.
     async fn learn_failed_version(&mut self, context: &RolloutContext<'_>) {
         if self.last_state.is_none() && self.known.failed.is_none() {
-            // With `Existed`, the timeout for the reports starts at once, even if the mesh is down.
+            // A stable version was lost, so a copy has existed. The timeout for the reports therefore starts at once.
             let reported = KnownVersions::of_pods(context, EarlierCopy::Existed).await;
             self.known.failed = reported.and_then(|reported| reported.failed);
         }

@@ -11,6 +11,9 @@
 //! | The running pods report a stable version | that one |
 //! | The copy comes from another OverlayNode, as from a backup | the copy's |
 //! | Otherwise | the user's ConfigMap |
+//!
+//! The user *skips* a rollout by giving the ConfigMap's annotation `skip-rollout` a new value, which makes its version
+//! stable at once.
 
 use overlay_client::ObjectName;
 use overlay_files::rollout::{Request, State};
@@ -33,9 +36,11 @@ pub(super) struct VersionSources<'a> {
     pub(super) first_request: Option<&'a Request>,
     /// Whether the spec has `rollout` for this ConfigMap.
     pub(super) has_rollout: bool,
+    /// The stable version according to the operator's memory or the status.
     pub(super) known_stable: Option<ObjectName>,
     /// The last saved state of the rollout that this process remembers.
     pub(super) last_state: Option<&'a State>,
+    /// The stable copy as it was read. None if it is missing.
     pub(super) copy: Option<&'a StoredConfigMap>,
     /// The UID of the OverlayNode.
     pub(super) node_uid: &'a str,
@@ -74,6 +79,7 @@ impl VersionSources<'_> {
         let current = saved.filter(|saved| Some(saved.stable()) == self.known_stable);
         match self.last_state.or(current) {
             Some(state) => state.is_skipped_by(request),
+            // No state lists the old values, so only a change since the first recovery counts.
             None => request.skip.is_some() && self.first_request.is_some_and(|first| first.skip != request.skip),
         }
     }

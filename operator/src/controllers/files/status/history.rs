@@ -5,6 +5,8 @@
 //! changes. `lastChange` is a part of the status, so it outlasts the pods, the mesh and the operator.
 //!
 //! A pod *fails* on a version in one of two ways: it refuses the files, or its program becomes unhealthy with them.
+//! A `FileFailure` records one such pod for each application, and its `refused` says which way it was. A pod of the
+//! same application *disproves* the failure by applying the version, while no other pod fails.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -16,7 +18,9 @@ use crate::api::{FileChange, FileFailure, PodBehind};
 
 /// Returns the key's new `lastChange`, given the `previous` one and the key's `present` value in the mesh.
 ///
-/// The previous change stays, with its failures, while the value is absent or unknown, or has the same files.
+/// `present` is None if the key has no value, or may not show the operator's last write. The previous change then
+/// stays, with its failures, as it does if the same files are written again. Other files begin without failures.
+/// Returns None until the key has first had a value.
 pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeyStatus>) -> Option<FileChange> {
     let Some(write) = present.and_then(latest_write) else { return previous.cloned() };
     let has_same_files = previous.is_some_and(|previous| previous.content == write.content);
@@ -25,14 +29,14 @@ pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeySta
 
 /// Describes the last write of `value`. Its time is cut to whole seconds, like the times in a pod's status.
 fn latest_write(value: &KeyStatus) -> Option<FileChange> {
-    // `version` is the timestamp of the write, and `content` is the hash of the files.
+    // The field `version` is the mesh's timestamp of the write. The version of the files is `content`, their hash.
     let written_at = value.version?;
     let seconds = i64::try_from(written_at.unix_ms() / 1_000).ok()?;
     let time = Time(Timestamp::from_second(seconds).ok()?);
     Some(FileChange { content: value.content?.to_string(), time, failures: Vec::new() })
 }
 
-/// Returns the failure to remember for an application with these `pods`.
+/// Returns the failure to remember for an application with these `pods`. None if it has not failed, or has recovered.
 ///
 /// A pod that fails now replaces the `remembered` failure. Otherwise, that failure stays until a pod disproves it.
 pub(super) fn failure_to_remember(
@@ -40,7 +44,8 @@ pub(super) fn failure_to_remember(
     remembered: Option<&FileFailure>,
     pods: &[CountedPod],
 ) -> Option<FileFailure> {
-    // Prefer an unhealthy pod to a refusal: after a crash, new pods must run for a while to count as healthy.
+    // Only one failure is kept, so prefer an unhealthy pod: that is harder to disprove than a refusal. While it is
+    // remembered, `pod_health` keeps pods pending that have only just started, because they may yet crash too.
     let first_in = |state| pods.iter().find(|pod| pod.state == state);
     if let Some(failed) = first_in(PodFileState::Unhealthy).or_else(|| first_in(PodFileState::Refused)) {
         return describe_failure(application, failed);
@@ -60,8 +65,8 @@ fn describe_failure(application: &str, failed: &CountedPod) -> Option<FileFailur
     })
 }
 
-/// Whether `pod` shows that the version works after all. A Job cannot disprove a crash, because its health is not
-/// judged.
+/// Whether `pod` shows that the version works after all. The pod of a Job can disprove only a refusal. Its health is
+/// not judged, because its containers end and are retried by design.
 fn disproves(pod: &CountedPod, failure: &FileFailure) -> bool {
     pod.state == PodFileState::Applied && (failure.refused || !pod.is_job)
 }

@@ -5,7 +5,7 @@
 //! target: after each change, when a follower connects, and every 20 s.
 //!
 //! Each write first checks with the API server that the key is current. On any error, no target is written. The
-//! previous target then lapses, and the followers fall back to the kubelet's volume.
+//! previous target then *lapses*: it is in force for only two minutes. The followers fall back to the kubelet's volume.
 //!
 //! Terms:
 //!
@@ -45,17 +45,19 @@ enum TargetError {
     Outdated,
 }
 
-/// The inputs of a target. When they change, a new target is written at once.
+/// A *draft* has the inputs of a target, as the operator has observed them, before the API server has confirmed them.
+/// When they change, a new target is written at once.
 #[derive(Debug, PartialEq, Eq)]
 struct Draft {
     /// The hash of the files that the key has.
     content: ObjectName,
-    /// Identifies the state of the ConfigMap from which the key was written: see [`Feed::stamp`].
+    /// The *stamp* of the ConfigMap when the key was written from it. A stamp changes whenever the key must be written
+    /// again. Without a rollout, it is the `resourceVersion`: see [`Feed::stamp`].
     stamp: String,
     /// The kubelet never updates the volume of an immutable ConfigMap, even if that is replaced. The target tells the
     /// followers so.
     is_immutable: bool,
-    /// Included so that each new step, canary or rollback causes a target at once.
+    /// The state of the rollout, so that each new step, canary or rollback causes a target at once. None without one.
     rollout: Option<State>,
     /// The `resourceVersion` of the user's ConfigMap at the rollout's last decision.
     decided_resource_version: Option<String>,
@@ -136,7 +138,7 @@ impl TargetWriter {
         })
     }
 
-    /// Writes a target, if the API server confirms that `draft` is current.
+    /// Writes a target, if the API server confirms that `draft` is current. Does nothing without a draft.
     async fn write(&self, draft: Option<&Draft>) -> Result<(), TargetError> {
         let Some(draft) = draft else { return Ok(()) };
         // The mesh orders writes by a version. Get that version before asking the API server, so that a delayed write
@@ -169,6 +171,7 @@ impl TargetWriter {
 /// Whether the follower also has the kubelet's volume, or has heard a target. After its first target, a follower
 /// accepts only versions that targets name.
 fn needs_target(follower: &FollowerStatus) -> bool {
+    // `initial` is the version that the kubelet's volume had at the pod's start.
     follower.selection.initial.is_some() || follower.selection.targets == Some(Targets::Heard)
 }
 

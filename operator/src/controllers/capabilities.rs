@@ -1,5 +1,8 @@
 //! Finds out whether the cluster supports certificates for single pods (PodCertificateRequests), and whether it
 //! assigns the user ids of pods, as OpenShift does.
+//!
+//! Both decide the daemons' pod template, and a wrong guess gives pods that never start. Without pod certificates, the
+//! daemons share a certificate in a Secret. A cluster that assigns user ids rejects pods that name other ones.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -31,8 +31,8 @@ use crate::trust;
 
 /// Pods per page: a pod may be as large as a megabyte.
 const PODS_PER_PAGE: u32 = 20;
-/// Pages of pods that are read. Pods of others with our labels may fill them all, which harms
-/// only the namespace that they are in.
+/// The most pages of pods that are read. Anyone can give pods our labels, and so push the daemons' pods beyond this
+/// limit. That harms only a mesh in their own namespace.
 const MAX_POD_PAGES: usize = 2 * MAX_PODS / PODS_PER_PAGE as usize;
 /// Pods that are kept; more than any OverlayNode has.
 const MAX_PODS: usize = overlay_core::topology::MAX_MEMBERS as usize + 100;
@@ -148,7 +148,8 @@ impl Reader {
         Ok(Existing { stateful_set, config_map, secrets: ExistingSecrets { tls, token, clients } })
     }
 
-    /// Whether `node` has its replicas, and the objects without which daemons cannot start or be reached.
+    /// Whether the StatefulSet of `node` asks for the spec's number of replicas, and the objects exist without which
+    /// daemons cannot start or be reached. A mesh that waits for its turn to upgrade is left alone only if this holds.
     ///
     /// # Errors
     /// A request fails.
@@ -166,7 +167,7 @@ impl Reader {
                 return Ok(false);
             }
         }
-        // A mesh that waits for its upgrade is left alone only if it is intact. Scaling by hand needs a repair too.
+        // Another number of replicas, as after `kubectl scale` on the StatefulSet, needs a repair too.
         let replicas = existing.stateful_set.as_ref().and_then(|set| set.spec.as_ref()?.replicas);
         Ok(existing.config_map.is_some() && replicas == Some(node.spec.replicas))
     }

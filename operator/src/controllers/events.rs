@@ -39,8 +39,9 @@ pub(crate) struct Notice<'a> {
 
 /// Publishes events. Drops those above [`MAX_EVENTS`] and [`MAX_EVENTS_OF_OBJECT`].
 ///
-/// Warnings are counted apart from normal events, and an object's warnings for each reason. So neither successful rollouts
-/// nor an unsteady daemon can hide a rollback.
+/// Warnings and normal events have separate limits, and the limit for an object's warnings applies to each reason
+/// separately. So neither successful rollouts nor a daemon that keeps turning unready can use up the limit that the
+/// warning about a rollback needs.
 pub(crate) struct Events {
     client: Client,
     reporter: Reporter,

@@ -46,7 +46,7 @@ pub(crate) struct Installation {
     reader: Reader,
     writer: Writer,
     namespace: String,
-    /// See [`RotationInput::propagation`].
+    /// The time in which a changed Secret reaches every pod. See [`RotationInput::propagation`].
     propagation: Duration,
     latest: Mutex<Option<CachedKeys>>,
 }
@@ -194,12 +194,13 @@ impl Installation {
             // Not reached: a desired key is left out only if there is a stored state.
             (None, _) => return Ok(None),
         };
-        // Old keys whose time is over are dropped even if the desired key is invalid, and so is not in the loop.
+        // Drop the old keys whose time is over. The loop below can't be relied on for that: it skips an invalid key.
         state.expire(whole_seconds(Timestamp::now()).0);
         for key in &desired {
-            // Reset an unused state that doesn't know the desired key. Version 0.1 of the operator ignores the state,
-            // so during a rollback the stored signing key may have leaked and been replaced. A rotation would let the
-            // leaked key sign again. A state that was restored from a backup knows the desired key, and is kept.
+            // Version 0.1 of the operator signs with the desired key, and ignores the state. After a downgrade to that
+            // version, an administrator may have replaced a leaked key, which the state still names as the signer. A
+            // rotation would let the leaked key sign again. So a state that no mesh reports is reset, unless it knows
+            // the desired key, as one from a backup does.
             if !is_state_in_use {
                 state.reset_if_unknown(key);
             }

@@ -1,4 +1,8 @@
 //! Problems of an OverlayNode, and the reasons that its conditions report.
+//!
+//! Users learn of a failure from the status, so the steps of a reconciliation return it as a `Problem`: the reason and
+//! the message of a condition. The reason also decides whether it is a warning, and whether it is a *stall*, which no
+//! retry can end until a person changes something.
 
 use serde::Deserialize;
 
@@ -98,8 +102,8 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    /// The inverse of [`Self::as_str`]. None for a reason that this version does not know, and for [`Self::Values`]: its
-    /// trouble may have a time, which the text lacks.
+    /// The inverse of [`Self::as_str`]. None for a reason that this version does not know, and for [`Self::Values`]: a
+    /// `Trouble` may contain data, such as the time of a loss, which can't be recovered from the text.
     #[must_use]
     pub(crate) fn parse(text: &str) -> Option<Self> {
         serde_json::from_value(text.into()).ok()

@@ -113,9 +113,12 @@ pub(super) struct Workloads {
     pub namespace: Option<String>,
     /// For an OverlayNode that cannot be parsed, the error has its name and the reason.
     pub meshes: Known<Vec<Result<OverlayNode, String>>>,
+    /// The daemons' pods, of all listed meshes.
     pub daemons: Known<Vec<PodFacts>>,
+    /// The pods whose label asks for a sidecar.
     pub applications: Known<Vec<PodFacts>>,
-    /// The workloads whose new pods ask for a sidecar.
+    /// The pod templates with that label, of Deployments and other controllers. They show mistakes for which the
+    /// admission policy refuses every pod.
     pub templates: Known<Vec<PodFacts>>,
     /// Empty if no pod asks for a sidecar.
     pub autoscalers: Known<Vec<Autoscaler>>,
@@ -135,7 +138,7 @@ pub(super) struct PodFacts {
     // Identity. A template has only these fields.
     pub namespace: String,
     pub name: String,
-    /// The OverlayNode in its label.
+    /// The OverlayNode in its label: NAME, or NAME.NAMESPACE for a mesh in another namespace.
     pub mesh: String,
     /// Its ServiceAccount.
     pub account: String,

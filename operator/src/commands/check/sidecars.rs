@@ -2,6 +2,9 @@
 //!
 //! A sidecar is added only when a pod is created, so it can be missing or outdated. Pods are grouped by [`State`], and
 //! each state gets one finding.
+//!
+//! A sidecar needs credentials. A pod gets those of its *application*, the item of `spec.sidecar.applications` that
+//! names its ServiceAccount, or else the *shared* ones, if the mesh offers these in the pod's namespace.
 
 use std::collections::BTreeMap;
 

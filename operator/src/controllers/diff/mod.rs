@@ -6,6 +6,9 @@
 //!
 //! A subset does not show fields that are no longer desired. For these, each object carries an
 //! annotation with a digest of everything that was desired when it was last applied.
+//!
+//! The digest also tells who has caused a difference. If it has changed, the operator wants something new. If it is the
+//! same, somebody has edited the object, as with `kubectl scale`. Applying then *reverts* the edit, and warns the user.
 
 use kube::ResourceExt;
 use serde::Serialize;
@@ -65,8 +68,9 @@ impl DesiredObject {
 
     /// Adds the digest to `manifest`.
     fn from_manifest(kind: ObjectKind, name: String, mut manifest: Value) -> Self {
-        // The digest leaves out a StatefulSet's partition, which the operator moves to update pods one at a time.
-        // Reverting an edit moves it too, and must still count as applying the same manifest.
+        // The digest leaves out a StatefulSet's `partition`, the ordinal below which Kubernetes updates no pod. The
+        // operator raises it whenever it changes the pod template, also to revert somebody's edit of that template. If
+        // that changed the digest, the revert would look like a new spec, and the user would get no warning.
         let mut without_partition = manifest.clone();
         if let Some(partition) = without_partition.pointer_mut("/spec/updateStrategy/rollingUpdate/partition") {
             *partition = Value::Null;
@@ -164,7 +168,8 @@ pub(crate) fn diff<'a>(
 fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
     let path = difference(&object.manifest, existing, "", "");
     if let Some(path) = path {
-        // The operator moves the partition itself, without a new digest.
+        // A difference despite the same digest is somebody's edit. The exception is the partition, which the digest
+        // leaves out: the operator itself changes it at each step of a rolling restart.
         let is_reverted = !path.ends_with(".partition") && was_applied(object, existing);
         let reverted_field = is_reverted.then(|| path.trim_start_matches('.').to_owned());
         return Some(Change { object, reverted_field, with_foreign_fields: None });
@@ -176,7 +181,8 @@ fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'
     has_foreign_fields.then_some(Change { object, reverted_field: None, with_foreign_fields: Some(existing) })
 }
 
-/// Finds objects that the spec no longer has. The mesh's ConfigMap lists its optional objects in annotations.
+/// Finds objects that the spec no longer has. The operator may not list Secrets, so the mesh's ConfigMap names the
+/// optional objects in annotations: the Secrets of clients, and the NetworkPolicy.
 ///
 /// Returns the names that the existing ConfigMap has in `annotation`, and the desired one does not.
 #[must_use]
@@ -282,9 +288,12 @@ pub(crate) fn is_subset(desired: &Value, existing: &Value) -> bool {
 }
 
 /// The path of a field of `desired` that `existing` lacks or that has another value there, such as
-/// `.spec.ports[0].port`. `field` is the key of the compared value, `parent` the key of the object around it.
+/// `.spec.ports[0].port`. The path is relative: it is empty if the compared values themselves differ. None means that
+/// nothing differs.
 ///
-/// The path is relative: it is empty if the compared values themselves differ. None means that nothing differs.
+/// `field` is the key of the compared value, and `parent` is the key of the object around it, such as `cpu` and
+/// `limits`. They only serve to recognise quantities and merged lists. Callers pass "" where there is no such key, as
+/// at the top of a manifest.
 fn difference(desired: &Value, existing: &Value, field: &str, parent: &str) -> Option<String> {
     let is_equal = match (desired, existing) {
         (Value::Object(desired), Value::Object(existing)) => return object_difference(desired, existing, field),

@@ -27,7 +27,7 @@ pub(super) struct DesiredMesh<'a> {
     /// The clients whose Secrets are in the mesh's own namespace.
     clients: Vec<MeshClient<'a>>,
     credentials: ValidCredentials,
-    /// The configuration for daemons of version 0.1.
+    /// `valid.config` without the settings that daemons of version 0.1 reject, for `overlay.toml`, which they read.
     earlier_config: DaemonConfig,
     /// The delay until the first certificate or token is due for renewal.
     pub renew_after: Duration,

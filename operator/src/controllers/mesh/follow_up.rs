@@ -30,7 +30,8 @@ pub(super) async fn check_daemons(
         SpecState::Held(held) => held.pods,
         SpecState::Applied(_) | SpecState::Failed { .. } => report.counts,
     };
-    // A paused mesh may be scaled by hand. If it is scaled to 0, all daemons of its spec count as missing.
+    // `replicas` is how many daemons should run. The StatefulSet of a paused mesh may be scaled by hand, and its number
+    // then counts. The exception is 0: the spec's number counts, so that all daemons are reported as missing.
     let replicas = match spec.paused().and_then(|held| held.replicas) {
         Some(scaled) if scaled > 0 => scaled,
         _ => node.spec.replicas,

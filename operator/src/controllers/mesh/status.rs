@@ -63,7 +63,8 @@ fn set_spec(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
             set_settings(status, built);
             status.applied_generation = facts.generation;
             status.config_hash = Some(built.config_hash.clone());
-            // No hash is right while only some daemons run the new configuration.
+            // `runningHash` names the configuration that all daemons run, so it is unset while only some have the new
+            // one. `rollout` is None if the previous status already confirms that all have it.
             let is_rolled_out = facts.daemons.rollout.as_ref().is_none_or(|rollout| rollout.is_complete());
             status.running_hash = is_rolled_out.then(|| built.running_hash.clone());
             status.tls = Some(built.tls.clone());

@@ -28,14 +28,20 @@ pub(super) struct ValidatedNode {
 /// # Errors
 /// Daemons would reject the configuration.
 pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<ValidatedNode, Problem> {
-    // Daemons of version 0.1 limit the size of the mesh, and may need more sessions.
+    // Daemons of version 0.1 can't read the compact peers files of a large mesh, so they limit its size.
     let set = mesh.stateful_set();
     let oldest = mesh.oldest_release();
     let current_replicas = set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
     earlier_daemons::check_size(oldest, mesh.node, current_replicas)?;
+    // A message crosses only once between daemons of the first release of 0.1 and later ones, so the daemons of each
+    // kind must reach each other directly. While the first release runs, `node` is therefore a copy with the highest
+    // fanout. None means that the spec's fanout applies.
     let fully_connected = earlier_daemons::fully_connected(oldest, mesh.node);
     let node = fully_connected.as_ref().unwrap_or(mesh.node);
 
+    // The spec can't tell which identity to expect of a peer. After a switch to pod certificates, old pods present the
+    // mesh's shared identity until they are replaced, and peers that expect a pod's own identity would reject them. The
+    // StatefulSet shows whether that rolling update is over, and the ConfigMap whether it was over before.
     let pod_identities = uses_pod_identities(mesh.certificate_mode(), set, mesh.existing.config_map.as_deref());
     configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)
 }
@@ -62,6 +68,7 @@ fn configure(
         false => Ok(identity.clone()),
     });
     let identities: Vec<SpiffeId> = identities.collect::<Result<_, _>>().map_err(|e| Problem::invalid_spec(&e))?;
+    // `peers_configs` asks only for ordinals below the number of replicas, so the fallback is never used.
     let identity_of = |ordinal: u32| identities.get(ordinal as usize).unwrap_or(&identity).clone();
     let address_of = |ordinal| names::pod_address(node, ordinal);
     let peers = build::peers_configs(node, first_newcomer, &identity, identity_of, address_of);

@@ -1,5 +1,8 @@
 //! Decides whether a pod gets the certificate that its kubelet requests. Performs no I/O.
 //!
+//! A certificate lets its holder join a mesh as a daemon, and any pod can name our signer in a volume. So a pod gets
+//! one only if its owner references lead to an OverlayNode whose daemons use a certificate for each pod.
+//!
 //! The caller reads the pod, its StatefulSet and its OverlayNode, in this order. Each check returns
 //! the owner that the next one needs.
 //!
@@ -152,10 +155,12 @@ pub(super) fn verify_pod(request: &PodCertificateRequest, pod: Option<&Pod>) -> 
 /// Verifies that `set` is the pod's StatefulSet. Returns its OverlayNode.
 ///
 /// # Errors
-/// It is another StatefulSet, or no OverlayNode controls it.
+/// It is missing or is another StatefulSet, no OverlayNode controls it, or its pods share a certificate.
 pub(super) fn verify_stateful_set(owner: &Controller, set: Option<&StatefulSet>) -> Result<Controller, Rejection> {
     let set = expect_owner(owner, "StatefulSet", set)?;
     let node = controller(set, GROUP, KIND)?;
+    // `template` is the source of certificates that the pod template names: one for each pod, or a shared Secret. A
+    // mismatch is no reason for a final denial, because the template can change while the request is open.
     let template = set.spec.as_ref().map(|spec| tls_source_of(&spec.template));
     if template != Some(TlsSource::PodCertificate) {
         return pending(format!("the pods of StatefulSet {} share a certificate", owner.name));
@@ -174,11 +179,15 @@ pub(super) fn verify_overlay_node(
     trust_domain: &str,
 ) -> Result<SpiffeId, Rejection> {
     let node = expect_owner(owner, KIND, node)?;
+    // The caller reads `node` from the request's namespace, so this is only a safeguard: the identity below contains
+    // the namespace of `node`, and must never name another one. A mismatch would be the operator's mistake and prove
+    // nothing about the pod, so the request is not denied.
     if node.namespace() != request.namespace() {
         return pending(format!("{KIND} {} is not in the request's namespace", owner.name));
     }
-    // The spec of a paused mesh is not applied. Its StatefulSet still asks for a certificate for each pod, as was
-    // checked before, and a replaced pod could not start without one.
+    // `SelfManaged` means that the pods share a certificate. The request stays pending, because the spec may change
+    // again. A paused mesh is exempt, since its spec is not applied: `verify_stateful_set` has found that its pods
+    // still ask for their own certificates, and a replaced pod could not start without one.
     if node.spec.tls.source == CertificateSource::SelfManaged && !node.spec.paused {
         return pending(format!("{KIND} {} has spec.tls.source SelfManaged", owner.name));
     }

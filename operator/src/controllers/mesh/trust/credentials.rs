@@ -7,7 +7,8 @@
 //! The daemons have a pair of tokens: they present the *peer token* to each other, and clients present the *local token*
 //! on a daemon's Unix socket.
 //!
-//! The *version* of a token is its format. Daemons of release 0.1 read only version 1, and later daemons read both.
+//! The *version* of a token is its format, 1 or 2. Daemons of version 0.1 had two releases: the first reads only
+//! version 1, and the second only version 2. Later daemons read both.
 
 pub(crate) mod clients;
 mod profile;

@@ -55,8 +55,9 @@ pub(crate) async fn distribute(
 
 /// Annotates the daemons' pods, so that their kubelets update the mounted files now.
 ///
-/// A pod with its own certificate from a revoked CA is deleted instead. Nothing makes a kubelet renew a certificate
-/// early, and a daemon loads no CAs that reject its certificate. So the daemon would trust the revoked CA for hours.
+/// A CA is *revoked* if a rotation has dropped it early, as after a leak. A pod that may have its own certificate from
+/// such a CA is deleted instead. Nothing makes a kubelet renew a certificate early, and a daemon loads no CAs that
+/// reject its certificate. So the daemon would trust the revoked CA for hours.
 async fn update_daemons(
     Context { reader, writer, metrics, .. }: &Context,
     node: &OverlayNode,

@@ -80,7 +80,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let mode = CertificateMode::new(source, set);
     // Early releases read only one format of tokens, so the oldest running daemon decides the format.
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
-    // `clients` is added below, for the only call that reads it.
+    // `clients` is filled in below for `credentials_for`. `distribute` doesn't read that field.
     let profile = MeshProfile { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
 
     // First, the Secrets in the mesh's namespace. Only clients that were applied before are renewed, and a client whose

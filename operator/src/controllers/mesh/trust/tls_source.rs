@@ -96,8 +96,8 @@ impl CertificateMode {
 /// the pods of an OverlayNode share.
 ///
 /// A rolling update to [`CertificateMode::PerPod`] has to finish first. Until then some pods still
-/// have the shared identity, and peers that expect pod identities would reject them. The shared
-/// identity matches both.
+/// have the shared identity, and peers that expect pod identities would reject them. A peer that
+/// expects the shared identity accepts both kinds.
 #[must_use]
 pub(crate) fn uses_pod_identities(
     mode: CertificateMode,

@@ -18,9 +18,10 @@ pub struct Sidecar {
     /// What pods may do whose ServiceAccount is not in `applications`.
     #[serde(flatten)]
     pub permissions: Permissions,
-    /// Applications with a name, credentials and a quota of their own. Other pods of this namespace share the permissions
-    /// beside this field, and get no sidecar without any. At most 100. Pods that ran before their entry was added
-    /// need a restart, and so does a change of octetStream; other changes don't.
+    /// Applications that have their own name, credentials and quota. An application is the pods that run as one
+    /// ServiceAccount. The other pods of this namespace share the permissions that are set directly in spec.sidecar,
+    /// and get no sidecar if none are set there. At most 100. Restart the pods that ran before their application was
+    /// added, and restart an application's pods after you change its octetStream. Other changes need no restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "applications")]
     pub applications: Vec<Application>,
@@ -58,7 +59,7 @@ pub struct Client {
     /// The client's name. At most 63 characters.
     #[schemars(schema_with = "client_name")]
     pub name: String,
-    /// What it may do.
+    /// The client's permissions for topics, objects and values.
     #[serde(flatten)]
     pub permissions: Permissions,
 }
@@ -77,7 +78,7 @@ pub struct Application {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "dns_label")]
     pub namespace: Option<String>,
-    /// What it may do.
+    /// The application's permissions for topics, objects and values.
     #[serde(flatten)]
     pub permissions: Permissions,
     /// Requests that each daemon accepts per second from these pods, and reserves for them. Without it, they have an
@@ -89,8 +90,9 @@ pub struct Application {
     /// sidecar.octetStream applies. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
-    /// Folders in these pods that are kept equal to a key, and the permissions that this needs. At most 16, and 128 in all
-    /// applications. A change applies to new pods, and does not restart others.
+    /// Folders in the application's pods that are kept up to date with a key of the mesh. The pods also get the
+    /// permissions that they need for that. At most 16, and at most 128 in all applications together. A change applies
+    /// to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "files")]
     pub files: Vec<FileMount>,
@@ -123,13 +125,14 @@ pub struct Permissions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub subscribe: Vec<TopicFilter>,
-    /// What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2.
-    /// A change issues new tokens, which reach running pods without a restart.
+    /// The permissions for objects, which are blobs that are stored in the mesh under their hash. With get, the holder
+    /// may read any object whose name it knows. With put, it may store objects and remove any object. At most 2. A
+    /// change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]
     pub objects: Vec<ObjectAction>,
-    /// What is allowed with values. That includes the objects that are their content. A change issues new tokens, which reach
-    /// running pods without a restart.
+    /// The permissions for the mesh's key-value store. They also cover the objects in which large values are stored. A
+    /// change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "ValuePermissions::is_empty")]
     pub values: ValuePermissions,
 }

@@ -14,19 +14,21 @@ use super::rollout::{RolloutState, RolloutStatus};
 pub struct ConfigMapStatus {
     /// The name of the ConfigMap.
     pub name: String,
-    /// The key or the prefix to which it is written.
+    /// The key, or the prefix of keys, under which the operator writes the ConfigMap to the mesh's key-value store.
     #[schemars(with = "String")]
     pub target: TopicFilter,
-    /// Written, Pending or Failed. With a rollout, a version is written once it is stable.
+    /// Whether the operator has written the ConfigMap to the mesh: Written, Pending or Failed. After a failure, the
+    /// operator tries again. With a rollout, a version counts as written only once it has been rolled out successfully.
     #[schemars(with = "String")]
     pub state: ConfigMapState,
-    /// The version of the ConfigMap that was last written.
+    /// The resourceVersion of the ConfigMap that the operator last wrote to the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource_version: Option<String>,
-    /// Why it is not written.
+    /// Why the ConfigMap is not written to the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Its rollout, if it has one.
+    /// The progress of the ConfigMap's rollout, which tests each change on canary pods first. It is present if the
+    /// ConfigMap's item in spec.values.configMaps sets rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutStatus>,
 }
@@ -81,16 +83,16 @@ pub enum ConfigMapState {
 /// An entry of an application's files that new pods get.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileEntry {
-    /// The key.
+    /// The key in the mesh whose value the pods get as files.
     #[schemars(with = "String")]
     pub key: TopicFilter,
-    /// Whether the application starts without it.
+    /// Whether the application's pods start even if these files are missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// Whether the program is notified, and so can refuse a version.
+    /// Whether the program in the pod is notified of each new version of the files, and so can refuse it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub notify: bool,
-    /// Identifies what a running pod does with the key.
+    /// A hash of the settings that decide what a running pod does with this key.
     pub hash: String,
 }
 
@@ -115,16 +117,20 @@ impl FileEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Takeover {
-    /// The index of the entry.
+    /// The index of the item in the application's files that replaces the pod's own ConfigMap volume.
     pub entry: usize,
-    /// The ConfigMap of that volume.
+    /// The ConfigMap that the replaced volume names.
     pub config_map: String,
-    /// The ConfigMap from which the pod starts. With a rollout, it is the operator's copy of the stable content.
+    /// The ConfigMap that the pod mounts in order to have files at its start. With a rollout, it is the operator's copy
+    /// of the stable version, the last one that was rolled out successfully. With newTemplates: Latest, the pods of a
+    /// new pod template also mount that copy, but start with what your own ConfigMap holds now.
     pub original: String,
-    /// With newTemplates: Latest, the operator's ConfigMap that lists the pod templates which start with the stable version.
+    /// The name of the operator's ConfigMap that lists the pod templates whose pods start with the stable version, the
+    /// last one that was rolled out successfully. It is present only with newTemplates: Latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template_list: Option<String>,
-    /// Where the pod must mount the volume, if that matters.
+    /// The path at which the pod must mount the ConfigMap's volume for it to be replaced. If absent, the path does not
+    /// matter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount_path: Option<String>,
 }
@@ -132,48 +138,53 @@ pub struct Takeover {
 /// Who sends the signals in a pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SignalSender {
-    /// The follower's user, unless the pod decides it.
+    /// The user id of the container overlay-files, which sends the signals. If absent, it comes from the pod's own
+    /// settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<i64>,
 }
 
-/// A key that applications have in their files, and the pods that have its present content.
+/// A key that applications get as files, and how many pods have applied its current version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileStatus {
-    /// The key.
+    /// The key in the mesh whose value the pods get as files.
     #[schemars(with = "String")]
     pub key: TopicFilter,
-    /// The BLAKE3 hash of its present content, if it has one.
+    /// The BLAKE3 hash of the key's current version, if the key has a value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<String>,
-    /// Applied: every pod has applied it. Refused: at least one that is not being replaced has refused it.
-    /// Otherwise Pending.
+    /// Whether the pods have applied the key's current version. Applied: every pod has applied it. Refused: at least
+    /// one pod has refused it, not counting pods that are being replaced. Pending: neither is the case.
     #[schemars(with = "String")]
     pub state: FileState,
-    /// The running pods that should have it.
+    /// The number of running pods that should have this key as files.
     pub pods: i32,
-    /// How many of them have applied it.
+    /// The number of running pods that have applied the key's current version.
     pub applied: i32,
-    /// How many of them have refused it.
+    /// The number of running pods that have refused the key's current version.
     pub refused: i32,
-    /// How many of them crash or are unready since the change, and are not being replaced. They don't count as applied.
+    /// The number of pods that have been crashing or unready since the key last changed, not counting pods that are
+    /// being replaced. These pods don't count as applied.
     #[serde(default)]
     pub unhealthy: i32,
-    /// How many have applied it without notify, so that their program could not have refused it. The programs of the other
-    /// applied pods have answered with 2xx.
+    /// The number of pods that have applied the key's current version without a notify request, so that their program
+    /// could not have refused it. In the other pods that have applied it, the program has answered that request with
+    /// 2xx.
     #[serde(default)]
     pub unasked: i32,
-    /// Why the operator can't tell who has it, or why there is nothing to have.
+    /// Why the operator can't tell which pods have the key's current version, or why the key has no version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Up to three pods that have not applied it. Those that have failed come first, and those being replaced last.
+    /// Up to three pods that have not applied the key's current version. Pods that have failed come first, and pods
+    /// that are being replaced come last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub behind: Vec<PodBehind>,
-    /// What some pods do that a change may not reach, such as variables from the ConfigMap. It does not affect the state.
+    /// Warnings that a change may not reach some programs, for example because their pods read the ConfigMap into
+    /// environment variables. Warnings do not affect the field state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The last change of the content. It stays while the mesh is unreachable.
+    /// The last change of the key's value. It stays in the status while the mesh is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_change: Option<FileChange>,
 }
@@ -209,24 +220,26 @@ pub enum FileState {
     Pending,
 }
 
-/// A pod that has not applied the present content.
+/// A pod that has not applied the key's current version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PodBehind {
-    /// Its name, or NAMESPACE/NAME if it is in another namespace.
+    /// The pod's name, or NAMESPACE/NAME if the pod is not in the namespace of the OverlayNode.
     pub pod: String,
-    /// The rest of a sentence about the pod. It may quote the application.
+    /// Why the pod has not applied the key's current version, worded to follow the pod's name in a sentence. It may
+    /// quote the application.
     pub reason: String,
 }
 
-/// A change of the content of a key.
+/// A change of a key to a new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileChange {
-    /// The BLAKE3 hash of the new content.
+    /// The BLAKE3 hash of the key's new version.
     pub content: String,
-    /// When the mesh got it. The health of pods is judged from then on.
+    /// When the mesh got the new version. The operator judges the health of the pods from this time on.
     #[schemars(with = "String", extend("format" = "date-time"))]
     pub time: Time,
-    /// The applications whose pods have failed on it. An entry stays until one of their pods has applied it and none fails.
+    /// The applications whose pods have refused the new version or were unhealthy with it. An application stays in this
+    /// list until one of its pods has applied the version and none of them fails.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FileFailure>,
 }
@@ -242,10 +255,10 @@ impl FileChange {
 /// How a pod has failed on a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileFailure {
-    /// The name of its application.
+    /// The name of the application whose pod has failed.
     pub application: String,
-    /// True if it has refused the content, and false if it was unhealthy.
+    /// True if the pod has refused the version, and false if the pod was unhealthy with it.
     pub refused: bool,
-    /// The pod and its reason.
+    /// The name of the pod, and why it has failed.
     pub message: String,
 }

@@ -18,17 +18,19 @@ pub struct ConfigMapSource {
     /// The name of the ConfigMap. At most 253 characters.
     #[schemars(schema_with = "config_map_name")]
     pub name: String,
-    /// The key that has all its entries as one folder, such as conf/prometheus. At most 255 bytes.
+    /// The key in the mesh under which the whole ConfigMap is stored as one folder, such as conf/prometheus. At most
+    /// 255 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "source_key")]
     pub key: Option<TopicFilter>,
-    /// A prefix such as flags/*, which has a key for each of its entries and no others. It needs no entry in sources. At
-    /// most 255 bytes.
+    /// A prefix of keys in the mesh, such as flags/*. Each key of the ConfigMap becomes a key under this prefix, and
+    /// the prefix has no other keys. You need not list the prefix in values.sources. At most 255 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "prefix")]
     pub keys: Option<TopicFilter>,
-    /// Gives each change to a few canary pods first, and rolls it back if it harms them. It needs key. Start with
-    /// {newTemplates: Latest}.
+    /// Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they
+    /// refuse it, crash or turn unready. It works only with the field key, and not with keys. Start with {newTemplates:
+    /// Latest}.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
 }
@@ -51,31 +53,37 @@ impl ConfigMapSource {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileMount {
-    /// The key, such as conf/prometheus. The pods may read it without an entry in values.read. At most 255 bytes.
+    /// The key in the mesh whose value the pods get as files, such as conf/prometheus. The pods may read it even if the
+    /// application's values.read does not list it. At most 255 bytes.
     #[schemars(schema_with = "followed_key")]
     pub key: TopicFilter,
-    /// The folder in every container of the pods, such as /etc/prometheus. If the value is one file, it gets the last part of
-    /// the key as its name. Leave it out if the pods mount the key's ConfigMap themselves. At most 255 characters.
+    /// The folder in which every container of the pods gets the files, such as /etc/prometheus. If the key's value is a
+    /// single file, that file is named after the last part of the key. Leave this field out if the pods mount the key's
+    /// ConfigMap themselves. At most 255 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "mount_path")]
     pub mount_path: Option<String>,
-    /// Whether the application starts without these files. A pod's own volume decides that itself. Default: false.
+    /// Whether the application starts even if these files are missing. If the pod mounts the key's ConfigMap itself,
+    /// the field optional of that volume decides instead. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// Where the application gets a POST after each change. Unless it answers with 2xx, the previous version is put back.
+    /// The HTTP endpoint in the pod that gets a POST after each change of the files. Unless the application answers
+    /// with 2xx, the previous version of the files is put back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<Notify>,
-    /// A signal that the program gets after each change, in place of notify. The pod's containers then see each other's
-    /// processes.
+    /// A signal that the program gets after each change of the files, as an alternative to the HTTP request of notify.
+    /// The pod's containers then see each other's processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<Signal>,
-    /// The most bytes of one version. A larger one is refused. With amnesia, each pod requests memory for three versions,
-    /// and a version of more than about 1,000 files needs 8Ki more for each. Default: 1Mi. Range: 1Ki to 999Gi.
+    /// The maximum size of one version of the files. The pods refuse a larger version. With amnesia, each pod requests
+    /// memory for three versions, and a version of more than about 1,000 files needs 8Ki more for each file. Default:
+    /// 1Mi. Range: 1Ki to 999Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_kibibyte")]
     pub max_size: Option<Size>,
-    /// Whether the previous version stays in the folder until the next change, for a program that reads slowly. A watch on a
-    /// file then gets no event. Default: only for a version above 1Mi.
+    /// Whether the previous version of the files stays in the folder until the next change, for a program that reads
+    /// slowly. A program that watches a single file then gets no event for a change. Default: true only for a version
+    /// above 1Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_previous: Option<bool>,
     /// The permissions of the files, like defaultMode of a volume: 0440 in YAML, or 288 in JSON. In a pod, their owner and group
@@ -131,8 +139,8 @@ pub struct Signal {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub user: Option<i64>,
-    /// Whether the program gets the signal although it shows no handler, as with sigwait. A process of that name which does
-    /// not expect the signal then ends. Default: false.
+    /// Whether the program gets the signal even if it shows no handler for it, as with a program that uses sigwait. A
+    /// process with the program's name that does not expect the signal is then terminated by it. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assume_handler: bool,
 }

@@ -11,19 +11,20 @@ use super::size::{Size, from_one_mebibyte};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Cache {
-    /// The part of limits.memory that objects may take, at most three quarters. Above half, fewer messages are kept.
-    /// Without it, a quarter, or an eighth if limits.memory is lowered so far that messages need the rest. Range: 1Mi to
-    /// 999Gi. A change applies without a restart.
+    /// How much of limits.memory each daemon may use for objects (stored blobs): at most three quarters. Above half,
+    /// the daemon keeps fewer messages. The default is a quarter. If you lower limits.memory so far that messages need
+    /// the rest, the default falls to an eighth. Range: 1Mi to 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub memory: Option<Size>,
-    /// How long after its last use a copy stays at daemons other than its two keepers. The lifetime of an object is set
-    /// when it is put. Default: 10m. Range: 1s to 720h. A change applies without a restart.
+    /// How long a cached copy of an object stays after its last use. This does not apply to the two daemons that keep
+    /// the object for its whole lifetime, which is set when the object is stored. Default: 10m. Range: 1s to 720h. A
+    /// change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::CACHE_TTL_MS.min }, { bounds::CACHE_TTL_MS.max }>")]
     pub ttl: Option<Duration>,
-    /// The size of the largest object. Without it, whatever fits; never more than 256Gi. Range: 1Mi to 999Gi. A change
-    /// applies without a restart.
+    /// The maximum size of one object. By default, an object may be as large as the daemons have capacity for. It can
+    /// never exceed 256Gi. Range: 1Mi to 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub max_object_size: Option<Size>,
@@ -38,8 +39,8 @@ pub struct Cache {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Storage {
-    /// What objects may take on the volume of each daemon. Each Gi in use also takes 2.5Mi of cache.memory. Range: 8Mi to
-    /// 999Gi. A change restarts the pods.
+    /// The capacity for objects (stored blobs) on the volume of each daemon. Each Gi in use also takes 2.5Mi of
+    /// cache.memory. Range: 8Mi to 999Gi. A change restarts the pods.
     pub size: Size,
     /// The StorageClass of a claim that is created and deleted with each pod, and is about a tenth larger than size.
     /// Without it, the volume is an emptyDir on the node's disk, which the pods request as ephemeral-storage. At most 253

@@ -32,17 +32,21 @@ pub fn mistyped(annotations: &BTreeMap<String, String>) -> impl Iterator<Item = 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
-    /// The version of the ConfigMap with which the pods of a new pod template start. With Latest, they start with the ConfigMap
-    /// as it is, as with a plain volume, so a release may change the image and the configuration together. With Stable, every
-    /// new pod starts with the last version that was rolled out successfully. Default: Stable.
+    /// The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl
+    /// rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a
+    /// release may change the image and the configuration together. With Stable, every new pod starts with the last
+    /// version that was rolled out successfully. Default: Stable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_templates: Option<NewTemplates>,
-    /// How many pods of each workload have a change in each step, as numbers up to 100 and then percentages. After the last step, all
-    /// get it. Default: 1 and 25%. At most 10.
+    /// How many canaries each step of a rollout has. Canaries are the running pods that test a new version of the
+    /// ConfigMap before the others get it. List rising numbers of pods (up to 100) first, and then rising percentages,
+    /// such as `[1, 10%, 50%]`. They apply to each workload separately, or to each pod template with newTemplates:
+    /// Latest. After the last step, all pods get the version. Default: 1 and 25%. At most 10 steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "steps")]
     pub steps: Vec<IntOrString>,
-    /// How long the pods of a step must stay ready. Default: as long as their probes take to fail, and at least 30s. Range: 1s
+    /// How long the canaries of each step must stay ready before the rollout goes on. Canaries are the pods that test a
+    /// new version of the ConfigMap first. Default: as long as their probes take to fail, and at least 30s. Range: 1s
     /// to 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<1_000, 86_400_000>")]
@@ -105,29 +109,35 @@ fn steps(_: &mut SchemaGenerator) -> Schema {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutStatus {
-    /// Stable: the ConfigMap has the stable content. Observing: the time of a step is running. Waiting: it is not, for the
-    /// reason in message. RolledBack: the ConfigMap's content has failed.
+    /// The state of the rollout. Stable: the ConfigMap holds the stable version (the last one that was rolled out
+    /// successfully), so there is nothing to roll out. Observing: canary pods have the new version, and the operator
+    /// watches their health. Waiting: the rollout cannot go on yet, and message says why. RolledBack: the version that
+    /// the ConfigMap holds has failed its rollout.
     #[schemars(with = "String")]
     pub state: RolloutState,
-    /// The version of the ConfigMap that this is about.
+    /// The resourceVersion of the ConfigMap that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource_version: Option<String>,
-    /// The BLAKE3 hash of the stable content, which new pods get.
+    /// The BLAKE3 hash of the ConfigMap's stable version, which is the last one that was rolled out successfully. New
+    /// pods start with this version, except that with newTemplates: Latest, the pods of a new pod template start with
+    /// what the ConfigMap holds now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stable: Option<String>,
-    /// That of the content that is being tried, or has failed.
+    /// The BLAKE3 hash of the ConfigMap's new version, which is being rolled out or has been rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub candidate: Option<String>,
-    /// The number of the step, from 1.
+    /// The number of the rollout's current step. The first step is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<u32>,
-    /// The time of that step, while it is running.
+    /// How many seconds in total the canary pods of the current step must stay ready. It is present only while state is
+    /// Observing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observe_seconds: Option<u32>,
-    /// What is happening, or why the content has failed. With Stable, it is a warning.
+    /// What the rollout is doing or waiting for, or why the new version was rolled back. If state is Stable, a message
+    /// is a warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The settings that are in force.
+    /// The rollout settings that are in force for this ConfigMap, from its item in spec.values.configMaps.
     #[schemars(schema_with = "any_object")]
     pub settings: Rollout,
 }

@@ -129,8 +129,8 @@ pub const MAX_SMALL_MESH: u32 = 100;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct OverlayNodeSpec {
-    /// The size of each daemon. Micronode is small, Macronode large: it sets the defaults of limits and
-    /// gossip settings, and features are the same. Default: Micronode. A change restarts the pods.
+    /// The size of each daemon: Micronode is small, and Macronode is large. The profile sets the defaults of limits and
+    /// of the gossip settings. Both profiles have the same features. Default: Micronode. A change restarts the pods.
     #[serde(default)]
     pub profile: Profile,
     /// Keep everything in memory: the daemons write nothing to a disk. The kernel enforces it (Landlock)
@@ -150,9 +150,10 @@ pub struct OverlayNodeSpec {
     /// restarts pods only if their CA is dropped early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// If true, restarts and scaling go on although the mesh is not whole without the next daemon, or that daemon has
-    /// the only copy of an object or of values, and evictions wait for neither. Publishing may then pause, and objects
-    /// and values may be lost. Set it while the status says WaitingForMesh, and remove it afterwards.
+    /// If true, the operator skips its safety checks before it stops a daemon. Restarts and scaling then go on even if
+    /// the other daemons may not stay connected without that daemon, or if it has the only copy of an object or of
+    /// values. Evictions don't wait for these checks either. Publishing may then pause, and objects and values may be
+    /// lost. Set it while the status says WaitingForMesh, and remove it afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop_regardless: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value
@@ -204,18 +205,21 @@ pub struct OverlayNodeSpec {
     /// How messages spread between daemons. Changes apply without a restart.
     #[serde(default)]
     pub gossip: Gossip,
-    /// Limits for objects, which are put and read by name. Changes apply without a restart.
+    /// Limits for objects, which are blobs that clients store in the mesh and fetch by their hash. Changes apply
+    /// without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
-    /// Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods.
+    /// Disk capacity for objects, which are blobs that clients store in the mesh and fetch by their hash. Needs profile
+    /// Macronode and amnesia: false. A change restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// Limits and sources of values, which are set and watched by key. Changes apply without a restart.
+    /// The limits of the mesh's key-value store, and the programs and ConfigMaps that fill it. Changes apply without a
+    /// restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub values: Option<Values>,
-    /// When a daemon is ready, and when it rejects publishing. Percentages are utilization: how full the
-    /// fullest of requests in flight, memory, file descriptors and queues to peers is. Changes apply
-    /// without a restart.
+    /// When a daemon is ready, and when it rejects publishing. The percentages refer to the daemon's utilization, which
+    /// is the highest of four: that of requests in flight, of memory, of file descriptors and of the queues to its
+    /// peers. Changes apply without a restart.
     #[serde(default)]
     #[x_kube(
         validation = Rule::new("self.shedAtPercent <= self.unreadyAtPercent")

@@ -43,17 +43,19 @@ pub struct OverlayNodeStatus {
     /// FilesApplied. The reason and message of Ready say what is wrong; kubectl get shows them.
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
-    /// The oldest release among the daemons that run. The operator writes their files and tokens for it.
+    /// The oldest release among the running daemons. The operator writes the daemons' files and tokens in a form that
+    /// this release can read.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub oldest_daemon: Option<Release>,
-    /// Which versions may run together.
+    /// The operator's version, and the versions of daemons, sidecars and clients that work with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions: Option<Versions>,
-    /// Present until the mesh runs the operator's new default image.
+    /// The progress of the mesh's upgrade to the operator's new default image. It is present until the mesh runs that
+    /// image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// What does not stop the mesh, but is probably a mistake.
+    /// Warnings about things that do not stop the mesh, but are probably mistakes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The settings in use, including defaults that depend on the profile or the cluster.
@@ -62,22 +64,25 @@ pub struct OverlayNodeStatus {
     /// Where the daemons' certificates come from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
-    /// The keys of the installation that the mesh's credentials were last written for, and how far their rotation is.
+    /// The CA and the token signing key for which the operator last wrote the mesh's credentials, and the progress of
+    /// their rotation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustStatus>,
     /// The Secrets of applications in other namespaces, as NAMESPACE/NAME.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exported_secrets: Vec<String>,
-    /// The sidecar of applications, with spec.sidecar.
+    /// What is added to the pods that get a sidecar, and how many pods have one. It needs spec.sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<SidecarStatus>,
-    /// What the daemons last said about their values. The condition ValuesReady says what is wrong with them.
+    /// What the daemons last reported about the mesh's key-value store. The condition ValuesReady names any problem
+    /// with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values: Option<ValuesStatus>,
     /// Whether the mesh has each ConfigMap of spec.values.configMaps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub config_maps: Vec<ConfigMapStatus>,
-    /// Which pods have the present content of each key in the files of applications.
+    /// For each key that applications get as files, how many pods have applied its current version, and which pods lag
+    /// behind.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileStatus>,
     /// The Lease of the operator that keeps configMaps and files up to date, as NAMESPACE/NAME.
@@ -89,13 +94,15 @@ pub struct OverlayNodeStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ValuesStatus {
-    /// Whether the mesh has values that no source brings back. With daemons of version 0.3, every value counts.
+    /// Whether the mesh has values without a source, which is a program or ConfigMap from which they are written again
+    /// after data loss. With daemons of version 0.3, every value counts as having no source.
     pub has_keys_without_source: bool,
-    /// Since when the mesh has lost no write. Daemons of version 0.3 don't say that.
+    /// The time since which the mesh has lost no write to its key-value store. Daemons of version 0.3 don't report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "time")]
     pub remembers_since: Option<Time>,
-    /// When the mesh last lost writes while it had values without a source.
+    /// When the mesh last lost writes while it had values without a source, which is a program or ConfigMap from which
+    /// they are written again after data loss.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "time")]
     pub lost_at: Option<Time>,
@@ -124,12 +131,14 @@ impl Versions {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Upgrade {
-    /// Waiting: other meshes go first. Rolling: it is this one's turn, until all its daemons are ready with the image.
+    /// Waiting: the operator upgrades other meshes first. Rolling: the operator is upgrading this mesh, until all its
+    /// daemons are ready with the new image.
     #[schemars(with = "String")]
     pub phase: UpgradePhase,
     /// The new image.
     pub image: String,
-    /// Since when its restart waits for something that the image has not caused. Other meshes then go ahead.
+    /// The time since which the mesh's rolling restart has been blocked for a reason other than the new image. The
+    /// operator then goes on to upgrade other meshes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "time")]
     pub held_since: Option<Time>,
@@ -272,19 +281,21 @@ pub enum TlsSource {
 pub struct SidecarStatus {
     /// Running pods with the sidecar.
     pub pods: i32,
-    /// How many of them have an older version of it.
+    /// The number of running pods that have an outdated version of the sidecar.
     pub outdated_pods: i32,
     /// Running pods that have the label, but no sidecar.
     pub missing_pods: i32,
     /// What to do about outdated and missing sidecars.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Identifies the version of the fields below. Pods have it in an annotation.
+    /// A hash that identifies the current version of the sidecar, as this status describes it. Pods have the hash of
+    /// their sidecar in an annotation.
     pub hash: String,
     /// The sidecar, which becomes the first of the pod's init containers.
     #[schemars(schema_with = "kubernetes_object")]
     pub container: Container,
-    /// Added to the volumes of a pod that belongs to none of the applications. If empty, it gets no sidecar.
+    /// The volumes that are added to a pod that belongs to none of spec.sidecar.applications. If the list is empty,
+    /// such a pod gets no sidecar.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volumes: Vec<Volume>,
     /// Added to the pod's imagePullSecrets.
@@ -306,19 +317,20 @@ pub struct SidecarStatus {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplicationStatus {
-    /// Its name in messages and metrics.
+    /// The application's name in messages and metrics.
     pub name: String,
-    /// Running pods with the latest version of its sidecar.
+    /// The number of running pods that have the latest version of this application's sidecar.
     pub pods: i32,
-    /// Identifies that version, unless the application has `sidecar` or `files`.
+    /// A hash that identifies the latest version of this application's sidecar. If `sidecar` or `files` is present
+    /// beside this field, the hash in there applies instead.
     pub hash: String,
-    /// Added to the volumes of its pods.
+    /// The volumes that are added to the application's pods for the sidecar.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volumes: Vec<Volume>,
-    /// Present if its sidecar has other settings than that of other pods.
+    /// The settings of this application's sidecar, if they differ from those of other pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<ApplicationSidecar>,
-    /// Present if its pods get files.
+    /// What is added to the application's pods so that they get files from the mesh. It is absent if they get none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<ApplicationFiles>,
 }
@@ -327,35 +339,37 @@ pub struct ApplicationStatus {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplicationFiles {
-    /// Identifies the version of the sidecar with these files. It ends with the hash of each entry, so a pod's annotation
-    /// tells which entries it has.
+    /// A hash that identifies the version of the sidecar with these files. It ends with the hash of each item of the
+    /// application's files, so a pod's annotation tells which items the pod has.
     pub hash: String,
-    /// Its files as they were last applied. They stay in force while the spec has an invalid entry for it.
+    /// The application's list of files, as the operator last applied it. This list stays in force while the
+    /// application's files in the spec have an invalid item.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes_objects")]
     pub spec: Vec<FileMount>,
-    /// The entries of its files.
+    /// The items of the application's files that new pods get.
     pub entries: Vec<FileEntry>,
     /// Whether some files have a mode that lets only their owner and group read them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_group: bool,
-    /// The entries that take the place of a pod's own volume.
+    /// The items of the application's files that replace a ConfigMap volume of the pod.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub takeovers: Vec<Takeover>,
-    /// It is set if an entry has a signal, so that the pod must share its processes.
+    /// Present if an item of the application's files has a signal. The pod's containers must then share their process
+    /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<SignalSender>,
-    /// The sidecar's resources, if it serves only the follower.
+    /// The sidecar's compute resources, if its only client is the container overlay-files, which updates the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes_object")]
     pub sidecar_resources: Option<ResourceRequirements>,
     /// Whether followerResources has cpu or memory, which then also apply in a BestEffort pod.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_chosen_resources: bool,
-    /// The follower, which becomes the second of the pod's init containers.
+    /// The container overlay-files, which updates the files. It becomes the second of the pod's init containers.
     #[schemars(schema_with = "kubernetes_object")]
     pub container: Container,
-    /// Added to the volumes of its pods.
+    /// The volumes that are added to the application's pods for their files.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volumes: Vec<Volume>,
     /// Added to the volumeMounts of the pod's own containers.

@@ -25,7 +25,8 @@ pub struct KeyStatus {
     pub signing: String,
     /// The ids of all trusted keys.
     pub trusted: Vec<String>,
-    /// When the phase ends. Absent in Distributing until every mesh has the new key.
+    /// When the current phase of the key's rotation ends. In the phase Distributing, it is absent until every mesh has
+    /// the new key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub until: Option<Time>,

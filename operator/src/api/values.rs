@@ -15,34 +15,38 @@ use super::size::{Size, from_one_mebibyte};
 #[serde(rename_all = "camelCase", default)]
 #[schemars(transform = require_one_source_per_key)]
 pub struct Values {
-    /// The part of limits.memory that values may take, at most a quarter. Without it, a sixteenth. A key takes 139 bytes
-    /// besides its name, content type and content. Range: 1Mi to 999Gi. A change applies without a restart.
+    /// How much of limits.memory each daemon may use for the key-value store: at most a quarter, and by default a
+    /// sixteenth. Each key takes 139 bytes in addition to its name, its content type and its value. Range: 1Mi to
+    /// 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub memory: Option<Size>,
-    /// The most keys, including those that were deleted within tombstoneLifetime. Default: 100000. Range: 1 to 10000000. A
-    /// change applies without a restart.
+    /// The maximum number of keys in the key-value store. Keys that were deleted within tombstoneLifetime count too.
+    /// Default: 100000. Range: 1 to 10000000. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::VALUE_KEYS.min, max = bounds::VALUE_KEYS.max))]
     pub max_keys: Option<u32>,
-    /// The longest lifetime, which a value has unless its writer gives one. With amnesia it is at most 720h, and that is its
-    /// default. Otherwise there is no limit by default. Range: 10s to 87600h. A change applies to later writes, without a
+    /// The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives
+    /// none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without
+    /// amnesia, there is no limit by default. Range: 10s to 87600h. A change applies to later writes, without a
     /// restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::VALUE_LIFETIME_MS.min }, { bounds::VALUE_LIFETIME_MS.max }>")]
     pub max_lifetime: Option<Duration>,
-    /// How long a deletion is remembered. If daemons are apart for longer, deleted keys can return. Default: 24h. Range: 10s
-    /// to 720h. A change applies without a restart.
+    /// How long the daemons remember that a key was deleted. If daemons are cut off from each other for longer, deleted
+    /// keys can return. Default: 24h. Range: 10s to 720h. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<{ bounds::TOMBSTONE_MS.min }, { bounds::TOMBSTONE_MS.max }>")]
     pub tombstone_lifetime: Option<Duration>,
-    /// Prefixes such as revoked/*, whose original lives with a writer. Until that has filled one and marked it as complete, a
-    /// key in it is unknown instead of absent. At most 64. A change applies without a restart.
+    /// Prefixes of keys, such as revoked/*, that have a source: a program of yours that has the data outside the mesh,
+    /// and writes it again after data loss. Until the source has filled a prefix and marked it as complete, the mesh
+    /// reports a missing key under it as unknown instead of absent. At most 64. A change applies without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "sources")]
     pub sources: Vec<TopicFilter>,
-    /// ConfigMaps that the operator writes to the mesh: after each change, after the mesh has lost them, and before they
-    /// expire. One that is missing leaves the last content. At most 32. A change applies without a restart.
+    /// ConfigMaps that the operator copies to the mesh's key-value store. It writes each one after every change, after
+    /// the mesh has lost it, and before it expires there. If a ConfigMap is missing, the mesh keeps its last version.
+    /// At most 32. A change applies without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "config_maps")]
     pub config_maps: Vec<ConfigMapSource>,

@@ -30,7 +30,7 @@ pub struct Args {
     /// The operator's namespace
     #[arg(long, short, global = true, default_value = "overlay-system")]
     namespace: String,
-    /// Only this key [default: both]
+    /// Act only on this key, the CA or the token root [default: both]
     #[arg(long, global = true, value_name = "KEY")]
     only: Option<KeyKind>,
     #[command(flatten)]
@@ -41,7 +41,8 @@ pub struct Args {
 enum Command {
     /// Replace the keys, without losing a message
     ///
-    /// All meshes first trust both keys. Some minutes later the new one signs, and a day later the old one is dropped.
+    /// All meshes first trust both the old and the new key. Some minutes later the new key begins to sign, and a day
+    /// later the old key is dropped.
     Rotate {
         /// Drop the old keys at once. Meshes are interrupted until their pods have new credentials
         #[arg(long)]
@@ -51,11 +52,12 @@ enum Command {
     ///
     /// Daemons that have a pod certificate of the old CA are first replaced, one at a time, so that nothing is lost.
     DropOld {
-        /// Don't wait for that. These daemons are replaced together, and lose their messages and objects
+        /// Drop the old keys at once. Daemons that have a pod certificate of the old CA are then replaced together, and
+        /// lose their messages and objects
         #[arg(long)]
         leaked: bool,
     },
-    /// Show how far a rotation is
+    /// Show the progress of a key rotation
     Status,
 }
 

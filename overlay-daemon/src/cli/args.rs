@@ -76,8 +76,8 @@ const SIDECAR_HELP: &str = "\
 Applications publish with POST /topics/TOPIC and subscribe with GET /messages?topic=TOPIC, with their capability \
 token in the header Authorization. GET /openapi.json describes it.
 
-The sidecar starts without a connection, and requests wait while the mesh is away. Certificate, key and CA are read \
-again for each connection, so they may appear or change later.
+The sidecar starts without a connection, and requests wait while the mesh is unreachable. Certificate, key and CA are \
+read again for each connection, so they may appear or change later.
 
 Examples:
   overlay-daemon sidecar --socket /run/overlay/overlay.sock
@@ -135,7 +135,7 @@ pub struct SubscribeArgs {
     /// The topics, 1 to 64. 'news.*' stands for all topics that begin with 'news.'
     #[arg(required = true, num_args = 1.., value_name = "TOPIC")]
     pub topics: Vec<TopicFilter>,
-    /// Begin with the messages published within this time, such as 30s or 10m
+    /// First replay the messages that were published within this time, such as 30s or 10m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub since: Option<Duration>,
     /// Exit after this many messages
@@ -144,7 +144,8 @@ pub struct SubscribeArgs {
     /// The output format
     #[arg(long, short = 'o', value_enum, default_value_t = OutputFormat::Raw)]
     pub output: OutputFormat,
-    /// With --output json, also print whether the subscription is current: at the start and on each change
+    /// With --output json, also print whether the subscription is current (known to be up to date): at the start and on
+    /// each change
     #[arg(long)]
     pub state: bool,
     /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits
@@ -175,7 +176,8 @@ pub struct StatusArgs {
 #[derive(Debug, Args)]
 #[command(after_long_help = SIDECAR_HELP, group = clap::ArgGroup::new("target").required(true).multiple(true))]
 pub struct SidecarArgs {
-    /// Where applications reach it. Only loopback addresses are safe: tokens are sent in clear text
+    /// The address at which applications reach the sidecar. Only loopback addresses are safe: tokens are sent in clear
+    /// text
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9580")]
     pub listen: SocketAddr,
     /// Serve /metrics here, and nothing else
@@ -184,8 +186,8 @@ pub struct SidecarArgs {
     /// How subscribers get text that was published as application/octet-stream
     #[arg(long, value_name = "FORM", env = "OVERLAY_OCTET_STREAM", default_value = "base64")]
     pub octet_stream: OctetStream,
-    /// How many Idempotency-Keys it remembers at once, each for 5 minutes. A further one gets 429 [default: what fits
-    /// into a quarter of its container's memory limit, at most 10000000]
+    /// How many Idempotency-Keys the sidecar remembers at once, each for 5 minutes. A request with a further key gets
+    /// 429 [default: what fits into a quarter of its container's memory limit, at most 10000000]
     #[arg(long, value_name = "N", env = "OVERLAY_MAX_IDEMPOTENCY_KEYS")]
     pub max_idempotency_keys: Option<NonZeroUsize>,
     /// Only check that a sidecar answers at --listen: exit with 0 if it does, with 1 if not

@@ -75,7 +75,7 @@ pub enum Command {
     Has(Box<HasArgs>),
     /// Keep objects for longer, without sending them again
     Extend(Box<ExtendArgs>),
-    /// List the objects that take a daemon's room
+    /// List the objects that use a daemon's capacity
     #[command(alias = "ls")]
     List(Box<ListArgs>),
     /// Remove objects from all daemons

@@ -34,7 +34,8 @@ pub struct Args {
     /// Manifests: files, directories, or - for standard input
     #[arg(value_name = "FILE|DIR|-")]
     pub inputs: Vec<PathBuf>,
-    /// Run this with OVERLAY_URL and OVERLAY_TOKEN_FILE set once the mesh is ready, and end with its exit code
+    /// Once the mesh is ready, run this command with OVERLAY_URL and OVERLAY_TOKEN_FILE set, and exit with its exit
+    /// code
     #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["dry_run", "output"])]
     pub command: Vec<OsString>,
     /// The sidecar's address. With 0.0.0.0:PORT, other machines and containers reach it, without TLS
@@ -43,7 +44,8 @@ pub struct Args {
     /// Write the sidecar's token to this file, and remove it at the end. Everybody with access to its folder can read it
     #[arg(long, value_name = "PATH")]
     pub token_file: Option<PathBuf>,
-    /// Which of several sidecars is meant by COMMAND, --listen and --token-file: the name of its mesh or application
+    /// If there are several sidecars, the one that COMMAND, --listen and --token-file refer to. Give the name of its
+    /// mesh or application
     #[arg(long, value_name = "NAME")]
     pub sidecar: Option<String>,
     /// Only validate the manifests

@@ -60,7 +60,7 @@ pub(super) struct KeysArgs {
     /// Files with private keys
     #[arg(value_name = "FILE", required_unless_present = "new")]
     pub(super) keys: Vec<PathBuf>,
-    /// Create this file with a new private key, which is printed last
+    /// Create this file with a new private key. Its public key is printed after the others
     #[arg(long, value_name = "FILE")]
     pub(super) new: Option<PathBuf>,
 }
@@ -116,22 +116,24 @@ pub struct CreateArgs {
     /// Topics on which the holder may publish: exact, or a prefix followed by *. At most 64
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", value_parser = TopicFilter::from_input)]
     pub publish: Vec<TopicFilter>,
-    /// Topics to which the holder may subscribe, in the same form
+    /// Topics to which the holder may subscribe: exact, or a prefix followed by *
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", value_parser = TopicFilter::from_input)]
     pub subscribe: Vec<TopicFilter>,
-    /// What it allows with objects; put also allows removing them. Daemons of version 0.1 reject such a token
+    /// What the holder may do with objects (stored blobs). The action put also allows removing them. Daemons of version
+    /// 0.1 reject such a token
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…")]
     pub objects: Vec<api::ObjectAction>,
     /// Keys of values that the holder may read and watch: exact, or a prefix followed by *. At most 64
     #[arg(long, value_delimiter = ',', value_name = "KEY,…")]
     pub read: Vec<TopicFilter>,
-    /// Keys that the holder may set and delete, in the same form
+    /// Keys of values that the holder may set and delete: exact, or a prefix followed by *
     #[arg(long, value_delimiter = ',', value_name = "KEY,…")]
     pub write: Vec<TopicFilter>,
     /// Allow reading the daemon's state, for 'overlay-daemon status'. Only on its Unix socket
     #[arg(long, conflicts_with_all = ["client", "principal"])]
     pub admin: bool,
-    /// For clients that know only version 1 of the protocol: topics for --actions, in the same form
+    /// For clients that know only version 1 of the protocol: the topics on which --actions are allowed. Each is exact,
+    /// or a prefix followed by *
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", requires = "actions",
           conflicts_with_all = ["publish", "subscribe", "objects", "read", "write", "admin"])]
     pub topics: Vec<TopicFilter>,
@@ -144,7 +146,8 @@ pub struct CreateArgs {
     /// Tenants that the token allows, from spec.auth.tenants
     #[arg(long, value_delimiter = ',', default_value = "0", value_name = "TENANT,…")]
     pub tenant: Vec<TenantId>,
-    /// Only this client, from spec.auth.clients, can use the token. With --topics, any client of the namespace [default: every client on a daemon's Unix socket]
+    /// Only this client, from spec.auth.clients, can use the token. With --topics, you may name any client of the
+    /// namespace [default: every client on a daemon's Unix socket]
     #[arg(long, value_name = "NAME", conflicts_with = "principal")]
     pub client: Option<String>,
     /// The token is for applications that use HTTP, through a sidecar of the OverlayNode

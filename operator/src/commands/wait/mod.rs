@@ -47,15 +47,17 @@ Example:
   kubectl apply -f prometheus-configmap.yaml
   overlay-operator wait configmap/prometheus
 
-Exit code: 0 all pods have applied it; 1 a pod has refused it, it was rolled back, it has changed meanwhile, or the \
-time is over; 2 wrong usage.";
+Exit code: 0 all pods have applied the ConfigMap; 1 a pod has refused it, it was rolled back, it has changed \
+meanwhile, it lacks a key that pods need as a file, an invalid item in an application's files affects it, the command \
+has timed out, or there is another error, such as a ConfigMap that does not exist; 2 wrong usage.";
 
 /// Wait until all pods have applied a ConfigMap as it is now
 ///
-/// An OverlayNode must name the ConfigMap in spec.values.configMaps. The pods are the running ones whose application has one
-/// of its keys in files. If there is no such application, the command waits only until the mesh has the ConfigMap. A pod
-/// that crashes or is unready since the change has not applied it. With a rollout, the command shows the steps, and waits
-/// until the content is stable.
+/// An OverlayNode must name the ConfigMap in spec.values.configMaps, which copies it to keys in the mesh. The command
+/// waits for the running pods of each application that lists one of these keys in its files. If there is no such
+/// application, the command waits only until the mesh has the ConfigMap. A pod that has been crashing or unready since
+/// the change does not count as having applied it. If the ConfigMap has a rollout, which tests a change on canary pods
+/// first, the command shows the steps, and waits until the new version has passed them and all pods have applied it.
 ///
 /// Your kubeconfig must allow you to get the ConfigMap, and to list the OverlayNodes of its namespace. If it also allows
 /// you to get the operator's Lease, the command succeeds only while an operator runs.
@@ -65,10 +67,11 @@ pub struct Args {
     /// The ConfigMap, such as configmap/prometheus
     #[arg(value_name = "configmap/NAME", value_parser = config_map_name)]
     config_map: String,
-    /// Its namespace [default: that of your kubeconfig]
+    /// The ConfigMap's namespace [default: that of your kubeconfig]
     #[arg(long, short, value_name = "NAMESPACE", value_parser = namespace::parse)]
     namespace: Option<String>,
-    /// Wait until at least so many pods have each key. Use 0 if an application may be scaled to zero
+    /// Wait until at least this number of running pods have applied each key that pods get from the ConfigMap as files.
+    /// Use 0 if an application may be scaled to zero
     #[arg(long, value_name = "N", default_value_t = 1)]
     expect: u32,
     /// Wait for `overlay-operator local` instead of a cluster. Repeat it for each file or directory of that run

@@ -44,8 +44,8 @@ missing, it takes 5 s to say that an object does not exist.
 Exit code: 0 all objects exist; 1 one does not, or there is no connection; 2 wrong usage.";
 
 const EXTEND_HELP: &str = "\
-Sends no bytes, and never shortens a lifetime. Prints what 'has' prints, once the keepers of the object have \
-confirmed it. Needs a token that allows putting objects.
+Extends the lifetime of objects without uploading them again, and never shortens a lifetime. Prints what 'has' prints, \
+once the daemons that keep the object have confirmed the new lifetime. Needs a token that allows putting objects.
 
 Example:
   overlay-daemon extend $name --ttl 7d
@@ -53,9 +53,10 @@ Example:
 Exit code: 0 all objects are kept for that long; 1 one is not, or there is no connection; 2 wrong usage.";
 
 const LIST_HELP: &str = "\
-Lists the objects of one daemon and tenant, the largest first. Those that are kept or unpaired take its room until \
-they expire or are removed. An unpaired one has no second keeper. Cached ones are evicted as needed. Needs a token \
-that allows the action admin and getting objects, as that beside the socket does.
+Lists the objects of one daemon and tenant, the largest first. An object is 'kept' if this daemon and a second one \
+store it for its lifetime, and 'unpaired' if no second daemon does. Both kinds use the daemon's capacity until they \
+expire or are removed. A 'cached' object is a copy that the daemon evicts as needed. The command needs a token that \
+allows the action admin and getting objects, such as the token beside the daemon's socket.
 
 Example:
   kubectl exec mesh-0 -- overlay-daemon list

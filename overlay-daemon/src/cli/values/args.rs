@@ -27,8 +27,8 @@ Examples:
 Exit code: 0 the value is set; 1 it is not, or may not be; 2 wrong usage.";
 
 const GET_HELP: &str = "\
-Prints the content as it was set. A warning says if the daemon is not current. The file of --output changes only \
-once the content is whole, and keeps its owner and permissions.
+Prints the value as it was set. A warning says if the daemon's data may be stale. The file of --output changes only \
+once the whole value has arrived, and keeps its owner and permissions.
 
 Examples:
   overlay-daemon value get flags/checkout
@@ -167,7 +167,7 @@ pub struct SetArgs {
     /// Take the content from this file. '-' stands for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
     pub(super) file: Option<PathBuf>,
-    /// Take an object that the mesh has as the content
+    /// Use an object that is already stored in the mesh as the value
     #[arg(long, value_name = "NAME")]
     pub(super) object: Option<ObjectName>,
     /// The media type of the content, such as application/json
@@ -199,9 +199,9 @@ pub struct ListArgs {
 /// The state at which a watch ends.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Until {
-    /// It has all current values
+    /// The watch has received all current values
     Synced,
-    /// A prefix needs its source to fill it
+    /// The keys of a watched prefix are unknown until its source (the program that writes them) fills it
     Unknown,
 }
 
@@ -211,7 +211,7 @@ pub struct WatchArgs {
     /// Keys, or prefixes such as 'flags/*'
     #[arg(required = true, value_name = "KEYS", value_parser = keys)]
     pub(super) keys: Vec<TopicFilter>,
-    /// End at this state
+    /// Exit when the watch reaches this state
     #[arg(long, value_enum, value_name = "STATE")]
     pub(super) until: Option<Until>,
     /// Exit after this many lines about keys
@@ -233,7 +233,8 @@ pub struct FillArgs {
     /// The file with the values, as an option instead of the argument
     #[arg(long, short = 'f', value_name = "FILE", conflicts_with = "input")]
     pub(super) file: Option<PathBuf>,
-    /// These are all keys of this prefix, which is one of the mesh's values.sources
+    /// Declare that the input has all keys of this prefix, so that a missing key counts as absent instead of unknown.
+    /// The prefix must be one of the mesh's values.sources
     #[arg(long, value_name = "PREFIX", value_parser = keys)]
     pub(super) complete: Option<TopicFilter>,
     #[command(flatten)]

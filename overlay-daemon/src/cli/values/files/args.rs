@@ -20,7 +20,8 @@ A key takes a file, or a folder as one archive, which followers switch at once. 
 for each file, and loses its other keys. Links are followed. '.git', 'lost+found', editors' swap and lock files, and \
 names that begin with '..' are left out. Large content that has not changed is not uploaded again.
 
-For a key, the name of its content is printed, which 'value status --content' takes.
+If you sync to a single key, the command prints the hash of the version, which you can pass to 'value status \
+--content'.
 
 Examples:
   overlay-daemon value sync ./conf edge/conf
@@ -29,8 +30,8 @@ Examples:
 Exit code: 0 the keys are set, or --watch was stopped; 1 they are not, or may not be; 2 wrong usage.";
 
 const FOLLOW_HELP: &str = "\
-A version appears whole or not at all. The last good one stays if the next is refused, if the key is absent or \
-unknown, if the mesh is away, and if the volume is full. Files that somebody changes or deletes are restored.
+A version appears whole or not at all. The last good version stays if the next one is refused, if the key is absent or \
+unknown, if the mesh is unreachable, or if the volume is full. Files that somebody changes or deletes are restored.
 
 The commands run in /bin/sh. They get OVERLAY_KEY, OVERLAY_PATH and OVERLAY_CONTENT, and the check also \
 OVERLAY_CANDIDATE. The exit code 75 asks for another attempt, and any other but 0 refuses the version. 'value \
@@ -50,9 +51,11 @@ Exit code: 0 it was stopped, or --once or --present has a version; 1 a path or t
 --present has none; 2 wrong usage.";
 
 const STATUS_HELP: &str = "\
-A follower counts as applied once it has reported on the key's latest write. One that was killed is shown until its \
-report expires, by default for up to 60 s. A wait that has seen it lag goes on waiting for it, but only --expect \
-notices one that was missing before. The token needs the right to read the key and '.overlay/reports/*'.
+A follower is a 'value follow' process, which keeps files equal to a key. It counts as applied once it has reported \
+that it has applied the key's latest write. A follower that was killed is shown until its last report expires, by \
+default for up to 60 s. If --wait has seen a follower lag behind, it goes on waiting for that follower even after the \
+report expires. To notice a follower that was already missing when the wait began, pass --expect. The token needs \
+permission to read the key and '.overlay/reports/*'.
 
 Examples:
   overlay-daemon value status edge/conf
@@ -60,8 +63,8 @@ Examples:
       overlay-daemon value status edge/conf --wait --expect 12 \\
       --content \"$content\"
 
-Exit code: 0 the status is shown or, with --wait, all have applied the content; 1 one has refused it, the time is \
-over, or there is no connection; 2 wrong usage.";
+Exit code: 0 the status is shown or, with --wait, all followers have applied the version; 1 there is no connection, \
+the command has timed out or, with --wait, a follower has refused the version; 2 wrong usage.";
 
 /// The commands of `overlay-daemon value` for files.
 #[derive(Debug, Subcommand)]
@@ -73,7 +76,7 @@ pub enum FileCommand {
     /// Keep a file or folder equal to a key
     #[command(after_long_help = FOLLOW_HELP)]
     Follow(FollowArgs),
-    /// Show which followers have applied a key's content
+    /// Show which followers ('value follow' processes) have applied a key's current version
     #[command(after_long_help = STATUS_HELP)]
     Status(StatusArgs),
 }
@@ -97,8 +100,8 @@ pub struct SyncArgs {
     /// The key, or a prefix such as 'flags/*'
     #[arg(value_name = "KEYS", value_parser = keys)]
     pub(super) keys: TopicFilter,
-    /// Keep running: sync each change, after the mesh has lost its data, and before the values expire. The token must also
-    /// allow reading the keys
+    /// Keep running, and sync again after each change, after the mesh has lost its data, and before the values expire.
+    /// The token must also allow reading the keys
     #[arg(long, short = 'w')]
     pub(super) watch: bool,
     /// Leave out what matches this pattern, as in .gitignore: '*.bak', '/LICENSE' or 'drafts/'. With '!' in front, keep
@@ -134,7 +137,8 @@ pub struct FollowArgs {
     /// The key, such as edge/conf
     #[arg(id = "followed", value_name = "KEY", value_parser = one_key, required_unless_present = "entries")]
     pub(super) key: Option<Topic>,
-    /// The file or folder. If it is a folder and the value is a file, that gets the last part of the key as its name
+    /// The file or folder to write. If it is a folder and the key's value is a single file, that file is named after
+    /// the last part of the key
     #[arg(value_name = "PATH", required_unless_present = "entries")]
     path: Option<PathBuf>,
     /// Follow several keys, in place of KEY and PATH: an array of objects with "key" and "path", and optionally "notify",
@@ -150,10 +154,12 @@ pub struct FollowArgs {
     /// The hash of the pod's template in a StatefulSet or a DaemonSet. Admission sets it
     #[arg(long, env = "OVERLAY_CONTROLLER_REVISION_HASH", value_name = "HASH", hide = true)]
     controller_revision_hash: Option<String>,
-    /// Only look at the disk, as a startup probe: succeed if each path that is not optional has a whole version
+    /// Only check the disk, as a startup probe: succeed if each path that is not optional has a complete version of its
+    /// files
     #[arg(long, conflicts_with = "once")]
     pub(super) present: bool,
-    /// A shell command that sees each version first, at $OVERLAY_CANDIDATE, and may refuse it
+    /// A shell command that checks each new version before it is installed. It finds the version at $OVERLAY_CANDIDATE,
+    /// and refuses it by failing
     #[arg(long, value_name = "COMMAND", value_parser = script)]
     pub(super) check: Option<String>,
     /// A shell command that tells the program of a new version. If it fails, the last good version is put back
@@ -165,16 +171,17 @@ pub struct FollowArgs {
     /// How long --check, --exec and --notify may each take
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = parse_duration)]
     pub(super) command_timeout: Duration,
-    /// End when the first version is there. If the mesh can't tell the content, files of an earlier run will do
+    /// Exit once the first version is on the disk. If the mesh can't tell which version is current, the files of an
+    /// earlier run are accepted
     #[arg(long)]
     pub(super) once: bool,
     /// How long --once waits [default: without a limit]
     #[arg(long, requires = "once", value_name = "DURATION", value_parser = parse_duration)]
     pub(super) timeout: Option<Duration>,
-    /// Refuse a version whose files have more bytes together
+    /// Refuse a version whose files are together larger than this size
     #[arg(long, default_value = "1Gi", value_name = "SIZE", value_parser = size)]
     pub(super) max_size: u64,
-    /// Refuse a version with more files and folders
+    /// Refuse a version that has more than this number of files and folders
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     pub(super) max_files: u64,
     /// The mode of the files, such as 640 [default: that of the file which is replaced, or else 644]
@@ -232,13 +239,15 @@ pub struct StatusArgs {
     /// The key, such as edge/conf
     #[arg(id = "followed", value_name = "KEY", value_parser = one_key)]
     pub(super) key: Topic,
-    /// Wait until all followers have applied the present content, or one refuses it
+    /// Wait until all followers ('value follow' processes) have applied the key's current version, or until one of them
+    /// refuses it. At least one follower must report
     #[arg(long, short = 'w')]
     pub(super) wait: bool,
-    /// Wait for at least so many followers
+    /// With --wait, keep waiting until at least this number of followers have applied the version
     #[arg(long, requires = "wait", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) expect: Option<u32>,
-    /// Wait for this content, as 'value sync' has printed it
+    /// With --wait, wait until the key has this version and the followers have applied it. NAME is the version's hash,
+    /// which 'value sync' prints
     #[arg(long, requires = "wait", value_name = "NAME", value_parser = content_name)]
     pub(super) content: Option<ObjectName>,
     /// When to give up [default: 5m with --wait, else 10s]

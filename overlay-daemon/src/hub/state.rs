@@ -57,6 +57,7 @@ pub(super) struct HubState {
     /// When this turn began.
     time: Time,
     metrics: Arc<Metrics>,
+    /// The configured peers, with a gauge for each and the channels to its *dialer*, the task that connects to it.
     peers: Peers,
     /// Decides when problems, such as an unreachable peer, are logged.
     outages: Outages,
@@ -362,7 +363,7 @@ impl HubState {
         }
         let values = self.node.value_stats();
         self.metrics.values.update(values);
-        // A rising count logs a warning that recent writes may be lost, and must be written again.
+        // `losses` counts how often the daemon has concluded that writes may be lost. An increase logs a warning.
         self.outages.handle_value_losses(values.losses);
         self.metrics.saturation.set_memory(self.node.memory_used());
         self.metrics.saturation.set_limits(self.node.limits());

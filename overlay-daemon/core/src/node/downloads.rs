@@ -6,7 +6,9 @@
 //!
 //! So requests for pieces wait here, and reach the engine only when there is memory for the answer. Readers share a
 //! part of the free memory below the *shed threshold*, at which the daemon starts to reject writes. When memory is
-//! short, readers take turns with one piece each.
+//! short, readers take turns with one piece each. A *round* is one such distribution of the free memory.
+//!
+//! The threshold is a percentage of the *working memory*, the part of the budget that stored objects and values leave.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -55,6 +55,8 @@
 //! | record | The binary payload of a frame. A field named `records` holds the version of their format. |
 //! | incarnation | A random number that identifies one process of a daemon. |
 //! | current, doubt | A daemon is *current* unless it has a *doubt*: a reason why it may be missing data. |
+//! | working memory | The part of the memory budget that stored objects and values leave, for sessions, queues and messages. |
+//! | shed | To reject writes, because the daemon is overloaded. Reads are still served. |
 //! | drain | The graceful shutdown: see [`Node::handle_drain`]. |
 //! | tick | The housekeeping that runs once a second. |
 //! | I-6, G-6, F6 | Rows of `tests/REQUIREMENTS.md` and `tests/ATTACKS.md`. |
@@ -307,7 +309,7 @@ impl Node {
         self.cx.sessions.resume_sending(id);
     }
 
-    /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`].
+    /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`] or a single larger frame.
     pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         // The engines collect their output until now, so that it leaves in few frames.
         self.flush_values(now);

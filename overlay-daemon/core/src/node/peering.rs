@@ -192,7 +192,8 @@ impl Peering {
         index: PeerIndex,
         time: Time,
     ) {
-        // Describe the peer to the gossip engine. `daemon.records` is the version of the peer's wire format.
+        // Describe the peer to the gossip engine. `daemon.records` is the version of the peer's wire format, which also
+        // says whether the peer knows the record `Overdue`. `fresh_ms` is for how long an answered ping vouches for it.
         let name = daemon.name.as_str().into();
         let version = PeerVersion::of(daemon.records);
         let shares_node = daemon.node.is_some() && daemon.node == cx.hello.node;
@@ -234,8 +235,10 @@ impl Peering {
         self.streams.open_gossip(cx, id);
     }
 
-    /// How long a peer may be silent before it counts as unreachable. This matters only with a short idle timeout,
-    /// because a link stops being [fresh](crate::freshness) after a fixed time anyway.
+    /// How long a peer may send no frame before it counts as unreachable: half of the session's idle timeout.
+    ///
+    /// A peer also counts as unreachable when its link stops being [fresh](crate::freshness), which is a fixed time
+    /// after the last ping that it has answered. That comes first, unless the idle timeout is short.
     fn silence_timeout_ms(&self, cx: &Context, id: SessionId) -> u64 {
         cx.config.idle_timeout_ms(cx.sessions.get(id).and_then(|state| state.transport)) / 2
     }

@@ -64,9 +64,10 @@ pub(super) struct SessionState {
 /// The version of the records that a client publishes and receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ClientRecords {
-    /// Version 1, whose events contain the identity of the mesh's OverlayNode.
+    /// Version 1. Its events contain the identity of the mesh's OverlayNode, which is kept here to translate them.
     Version1(SpiffeId),
-    /// Differs from the current version only in the answers about values.
+    /// Versions 2 to 4, before values were written by `Commit`. They differ from the current version only in the
+    /// answers about values.
     BeforeCommits,
     Current,
 }
@@ -155,7 +156,8 @@ impl StreamKind {
                 cursor.memory() + topics
             }
             Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
-            // An estimate: a watch keeps its filters, and a write some stamps. Each filter is also in an index.
+            // An estimate. A watch keeps its keys and prefixes, each also in an index. A write of an old client keeps
+            // about 4 KiB of its answer, which has the version and expiry of each stored entry.
             Self::Values { request_bytes, watched } => (4_096 + 4 * request_bytes + 128 * watched) as u64,
             Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
         };
@@ -259,7 +261,8 @@ impl SessionState {
         }
     }
 
-    /// The identity of the mesh's OverlayNode, if the client speaks version 1 of the records.
+    /// Some if the client speaks version 1 of the records, so that its records must be translated. The value is the
+    /// identity of the mesh's OverlayNode, which that version puts into events and message ids.
     pub(super) fn version1(&self) -> Option<&SpiffeId> {
         match &self.records {
             Some(ClientRecords::Version1(node)) => Some(node),

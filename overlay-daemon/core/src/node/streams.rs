@@ -51,7 +51,7 @@ impl Streams {
         match command {
             // The side that opened a stream sends requests, and the other side sends responses.
             Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
-            // The daemon already uses more than 100% of its working memory.
+            // The daemon already uses more than 100% of the memory that stored objects and values leave.
             Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }

@@ -6,6 +6,11 @@
 //!
 //! A session catches up whenever its writer finishes a batch. But the writer may have nothing to send, for example
 //! because memory is short. A timer resumes such sessions, a few at a time and in round-robin order.
+//!
+//! Catching up also sends all that is not a message: a *gap*, which reports missed messages, and the subscriber's
+//! *position*, from which it could resume. So a session counts as behind while any of that is due, even if it has every
+//! message. The same holds while a subscription *waits*, because the daemon can't say yet where in the log it begins.
+//! That happens mainly after the daemon's start, while it still fetches earlier messages from its peers.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +28,7 @@ const MAX_LOOKUPS: u32 = 256;
 const MAX_RESUMED: usize = 16;
 /// The normal delay of the timer.
 const RESUME_MS: u64 = 2;
-/// The delay of the timer while subscriptions wait for messages that the daemon must first get from a peer.
+/// The delay of the timer while subscriptions wait to begin. That depends on peers, so quick retries would be wasted.
 const AWAIT_MS: u64 = 20;
 
 /// The event that makes a session continue to catch up.
@@ -48,7 +53,7 @@ pub(super) enum ReviewTrigger {
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     pub(super) topics: TopicTable,
-    /// The sessions with a subscription that is behind.
+    /// The sessions that are behind, in the wide sense of the module's header, and what resumes each.
     behind: BTreeMap<SessionId, Wakeup>,
     /// When to resume the sessions with [`Wakeup::Timer`].
     timer: Deadline,
@@ -127,7 +132,7 @@ impl Subscriptions {
                         pause_ms = Some(RESUME_MS);
                         break;
                     }
-                    // The daemon can't say yet where the subscription begins.
+                    // The subscription waits to begin. If another one is `Full`, its shorter pause applies.
                     Step::Waiting => {
                         pause_ms = pause_ms.or(Some(AWAIT_MS));
                         break;
@@ -153,11 +158,13 @@ impl Subscriptions {
         for (_, cursor) in state.cursors() {
             cursor.request_progress();
         }
+        // `catch_up` sends the positions, but only for a session in `behind`. It removes the entry when it is done.
         self.behind.entry(id).or_insert(Wakeup::Timer);
         self.catch_up(cx, id, now);
     }
 
-    /// Lets the gossip engine update every cursor, and schedules the sessions that now have something to receive.
+    /// Lets the gossip engine check which subscribers must be told their position again, for example because the daemon
+    /// has stopped being current. Schedules the sessions that now have something to receive.
     pub(super) fn review_subscriptions(&mut self, cx: &mut Context, trigger: ReviewTrigger, now: Millis) {
         let has_news = trigger == ReviewTrigger::GossipNews;
         for (id, state) in cx.sessions.iter_mut() {
@@ -170,8 +177,10 @@ impl Subscriptions {
         }
     }
 
-    /// If the timer is due, lets the next few sessions catch up, and returns them. Such a session is behind with an
-    /// empty outbox, because memory was short or because it has used up its lookups.
+    /// If the timer is due, lets the next few sessions with `Wakeup::Timer` catch up.
+    ///
+    /// Returns those sessions, because two things may have waited for them to catch up, which the caller must now try
+    /// again: the answer to a ping, and during the drain, the end of their subscriptions.
     pub(super) fn resume_subscriptions(&mut self, cx: &mut Context, now: Millis) -> Vec<SessionId> {
         if !self.timer.take_due(now) {
             return Vec::new();
@@ -188,7 +197,7 @@ impl Subscriptions {
             self.catch_up(cx, id, now);
         }
         if waiting.len() > MAX_RESUMED {
-            // A daemon that has just started can't serve subscriptions yet, so quick retries would be wasted.
+            // While the daemon is starting, the remaining sessions would only find that they still wait to begin.
             let pause_ms = if cx.gossip.is_starting(now) { AWAIT_MS } else { RESUME_MS };
             self.timer.by(now.after(pause_ms));
         }
@@ -197,7 +206,10 @@ impl Subscriptions {
     }
 
     /// Starts the drain (the graceful shutdown): marks every subscription to end after the messages that are in the
-    /// log now. Returns all sessions.
+    /// log now.
+    ///
+    /// Returns all sessions. The caller passes each to `Streams::finish_subscriptions`, which ends the subscriptions
+    /// of a session that is not behind, for which no timer would fire.
     pub(super) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
         // Without subscribers in the index, `deliver` offers them no new messages.
         self.topics.clear();

@@ -99,6 +99,7 @@ pub(super) struct SessionTable {
     rejected: usize,
     /// Sessions with queued frames and an idle writer.
     sendable: VecDeque<SessionId>,
+    /// When each session's protocol has its next timeout, and when a rate-limited outbox may send again.
     deadlines: BTreeSet<(Millis, SessionId)>,
     /// Requests per second and in flight, of all sessions.
     quota: SharedQuota,
@@ -108,9 +109,11 @@ pub(super) struct SessionTable {
     /// While it grows, writes of objects that wait for a peer's copy don't count as stalled.
     object_bytes_sent: u64,
     max_sessions: u32,
+    /// The sessions' reservations. Its limit is the part of the budget that stored objects and values leave.
     memory: MemoryBudget,
     /// Bytes of the budget that are used outside sessions, as by messages and read buffers.
     other_memory: u64,
+    /// What the shell has yet to do, from all parts of the node.
     outputs: VecDeque<Output>,
     pub(super) gossip_frames: GossipFrames,
 }

@@ -7,8 +7,13 @@
 //! | --- | --- | --- |
 //! | `push` | responses and other control frames | The session is closed. |
 //! | `serve` | messages for subscribers | The subscription catches up from the log later. |
-//! | `push_message` | gossip for peers | The frame is refused, and the engine is notified. |
+//! | `send` | gossip for peers | The frame is refused, and the gossip engine gets false. |
 //! | `push_last` | objects, values, and frames that must follow messages | The frame is queued anyway. The caller enforces a bound. |
+//! | `push_behind_events` | a pong, which must follow messages and updates | One extra frame is queued. Beyond that, the caller tries again later. |
+//! | `push_renewal` | the START that gives a gossip stream a new token | It takes no lane, and is sent before all of them. |
+//!
+//! Queued frames and batches also take *working memory*: the part of the memory budget that stored objects and values
+//! leave. While it is used up, batches are small, and no further messages or updates of values are queued.
 //!
 //! A *link* is a gossip session with a peer. A *watcher* is a client's stream that receives updates of values.
 //! The *log* is the gossip engine's store of recent messages. A `corr_id` identifies a stream within its session.
@@ -39,9 +44,9 @@ use crate::values;
 const EVENTS: TrafficClass = TrafficClass::Bulk;
 /// The status code of a response after which the stream continues, such as an acknowledgement.
 pub(in crate::node) const PARTIAL: u16 = 206;
-/// The maximum size of a batch for a writer.
+/// The maximum size of a batch for a writer. A frame that is larger is sent alone.
 pub const BATCH_BYTES: usize = 256 * 1024;
-/// The maximum size of a batch while the memory budget is used up. Sending a batch takes additional memory.
+/// The maximum size of a batch while the working memory is used up. Sending a batch takes additional memory.
 const LEAN_BATCH_BYTES: usize = 4 * 1024;
 /// Bytes of responses that a client may always leave unread.
 const MIN_UNREAD_BYTES: u64 = 64 * FRAME_BYTES;
@@ -70,6 +75,7 @@ impl SessionTable {
             return;
         }
         // A queued answer counts against the quotas of requests in flight, so a client that doesn't read is throttled.
+        // There are two: the session's own, and the daemon's, of which `share` is the application's part.
         if in_flight {
             entry.state.quota.enter();
             self.quota.enter(entry.state.share);
@@ -78,11 +84,13 @@ impl SessionTable {
         entry.mark_sendable(id, &mut self.sendable);
     }
 
-    /// Whether a session may leave `more` bytes of responses unread. While memory is used up, a
-    /// remote client may do so up to an equal share of the budget, and at least
-    /// [`MIN_UNREAD_BYTES`].
+    /// Whether a session may leave `more` bytes of responses unread.
+    ///
+    /// Only a remote client is ever refused, and only while the working memory is used up. It may then still take an
+    /// equal part of that memory, as if `max_sessions` were open, and at least [`MIN_UNREAD_BYTES`].
     fn may_leave_unread(&self, id: SessionId, more: u64) -> bool {
         let Some(entry) = self.entries.get(&id) else { return false };
+        // This is the session's part of the memory. It is unrelated to an application's share of the quota.
         let share = || {
             let share = self.memory.limit() / u64::from(self.max_sessions);
             share.saturating_sub(SESSION_BYTES).max(MIN_UNREAD_BYTES)
@@ -159,7 +167,11 @@ impl SessionTable {
         entry.mark_sendable(id, &mut self.sendable);
     }
 
-    /// Queues a response behind the messages and updates. False if there is no capacity.
+    /// Queues a response behind the messages and updates. Returns false if their lane is *overfull*, that is, has more
+    /// frames than its limit.
+    ///
+    /// A lane that is exactly full still takes the response. A subscription that catches up refills the lane after
+    /// every batch, so the response might otherwise not find room until the subscription has read the whole log.
     pub(in crate::node) fn push_behind_events(&mut self, id: SessionId, response: Frame) -> bool {
         let has_capacity = self.entries.get(&id).is_some_and(|entry| !entry.outbox.is_overfull(EVENTS));
         if has_capacity {
@@ -192,7 +204,7 @@ impl SessionTable {
         self.entries.get(&id).is_none_or(|entry| entry.writer == Writer::Idle && entry.outbox.is_empty())
     }
 
-    /// The next batch for an idle writer: at most [`BATCH_BYTES`].
+    /// The next batch for an idle writer: at most [`BATCH_BYTES`], or a single larger frame.
     pub(in crate::node) fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         while let Some(id) = self.sendable.pop_front() {
             let has_memory = self.has_memory_to_send();
@@ -205,6 +217,7 @@ impl SessionTable {
                 continue;
             }
             if let Some(node) = entry.state.version1() {
+                // This client reads version 1 of the records, whose messages name the mesh's identity, `node`.
                 // Translate as late as possible: a queued payload shares its memory with the log, but a translation is
                 // a copy.
                 for frame in batch.iter_mut().filter(|frame| frame.flags.has(Flags::EVENT)) {
@@ -286,6 +299,8 @@ impl Entry {
         // here.
         let unshared = batch.iter().filter(|frame| matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES));
         let payloads: u64 = unshared.map(|frame| frame.payload.len() as u64).sum();
+        // This is the larger of the two and not their sum, because they are mostly the same bytes: the writer drops a
+        // payload once it has copied it into its buffer, and sends a large payload without copying it.
         self.usage.writing = encoded.max(payloads) + encrypted + batch.len() as u64 * FRAME_BYTES;
         self.writer = Writer::Busy { delivering: batch.iter().any(|frame| frame.flags.has(Flags::EVENT)) };
     }
@@ -315,7 +330,8 @@ impl LinkOutboxes for SessionTable {
         let Some((id, entry, corr_id)) = self.link_stream(link, tenant) else { return false };
         let payload = match entry.state.peer() {
             Some(peer) if peer.records < ENVELOPES_SINCE => {
-                // A peer of version 1 doesn't need a record that has no translation, so the record counts as sent.
+                // This peer reads only version 1 of the records. It doesn't need a record that has no translation, so
+                // such a record counts as sent.
                 let Some(translated) = to_version1(&payload, &peer.identity.without_pod()) else { return true };
                 translated
             }
@@ -364,8 +380,11 @@ fn is_rejection(frame: &Frame) -> bool {
     frame.code >= Status::BadRequest.code()
 }
 
-/// Whether a queued frame counts as a request in flight, until the writer takes it. This holds for the answer to an
-/// admitted request, but not for rejections, ENDs and acknowledgements, nor for control, object and value frames.
+/// Whether a queued frame counts as a request in flight, from `queue_control` until `poll_transmit` takes it.
+///
+/// These are the successful responses that leave their stream open. They are mainly the answers to published messages,
+/// and to the START of a publish stream, a subscription or a gossip stream. Answers to HELLO and pings (`CONTROL`)
+/// don't count. Nor do those about objects and values: `queue_last` queues them, and adds nothing to the quota.
 fn counts_as_in_flight(frame: &Frame) -> bool {
     let accepted = !is_rejection(frame) && frame.code != PARTIAL;
     frame.flags.has(Flags::RESP)

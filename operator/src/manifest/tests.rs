@@ -84,6 +84,7 @@ fn the_example_is_valid() {
 fn the_examples_in_the_manual_are_valid() {
     let pages = concat!(
         include_str!("../../docs/overlaynode.md"),
+        include_str!("../../docs/restarts.md"),
         include_str!("../../docs/sidecars.md"),
         include_str!("../../docs/sizing.md"),
         include_str!("../../../overlay-daemon/docs/limits.md"),

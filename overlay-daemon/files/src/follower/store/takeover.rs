@@ -57,7 +57,8 @@ impl<'a> OldState<'a> {
         self.state_file("unconfirmed").exists()
     }
 
-    /// Saves the last good version as the fallback. The old files stay, so this can be repeated after a crash.
+    /// Saves the last good version as the fallback. Call it only if [`Self::is_unconfirmed`]. The old files stay, so
+    /// this can be repeated after a crash.
     ///
     /// Returns None if there is no such version. `keep_previous` is the user's choice of whether a replaced version
     /// stays in the program's folder. Without a choice, only a large version stays.
@@ -69,8 +70,10 @@ impl<'a> OldState<'a> {
         disk::remove(&state.fallback())?;
         if self.kind == PathKind::File {
             let good = self.state_file("good");
+            // A file that this process cannot read is useless for a rollback, and must not keep it from starting.
             let Ok(file) = File::open(&good) else { return Ok(None) };
             fs::hard_link(&good, state.fallback()).or_else(|_| disk::copy_file(&good, &state.fallback()))?;
+            // `retained` is None only for an archive. A single file is saved as it is, under a fixed name.
             return Ok(Some(Fallback {
                 acceptance: Acceptance::Accepted,
                 content: hash(&file)?,

@@ -525,7 +525,11 @@ spec:
                           - message: "must not be sidecar, which is the name of the sidecars: see spec.sidecar"
                             rule: self != 'sidecar'
                         objects:
-                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
+                          description: >-
+                            The permissions for objects, which are blobs that are stored in the mesh under
+                            their hash. With get, the holder may read any object whose name it knows. With
+                            put, it may store objects and remove any object. At most 2. A change issues new
+                            tokens, which reach running pods without a restart.
                           items:
                             description: Something to do with objects.
                             enum:
@@ -570,8 +574,9 @@ spec:
                           x-kubernetes-list-type: set
                         values:
                           description: >-
-                            What is allowed with values. That includes the objects that are their content.
-                            A change issues new tokens, which reach running pods without a restart.
+                            The permissions for the mesh's key-value store. They also cover the objects in
+                            which large values are stored. A change issues new tokens, which reach running
+                            pods without a restart.
                           properties:
                             read:
                               description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
@@ -637,11 +642,11 @@ spec:
                 type: object
               cache:
                 description: >-
-                  Limits for objects, which are put and read by name. Changes apply without a
-                  restart.
+                  Limits for objects, which are blobs that clients store in the mesh and fetch by
+                  their hash. Changes apply without a restart.
                 properties:
                   maxObjectSize:
-                    description: "The size of the largest object. Without it, whatever fits; never more than 256Gi. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "The maximum size of one object. By default, an object may be as large as the daemons have capacity for. It can never exceed 256Gi. Range: 1Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -650,7 +655,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   memory:
-                    description: "The part of limits.memory that objects may take, at most three quarters. Above half, fewer messages are kept. Without it, a quarter, or an eighth if limits.memory is lowered so far that messages need the rest. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "How much of limits.memory each daemon may use for objects (stored blobs): at most three quarters. Above half, the daemon keeps fewer messages. The default is a quarter. If you lower limits.memory so far that messages need the rest, the default falls to an eighth. Range: 1Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -668,7 +673,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   ttl:
-                    description: "How long after its last use a copy stays at daemons other than its two keepers. The lifetime of an object is set when it is put. Default: 10m. Range: 1s to 720h. A change applies without a restart."
+                    description: "How long a cached copy of an object stays after its last use. This does not apply to the two daemons that keep the object for its whole lifetime, which is set when the object is stored. Default: 10m. Range: 1s to 720h. A change applies without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -4155,7 +4160,7 @@ spec:
                 type: string
               profile:
                 default: Micronode
-                description: "The size of each daemon. Micronode is small, Macronode large: it sets the defaults of limits and gossip settings, and features are the same. Default: Micronode. A change restarts the pods."
+                description: "The size of each daemon: Micronode is small, and Macronode is large. The profile sets the defaults of limits and of the gossip settings. Both profiles have the same features. Default: Micronode. A change restarts the pods."
                 enum:
                 - Micronode
                 - Macronode
@@ -4167,7 +4172,7 @@ spec:
                   recoverAtPercent: 60
                   shedAtPercent: 80
                   unreadyAtPercent: 90
-                description: "When a daemon is ready, and when it rejects publishing. Percentages are utilization: how full the fullest of requests in flight, memory, file descriptors and queues to peers is. Changes apply without a restart."
+                description: "When a daemon is ready, and when it rejects publishing. The percentages refer to the daemon's utilization, which is the highest of four: that of requests in flight, of memory, of file descriptors and of the queues to its peers. Changes apply without a restart."
                 properties:
                   minPeers:
                     default: 0
@@ -4313,28 +4318,32 @@ spec:
                 properties:
                   applications:
                     description: >-
-                      Applications with a name, credentials and a quota of their own. Other pods of
-                      this namespace share the permissions beside this field, and get no sidecar without
-                      any. At most 100. Pods that ran before their entry was added need a restart, and
-                      so does a change of octetStream; other changes don't.
+                      Applications that have their own name, credentials and quota. An application is
+                      the pods that run as one ServiceAccount. The other pods of this namespace share
+                      the permissions that are set directly in spec.sidecar, and get no sidecar if none
+                      are set there. At most 100. Restart the pods that ran before their application
+                      was added, and restart an application's pods after you change its octetStream.
+                      Other changes need no restart.
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
                         files:
                           description: >-
-                            Folders in these pods that are kept equal to a key, and the permissions that
-                            this needs. At most 16, and 128 in all applications. A change applies to new pods,
-                            and does not restart others.
+                            Folders in the application's pods that are kept up to date with a key of the
+                            mesh. The pods also get the permissions that they need for that. At most 16, and at
+                            most 128 in all applications together. A change applies to new pods, and does
+                            not restart others.
                           items:
                             description: A folder in the pods of an application that is kept equal to a key.
                             properties:
                               keepPrevious:
-                                description: "Whether the previous version stays in the folder until the next change, for a program that reads slowly. A watch on a file then gets no event. Default: only for a version above 1Mi."
+                                description: "Whether the previous version of the files stays in the folder until the next change, for a program that reads slowly. A program that watches a single file then gets no event for a change. Default: true only for a version above 1Mi."
                                 type: boolean
                               key:
                                 description: >-
-                                  The key, such as conf/prometheus. The pods may read it without an entry in
-                                  values.read. At most 255 bytes.
+                                  The key in the mesh whose value the pods get as files, such as conf/prometheus.
+                                  The pods may read it even if the application's values.read does not list it. At
+                                  most 255 bytes.
                                 maxLength: 255
                                 minLength: 1
                                 type: string
@@ -4348,7 +4357,7 @@ spec:
                                     .overlay/
                                   rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
                               maxSize:
-                                description: "The most bytes of one version. A larger one is refused. With amnesia, each pod requests memory for three versions, and a version of more than about 1,000 files needs 8Ki more for each. Default: 1Mi. Range: 1Ki to 999Gi."
+                                description: "The maximum size of one version of the files. The pods refuse a larger version. With amnesia, each pod requests memory for three versions, and a version of more than about 1,000 files needs 8Ki more for each file. Default: 1Mi. Range: 1Ki to 999Gi."
                                 maxLength: 32
                                 type: string
                                 x-kubernetes-validations:
@@ -4369,9 +4378,10 @@ spec:
                                   rule: self >= 0 && self <= 511
                               mountPath:
                                 description: >-
-                                  The folder in every container of the pods, such as /etc/prometheus. If the
-                                  value is one file, it gets the last part of the key as its name. Leave it out if the
-                                  pods mount the key's ConfigMap themselves. At most 255 characters.
+                                  The folder in which every container of the pods gets the files, such as
+                                  /etc/prometheus. If the key's value is a single file, that file is named after the last
+                                  part of the key. Leave this field out if the pods mount the key's ConfigMap
+                                  themselves. At most 255 characters.
                                 maxLength: 255
                                 type: string
                                 x-kubernetes-validations:
@@ -4383,8 +4393,9 @@ spec:
                                   rule: "!self.matches('^(/etc|/var|(/var)?/run(/secrets(/(overlay[.]rustyonions|kubernetes)[.]io(/.*)?)?)?|/(dev|proc|sys)(/.*)?)$')"
                               notify:
                                 description: >-
-                                  Where the application gets a POST after each change. Unless it answers with
-                                  2xx, the previous version is put back.
+                                  The HTTP endpoint in the pod that gets a POST after each change of the files.
+                                  Unless the application answers with 2xx, the previous version of the files is put
+                                  back.
                                 properties:
                                   path:
                                     description: "The path, such as /-/reload. Default: /. At most 255 characters."
@@ -4405,15 +4416,16 @@ spec:
                                 - port
                                 type: object
                               optional:
-                                description: "Whether the application starts without these files. A pod's own volume decides that itself. Default: false."
+                                description: "Whether the application starts even if these files are missing. If the pod mounts the key's ConfigMap itself, the field optional of that volume decides instead. Default: false."
                                 type: boolean
                               signal:
                                 description: >-
-                                  A signal that the program gets after each change, in place of notify. The pod's
-                                  containers then see each other's processes.
+                                  A signal that the program gets after each change of the files, as an
+                                  alternative to the HTTP request of notify. The pod's containers then see each other's
+                                  processes.
                                 properties:
                                   assumeHandler:
-                                    description: "Whether the program gets the signal although it shows no handler, as with sigwait. A process of that name which does not expect the signal then ends. Default: false."
+                                    description: "Whether the program gets the signal even if it shows no handler for it, as with a program that uses sigwait. A process with the program's name that does not expect the signal is then terminated by it. Default: false."
                                     type: boolean
                                   name:
                                     description: HUP, USR1 or USR2.
@@ -4579,7 +4591,11 @@ spec:
                           - message: "must be the name of a namespace: lowercase letters, digits and '-'"
                             rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                         objects:
-                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
+                          description: >-
+                            The permissions for objects, which are blobs that are stored in the mesh under
+                            their hash. With get, the holder may read any object whose name it knows. With
+                            put, it may store objects and remove any object. At most 2. A change issues new
+                            tokens, which reach running pods without a restart.
                           items:
                             description: Something to do with objects.
                             enum:
@@ -4645,8 +4661,9 @@ spec:
                           x-kubernetes-list-type: set
                         values:
                           description: >-
-                            What is allowed with values. That includes the objects that are their content.
-                            A change issues new tokens, which reach running pods without a restart.
+                            The permissions for the mesh's key-value store. They also cover the objects in
+                            which large values are stored. A change issues new tokens, which reach running
+                            pods without a restart.
                           properties:
                             read:
                               description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
@@ -4699,7 +4716,11 @@ spec:
                     minimum: 1024
                     type: integer
                   objects:
-                    description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
+                    description: >-
+                      The permissions for objects, which are blobs that are stored in the mesh under
+                      their hash. With get, the holder may read any object whose name it knows. With
+                      put, it may store objects and remove any object. At most 2. A change issues new
+                      tokens, which reach running pods without a restart.
                     items:
                       description: Something to do with objects.
                       enum:
@@ -4797,8 +4818,9 @@ spec:
                     x-kubernetes-list-type: set
                   values:
                     description: >-
-                      What is allowed with values. That includes the objects that are their content.
-                      A change issues new tokens, which reach running pods without a restart.
+                      The permissions for the mesh's key-value store. They also cover the objects in
+                      which large values are stored. A change issues new tokens, which reach running
+                      pods without a restart.
                     properties:
                       read:
                         description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
@@ -4842,16 +4864,18 @@ spec:
                     size(self.applications) > 0)
               stopRegardless:
                 description: >-
-                  If true, restarts and scaling go on although the mesh is not whole without the
-                  next daemon, or that daemon has the only copy of an object or of values, and
-                  evictions wait for neither. Publishing may then pause, and objects and values may be
-                  lost. Set it while the status says WaitingForMesh, and remove it afterwards.
+                  If true, the operator skips its safety checks before it stops a daemon.
+                  Restarts and scaling then go on even if the other daemons may not stay connected without
+                  that daemon, or if it has the only copy of an object or of values. Evictions
+                  don't wait for these checks either. Publishing may then pause, and objects and
+                  values may be lost. Set it while the status says WaitingForMesh, and remove it
+                  afterwards.
                 type: boolean
               storage:
-                description: "Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods."
+                description: "Disk capacity for objects, which are blobs that clients store in the mesh and fetch by their hash. Needs profile Macronode and amnesia: false. A change restarts the pods."
                 properties:
                   size:
-                    description: "What objects may take on the volume of each daemon. Each Gi in use also takes 2.5Mi of cache.memory. Range: 8Mi to 999Gi. A change restarts the pods."
+                    description: "The capacity for objects (stored blobs) on the volume of each daemon. Each Gi in use also takes 2.5Mi of cache.memory. Range: 8Mi to 999Gi. A change restarts the pods."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -5110,11 +5134,15 @@ spec:
                 type: object
               values:
                 description: >-
-                  Limits and sources of values, which are set and watched by key. Changes apply
-                  without a restart.
+                  The limits of the mesh's key-value store, and the programs and ConfigMaps that
+                  fill it. Changes apply without a restart.
                 properties:
                   configMaps:
-                    description: "ConfigMaps that the operator writes to the mesh: after each change, after the mesh has lost them, and before they expire. One that is missing leaves the last content. At most 32. A change applies without a restart."
+                    description: >-
+                      ConfigMaps that the operator copies to the mesh's key-value store. It writes
+                      each one after every change, after the mesh has lost it, and before it expires
+                      there. If a ConfigMap is missing, the mesh keeps its last version. At most 32. A
+                      change applies without a restart.
                     items:
                       description: >-
                         A ConfigMap in the namespace of the OverlayNode, and where its content is in
@@ -5122,8 +5150,8 @@ spec:
                       properties:
                         key:
                           description: >-
-                            The key that has all its entries as one folder, such as conf/prometheus. At
-                            most 255 bytes.
+                            The key in the mesh under which the whole ConfigMap is stored as one folder,
+                            such as conf/prometheus. At most 255 bytes.
                           maxLength: 255
                           minLength: 1
                           type: string
@@ -5138,8 +5166,9 @@ spec:
                             rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
                         keys:
                           description: >-
-                            A prefix such as flags/*, which has a key for each of its entries and no
-                            others. It needs no entry in sources. At most 255 bytes.
+                            A prefix of keys in the mesh, such as flags/*. Each key of the ConfigMap
+                            becomes a key under this prefix, and the prefix has no other keys. You need not list
+                            the prefix in values.sources. At most 255 bytes.
                           maxLength: 255
                           minLength: 1
                           type: string
@@ -5156,16 +5185,16 @@ spec:
                           - message: "must be the name of a ConfigMap in the namespace of the OverlayNode: lowercase letters, digits, '-' and '.'"
                             rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
                         rollout:
-                          description: "Gives each change to a few canary pods first, and rolls it back if it harms them. It needs key. Start with {newTemplates: Latest}."
+                          description: "Gives each change of the ConfigMap to a few running pods (the canaries) first, and rolls the change back if they refuse it, crash or turn unready. It works only with the field key, and not with keys. Start with {newTemplates: Latest}."
                           properties:
                             newTemplates:
-                              description: "The version of the ConfigMap with which the pods of a new pod template start. With Latest, they start with the ConfigMap as it is, as with a plain volume, so a release may change the image and the configuration together. With Stable, every new pod starts with the last version that was rolled out successfully. Default: Stable."
+                              description: "The version of the ConfigMap with which the pods of a new pod template start, as after a release or `kubectl rollout restart`. With Latest, they start with what the ConfigMap holds now, as with a plain volume, so a release may change the image and the configuration together. With Stable, every new pod starts with the last version that was rolled out successfully. Default: Stable."
                               enum:
                               - Stable
                               - Latest
                               type: string
                             observe:
-                              description: "How long the pods of a step must stay ready. Default: as long as their probes take to fail, and at least 30s. Range: 1s to 24h."
+                              description: "How long the canaries of each step must stay ready before the rollout goes on. Canaries are the pods that test a new version of the ConfigMap first. Default: as long as their probes take to fail, and at least 30s. Range: 1s to 24h."
                               maxLength: 24
                               type: string
                               x-kubernetes-validations:
@@ -5174,7 +5203,7 @@ spec:
                                   self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                                   duration('1s') && duration(self) <= duration('24h')
                             steps:
-                              description: "How many pods of each workload have a change in each step, as numbers up to 100 and then percentages. After the last step, all get it. Default: 1 and 25%. At most 10."
+                              description: "How many canaries each step of a rollout has. Canaries are the running pods that test a new version of the ConfigMap before the others get it. List rising numbers of pods (up to 100) first, and then rising percentages, such as `[1, 10%, 50%]`. They apply to each workload separately, or to each pod template with newTemplates: Latest. After the last step, all pods get the version. Default: 1 and 25%. At most 10 steps."
                               items:
                                 x-kubernetes-int-or-string: true
                               maxItems: 10
@@ -5205,13 +5234,13 @@ spec:
                         '*').startsWith(a.keys.substring(0, size(a.keys) - 1))) && !self.exists(b, has(b.key) &&
                         (b.key + '*').startsWith(a.keys.substring(0, size(a.keys) - 1))))
                   maxKeys:
-                    description: "The most keys, including those that were deleted within tombstoneLifetime. Default: 100000. Range: 1 to 10000000. A change applies without a restart."
+                    description: "The maximum number of keys in the key-value store. Keys that were deleted within tombstoneLifetime count too. Default: 100000. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
                     maximum: 10000000
                     minimum: 1
                     type: integer
                   maxLifetime:
-                    description: "The longest lifetime, which a value has unless its writer gives one. With amnesia it is at most 720h, and that is its default. Otherwise there is no limit by default. Range: 10s to 87600h. A change applies to later writes, without a restart."
+                    description: "The maximum lifetime of a value in the key-value store. A value also gets this lifetime if its writer gives none. With amnesia (daemons keep everything in memory), it is at most 720h, which is also the default. Without amnesia, there is no limit by default. Range: 10s to 87600h. A change applies to later writes, without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -5220,7 +5249,7 @@ spec:
                         self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                         duration('10s') && duration(self) <= duration('87600h')
                   memory:
-                    description: "The part of limits.memory that values may take, at most a quarter. Without it, a sixteenth. A key takes 139 bytes besides its name, content type and content. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "How much of limits.memory each daemon may use for the key-value store: at most a quarter, and by default a sixteenth. Each key takes 139 bytes in addition to its name, its content type and its value. Range: 1Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -5229,10 +5258,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   sources:
-                    description: >-
-                      Prefixes such as revoked/*, whose original lives with a writer. Until that has
-                      filled one and marked it as complete, a key in it is unknown instead of absent.
-                      At most 64. A change applies without a restart.
+                    description: "Prefixes of keys, such as revoked/*, that have a source: a program of yours that has the data outside the mesh, and writes it again after data loss. Until the source has filled a prefix and marked it as complete, the mesh reports a missing key under it as unknown instead of absent. At most 64. A change applies without a restart."
                     items:
                       maxLength: 255
                       minLength: 1
@@ -5251,7 +5277,7 @@ spec:
                         self.all(a, self.all(b, a == b || size(b) == 0 || !a.startsWith(b.substring(0,
                         size(b) - 1))))
                   tombstoneLifetime:
-                    description: "How long a deletion is remembered. If daemons are apart for longer, deleted keys can return. Default: 24h. Range: 10s to 720h. A change applies without a restart."
+                    description: "How long the daemons remember that a key was deleted. If daemons are cut off from each other for longer, deleted keys can return. Default: 24h. Range: 10s to 720h. A change applies without a restart."
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
@@ -5397,43 +5423,54 @@ spec:
                   description: An entry of spec.values.configMaps that is in force.
                   properties:
                     message:
-                      description: Why it is not written.
+                      description: Why the ConfigMap is not written to the mesh.
                       type: string
                     name:
                       description: The name of the ConfigMap.
                       type: string
                     resourceVersion:
-                      description: The version of the ConfigMap that was last written.
+                      description: The resourceVersion of the ConfigMap that the operator last wrote to the mesh.
                       type: string
                     rollout:
-                      description: Its rollout, if it has one.
+                      description: >-
+                        The progress of the ConfigMap's rollout, which tests each change on canary pods
+                        first. It is present if the ConfigMap's item in spec.values.configMaps sets
+                        rollout.
                       properties:
                         candidate:
-                          description: That of the content that is being tried, or has failed.
+                          description: >-
+                            The BLAKE3 hash of the ConfigMap's new version, which is being rolled out or
+                            has been rolled back.
                           type: string
                         message:
-                          description: What is happening, or why the content has failed. With Stable, it is a warning.
+                          description: >-
+                            What the rollout is doing or waiting for, or why the new version was rolled
+                            back. If state is Stable, a message is a warning.
                           type: string
                         observeSeconds:
-                          description: The time of that step, while it is running.
+                          description: >-
+                            How many seconds in total the canary pods of the current step must stay ready.
+                            It is present only while state is Observing.
                           format: int32
                           minimum: 0
                           type: integer
                         resourceVersion:
-                          description: The version of the ConfigMap that this is about.
+                          description: The resourceVersion of the ConfigMap that this status describes.
                           type: string
                         settings:
-                          description: The settings that are in force.
+                          description: >-
+                            The rollout settings that are in force for this ConfigMap, from its item in
+                            spec.values.configMaps.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         stable:
-                          description: The BLAKE3 hash of the stable content, which new pods get.
+                          description: "The BLAKE3 hash of the ConfigMap's stable version, which is the last one that was rolled out successfully. New pods start with this version, except that with newTemplates: Latest, the pods of a new pod template start with what the ConfigMap holds now."
                           type: string
                         state:
-                          description: "Stable: the ConfigMap has the stable content. Observing: the time of a step is running. Waiting: it is not, for the reason in message. RolledBack: the ConfigMap's content has failed."
+                          description: "The state of the rollout. Stable: the ConfigMap holds the stable version (the last one that was rolled out successfully), so there is nothing to roll out. Observing: canary pods have the new version, and the operator watches their health. Waiting: the rollout cannot go on yet, and message says why. RolledBack: the version that the ConfigMap holds has failed its rollout."
                           type: string
                         step:
-                          description: The number of the step, from 1.
+                          description: The number of the rollout's current step. The first step is 1.
                           format: int32
                           minimum: 0
                           type: integer
@@ -5442,12 +5479,12 @@ spec:
                       - state
                       type: object
                     state:
-                      description: >-
-                        Written, Pending or Failed. With a rollout, a version is written once it is
-                        stable.
+                      description: "Whether the operator has written the ConfigMap to the mesh: Written, Pending or Failed. After a failure, the operator tries again. With a rollout, a version counts as written only once it has been rolled out successfully."
                       type: string
                     target:
-                      description: The key or the prefix to which it is written.
+                      description: >-
+                        The key, or the prefix of keys, under which the operator writes the ConfigMap
+                        to the mesh's key-value store.
                       type: string
                   required:
                   - name
@@ -5547,28 +5584,34 @@ spec:
                   type: string
                 type: array
               files:
-                description: Which pods have the present content of each key in the files of applications.
+                description: >-
+                  For each key that applications get as files, how many pods have applied its
+                  current version, and which pods lag behind.
                 items:
                   description: >-
-                    A key that applications have in their files, and the pods that have its present
-                    content.
+                    A key that applications get as files, and how many pods have applied its
+                    current version.
                   properties:
                     applied:
-                      description: How many of them have applied it.
+                      description: The number of running pods that have applied the key's current version.
                       format: int32
                       type: integer
                     behind:
                       description: >-
-                        Up to three pods that have not applied it. Those that have failed come first,
-                        and those being replaced last.
+                        Up to three pods that have not applied the key's current version. Pods that
+                        have failed come first, and pods that are being replaced come last.
                       items:
-                        description: A pod that has not applied the present content.
+                        description: A pod that has not applied the key's current version.
                         properties:
                           pod:
-                            description: Its name, or NAMESPACE/NAME if it is in another namespace.
+                            description: >-
+                              The pod's name, or NAMESPACE/NAME if the pod is not in the namespace of the
+                              OverlayNode.
                             type: string
                           reason:
-                            description: The rest of a sentence about the pod. It may quote the application.
+                            description: >-
+                              Why the pod has not applied the key's current version, worded to follow the
+                              pod's name in a sentence. It may quote the application.
                             type: string
                         required:
                         - pod
@@ -5576,32 +5619,37 @@ spec:
                         type: object
                       type: array
                     content:
-                      description: The BLAKE3 hash of its present content, if it has one.
+                      description: The BLAKE3 hash of the key's current version, if the key has a value.
                       type: string
                     key:
-                      description: The key.
+                      description: The key in the mesh whose value the pods get as files.
                       type: string
                     lastChange:
-                      description: The last change of the content. It stays while the mesh is unreachable.
+                      description: >-
+                        The last change of the key's value. It stays in the status while the mesh is
+                        unreachable.
                       properties:
                         content:
-                          description: The BLAKE3 hash of the new content.
+                          description: The BLAKE3 hash of the key's new version.
                           type: string
                         failures:
                           description: >-
-                            The applications whose pods have failed on it. An entry stays until one of
-                            their pods has applied it and none fails.
+                            The applications whose pods have refused the new version or were unhealthy with
+                            it. An application stays in this list until one of its pods has applied the
+                            version and none of them fails.
                           items:
                             description: How a pod has failed on a version.
                             properties:
                               application:
-                                description: The name of its application.
+                                description: The name of the application whose pod has failed.
                                 type: string
                               message:
-                                description: The pod and its reason.
+                                description: The name of the pod, and why it has failed.
                                 type: string
                               refused:
-                                description: True if it has refused the content, and false if it was unhealthy.
+                                description: >-
+                                  True if the pod has refused the version, and false if the pod was unhealthy
+                                  with it.
                                 type: boolean
                             required:
                             - application
@@ -5610,7 +5658,9 @@ spec:
                             type: object
                           type: array
                         time:
-                          description: When the mesh got it. The health of pods is judged from then on.
+                          description: >-
+                            When the mesh got the new version. The operator judges the health of the pods
+                            from this time on.
                           format: date-time
                           type: string
                       required:
@@ -5618,37 +5668,41 @@ spec:
                       - time
                       type: object
                     message:
-                      description: Why the operator can't tell who has it, or why there is nothing to have.
+                      description: >-
+                        Why the operator can't tell which pods have the key's current version, or why
+                        the key has no version.
                       type: string
                     pods:
-                      description: The running pods that should have it.
+                      description: The number of running pods that should have this key as files.
                       format: int32
                       type: integer
                     refused:
-                      description: How many of them have refused it.
+                      description: The number of running pods that have refused the key's current version.
                       format: int32
                       type: integer
                     state:
-                      description: "Applied: every pod has applied it. Refused: at least one that is not being replaced has refused it. Otherwise Pending."
+                      description: "Whether the pods have applied the key's current version. Applied: every pod has applied it. Refused: at least one pod has refused it, not counting pods that are being replaced. Pending: neither is the case."
                       type: string
                     unasked:
                       default: 0
                       description: >-
-                        How many have applied it without notify, so that their program could not have
-                        refused it. The programs of the other applied pods have answered with 2xx.
+                        The number of pods that have applied the key's current version without a notify
+                        request, so that their program could not have refused it. In the other pods that
+                        have applied it, the program has answered that request with 2xx.
                       format: int32
                       type: integer
                     unhealthy:
                       default: 0
                       description: >-
-                        How many of them crash or are unready since the change, and are not being
-                        replaced. They don't count as applied.
+                        The number of pods that have been crashing or unready since the key last
+                        changed, not counting pods that are being replaced. These pods don't count as applied.
                       format: int32
                       type: integer
                     warnings:
                       description: >-
-                        What some pods do that a change may not reach, such as variables from the
-                        ConfigMap. It does not affect the state.
+                        Warnings that a change may not reach some programs, for example because their
+                        pods read the ConfigMap into environment variables. Warnings do not affect the
+                        field state.
                       items:
                         type: string
                       type: array
@@ -5668,8 +5722,8 @@ spec:
                 type: integer
               oldestDaemon:
                 description: >-
-                  The oldest release among the daemons that run. The operator writes their files
-                  and tokens for it.
+                  The oldest release among the running daemons. The operator writes the daemons'
+                  files and tokens in a form that this release can read.
                 type: string
               operatorLease:
                 description: >-
@@ -5695,7 +5749,9 @@ spec:
                 description: The label selector of the daemon pods, for kubectl scale and autoscalers.
                 type: string
               sidecar:
-                description: The sidecar of applications, with spec.sidecar.
+                description: >-
+                  What is added to the pods that get a sidecar, and how many pods have one. It
+                  needs spec.sidecar.
                 properties:
                   applications:
                     description: The entries of spec.sidecar.applications.
@@ -5703,28 +5759,34 @@ spec:
                       description: An application, and how its sidecar differs from that of others.
                       properties:
                         files:
-                          description: Present if its pods get files.
+                          description: >-
+                            What is added to the application's pods so that they get files from the mesh.
+                            It is absent if they get none.
                           properties:
                             container:
-                              description: The follower, which becomes the second of the pod's init containers.
+                              description: >-
+                                The container overlay-files, which updates the files. It becomes the second of
+                                the pod's init containers.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                             entries:
-                              description: The entries of its files.
+                              description: The items of the application's files that new pods get.
                               items:
                                 description: An entry of an application's files that new pods get.
                                 properties:
                                   hash:
-                                    description: Identifies what a running pod does with the key.
+                                    description: A hash of the settings that decide what a running pod does with this key.
                                     type: string
                                   key:
-                                    description: The key.
+                                    description: The key in the mesh whose value the pods get as files.
                                     type: string
                                   notify:
-                                    description: Whether the program is notified, and so can refuse a version.
+                                    description: >-
+                                      Whether the program in the pod is notified of each new version of the files,
+                                      and so can refuse it.
                                     type: boolean
                                   optional:
-                                    description: Whether the application starts without it.
+                                    description: Whether the application's pods start even if these files are missing.
                                     type: boolean
                                 required:
                                 - hash
@@ -5738,55 +5800,64 @@ spec:
                               type: boolean
                             hash:
                               description: >-
-                                Identifies the version of the sidecar with these files. It ends with the hash
-                                of each entry, so a pod's annotation tells which entries it has.
+                                A hash that identifies the version of the sidecar with these files. It ends
+                                with the hash of each item of the application's files, so a pod's annotation tells
+                                which items the pod has.
                               type: string
                             needsGroup:
                               description: Whether some files have a mode that lets only their owner and group read them.
                               type: boolean
                             sidecarResources:
-                              description: The sidecar's resources, if it serves only the follower.
+                              description: >-
+                                The sidecar's compute resources, if its only client is the container
+                                overlay-files, which updates the files.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                             signal:
-                              description: It is set if an entry has a signal, so that the pod must share its processes.
+                              description: >-
+                                Present if an item of the application's files has a signal. The pod's
+                                containers must then share their process namespace.
                               properties:
                                 user:
-                                  description: The follower's user, unless the pod decides it.
+                                  description: >-
+                                    The user id of the container overlay-files, which sends the signals. If absent,
+                                    it comes from the pod's own settings.
                                   format: int64
                                   type: integer
                               type: object
                             spec:
                               description: >-
-                                Its files as they were last applied. They stay in force while the spec has an
-                                invalid entry for it.
+                                The application's list of files, as the operator last applied it. This list
+                                stays in force while the application's files in the spec have an invalid item.
                               items:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                               type: array
                             takeovers:
-                              description: The entries that take the place of a pod's own volume.
+                              description: The items of the application's files that replace a ConfigMap volume of the pod.
                               items:
                                 description: An entry of files that takes the place of a pod's own volume.
                                 properties:
                                   configMap:
-                                    description: The ConfigMap of that volume.
+                                    description: The ConfigMap that the replaced volume names.
                                     type: string
                                   entry:
-                                    description: The index of the entry.
+                                    description: >-
+                                      The index of the item in the application's files that replaces the pod's own
+                                      ConfigMap volume.
                                     format: int32
                                     minimum: 0
                                     type: integer
                                   mountPath:
-                                    description: Where the pod must mount the volume, if that matters.
+                                    description: >-
+                                      The path at which the pod must mount the ConfigMap's volume for it to be
+                                      replaced. If absent, the path does not matter.
                                     type: string
                                   original:
-                                    description: >-
-                                      The ConfigMap from which the pod starts. With a rollout, it is the operator's
-                                      copy of the stable content.
+                                    description: "The ConfigMap that the pod mounts in order to have files at its start. With a rollout, it is the operator's copy of the stable version, the last one that was rolled out successfully. With newTemplates: Latest, the pods of a new pod template also mount that copy, but start with what your own ConfigMap holds now."
                                     type: string
                                   templateList:
-                                    description: "With newTemplates: Latest, the operator's ConfigMap that lists the pod templates which start with the stable version."
+                                    description: "The name of the operator's ConfigMap that lists the pod templates whose pods start with the stable version, the last one that was rolled out successfully. It is present only with newTemplates: Latest."
                                     type: string
                                 required:
                                 - configMap
@@ -5801,7 +5872,7 @@ spec:
                                 x-kubernetes-preserve-unknown-fields: true
                               type: array
                             volumes:
-                              description: Added to the volumes of its pods.
+                              description: The volumes that are added to the application's pods for their files.
                               items:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
@@ -5814,17 +5885,23 @@ spec:
                           - volumes
                           type: object
                         hash:
-                          description: Identifies that version, unless the application has `sidecar` or `files`.
+                          description: >-
+                            A hash that identifies the latest version of this application's sidecar. If
+                            `sidecar` or `files` is present beside this field, the hash in there applies instead.
                           type: string
                         name:
-                          description: Its name in messages and metrics.
+                          description: The application's name in messages and metrics.
                           type: string
                         pods:
-                          description: Running pods with the latest version of its sidecar.
+                          description: >-
+                            The number of running pods that have the latest version of this application's
+                            sidecar.
                           format: int32
                           type: integer
                         sidecar:
-                          description: Present if its sidecar has other settings than that of other pods.
+                          description: >-
+                            The settings of this application's sidecar, if they differ from those of other
+                            pods.
                           properties:
                             env:
                               description: Replaces the environment of the sidecar's container.
@@ -5840,7 +5917,7 @@ spec:
                           - hash
                           type: object
                         volumes:
-                          description: Added to the volumes of its pods.
+                          description: The volumes that are added to the application's pods for the sidecar.
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
@@ -5863,7 +5940,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   hash:
-                    description: Identifies the version of the fields below. Pods have it in an annotation.
+                    description: >-
+                      A hash that identifies the current version of the sidecar, as this status
+                      describes it. Pods have the hash of their sidecar in an annotation.
                     type: string
                   imagePullSecrets:
                     description: Added to the pod's imagePullSecrets.
@@ -5879,7 +5958,7 @@ spec:
                     format: int32
                     type: integer
                   outdatedPods:
-                    description: How many of them have an older version of it.
+                    description: The number of running pods that have an outdated version of the sidecar.
                     format: int32
                     type: integer
                   pods:
@@ -5894,8 +5973,8 @@ spec:
                     type: array
                   volumes:
                     description: >-
-                      Added to the volumes of a pod that belongs to none of the applications. If
-                      empty, it gets no sidecar.
+                      The volumes that are added to a pod that belongs to none of
+                      spec.sidecar.applications. If the list is empty, such a pod gets no sidecar.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -5933,8 +6012,8 @@ spec:
                 type: object
               trust:
                 description: >-
-                  The keys of the installation that the mesh's credentials were last written for,
-                  and how far their rotation is.
+                  The CA and the token signing key for which the operator last wrote the mesh's
+                  credentials, and the progress of their rotation.
                 properties:
                   ca:
                     description: The CA, which issues certificates.
@@ -5951,7 +6030,9 @@ spec:
                           type: string
                         type: array
                       until:
-                        description: When the phase ends. Absent in Distributing until every mesh has the new key.
+                        description: >-
+                          When the current phase of the key's rotation ends. In the phase Distributing,
+                          it is absent until every mesh has the new key.
                         type: string
                     required:
                     - phase
@@ -5973,7 +6054,9 @@ spec:
                           type: string
                         type: array
                       until:
-                        description: When the phase ends. Absent in Distributing until every mesh has the new key.
+                        description: >-
+                          When the current phase of the key's rotation ends. In the phase Distributing,
+                          it is absent until every mesh has the new key.
                         type: string
                     required:
                     - phase
@@ -5990,19 +6073,21 @@ spec:
                 format: int32
                 type: integer
               upgrade:
-                description: Present until the mesh runs the operator's new default image.
+                description: >-
+                  The progress of the mesh's upgrade to the operator's new default image. It is
+                  present until the mesh runs that image.
                 properties:
                   heldSince:
                     description: >-
-                      Since when its restart waits for something that the image has not caused. Other
-                      meshes then go ahead.
+                      The time since which the mesh's rolling restart has been blocked for a reason
+                      other than the new image. The operator then goes on to upgrade other meshes.
                     format: date-time
                     type: string
                   image:
                     description: The new image.
                     type: string
                   phase:
-                    description: "Waiting: other meshes go first. Rolling: it is this one's turn, until all its daemons are ready with the image."
+                    description: "Waiting: the operator upgrades other meshes first. Rolling: the operator is upgrading this mesh, until all its daemons are ready with the new image."
                     type: string
                 required:
                 - image
@@ -6010,26 +6095,33 @@ spec:
                 type: object
               values:
                 description: >-
-                  What the daemons last said about their values. The condition ValuesReady says
-                  what is wrong with them.
+                  What the daemons last reported about the mesh's key-value store. The condition
+                  ValuesReady names any problem with it.
                 properties:
                   hasKeysWithoutSource:
                     default: false
                     description: >-
-                      Whether the mesh has values that no source brings back. With daemons of version
-                      0.3, every value counts.
+                      Whether the mesh has values without a source, which is a program or ConfigMap
+                      from which they are written again after data loss. With daemons of version 0.3,
+                      every value counts as having no source.
                     type: boolean
                   lostAt:
-                    description: When the mesh last lost writes while it had values without a source.
+                    description: >-
+                      When the mesh last lost writes while it had values without a source, which is a
+                      program or ConfigMap from which they are written again after data loss.
                     format: date-time
                     type: string
                   remembersSince:
-                    description: Since when the mesh has lost no write. Daemons of version 0.3 don't say that.
+                    description: >-
+                      The time since which the mesh has lost no write to its key-value store. Daemons
+                      of version 0.3 don't report it.
                     format: date-time
                     type: string
                 type: object
               versions:
-                description: Which versions may run together.
+                description: >-
+                  The operator's version, and the versions of daemons, sidecars and clients that
+                  work with it.
                 properties:
                   compatible:
                     description: >-
@@ -6044,7 +6136,7 @@ spec:
                 - operator
                 type: object
               warnings:
-                description: What does not stop the mesh, but is probably a mistake.
+                description: Warnings about things that do not stop the mesh, but are probably mistakes.
                 items:
                   type: string
                 type: array

@@ -1,7 +1,13 @@
 //! Checks everything that all meshes depend on: the cluster, the CRD, the operator, its permissions, the admission
 //! policy and the keys.
 //!
-//! Each public function fills one section of the report.
+//! Each public function fills one section of the report of `overlay-operator check`. None of them performs I/O: the
+//! `Facts` were read before. A fact of the type `Known` is either a value, or the reason why it could not be read.
+//!
+//! An error or a warning has two texts: what is wrong, and what to do about it.
+//!
+//! `value_or_finding(action, fact)` returns the fact's value. Without a value, it returns None, and reports the check
+//! as skipped if the user may not perform `action`, or else as an error. So a None needs no further finding.
 
 use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -14,6 +20,7 @@ use crate::api::crd_json;
 use crate::build::names;
 
 const OLDEST_KUBERNETES: (u32, u32) = (1, 29);
+/// The first Kubernetes on which a MutatingAdmissionPolicy adds our sidecar to pods.
 const FIRST_WITH_INJECTION: (u32, u32) = (1, 36);
 /// A Lease that wasn't renewed for so long has no holder. This allows for clocks that differ.
 const MAX_LEASE_AGE: SignedDuration = SignedDuration::from_secs(60);
@@ -34,6 +41,7 @@ pub(super) fn cluster(facts: &Facts, report: &mut Report) {
 /// Checks that the cluster's CRD has every field of this version. The API server drops fields that the CRD lacks.
 pub(super) fn crd(facts: &Facts, report: &mut Report) {
     const APPLY: &str = "with crd.install=false, run `overlay-operator crd | kubectl apply -f -`";
+    // A missing CRD needs other advice than the failed read that `value_or_finding` would report.
     if let Err(Unknown::NotFound) = facts.schema {
         return report.error("the cluster does not know OverlayNodes", format!("{REINSTALL}; {APPLY}"));
     }
@@ -52,6 +60,7 @@ pub(super) fn crd(facts: &Facts, report: &mut Report) {
 
 /// The paths of the fields that the `expected` schema has and the `served` schema lacks, such as `spec.service.type`.
 fn missing_fields(expected: &Value, served: &Value) -> Vec<String> {
+    // The schema of an array describes its elements in `items`, which adds nothing to the path.
     if let Some(items) = expected.get("items") {
         return missing_fields(items, &served["items"]);
     }
@@ -72,7 +81,6 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
     let namespace = &facts.namespace;
     let pods = format!("-n {namespace} -l app.kubernetes.io/component=operator");
     let diagnose = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
-    // `value_or_finding` returns None if a fact could not be read, and has then reported that.
     match report.value_or_finding("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
         None => {}
         // `--operator-namespace` has limited the search, so an operator may run elsewhere.
@@ -103,7 +111,8 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
             );
         }
     }
-    // Without leader election, there is no Lease to check.
+    // Without leader election, an operator's `lease` is None, and there is no Lease to check. If the list of
+    // Deployments is empty or unknown, `all` holds, and the Lease with the default name is checked.
     if facts.operators.iter().flatten().all(|operator| operator.lease.is_some()) {
         leader(facts, report, &diagnose);
     }
@@ -111,6 +120,7 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
 
 /// Checks that a pod holds the Lease. `diagnose` tells the user how to examine the operator's pods.
 fn leader(facts: &Facts, report: &mut Report, diagnose: &str) {
+    // A missing Lease is no failed read: it means that nobody leads.
     let holder = if let Err(Unknown::NotFound) = facts.lease {
         None
     } else {
@@ -135,6 +145,7 @@ fn leading_pod(lease: &LeaseSpec, now: Timestamp) -> Option<&str> {
     lease.holder_identity.as_ref()?.split('_').next().filter(|pod| !pod.is_empty())
 }
 
+/// Checks that the managed namespaces exist, and that the operator's ServiceAccount has the permissions that it needs.
 pub(super) fn permissions(facts: &Facts, report: &mut Report) {
     if !facts.deleted_namespaces.is_empty() {
         report.warning(
@@ -155,6 +166,7 @@ pub(super) fn permissions(facts: &Facts, report: &mut Report) {
     }
 }
 
+/// Checks that the admission policy which adds sidecars to pods exists, if the cluster supports it and a mesh needs it.
 pub(super) fn injection(facts: &Facts, report: &mut Report) {
     if minor_version(&facts.kubernetes) < Some(FIRST_WITH_INJECTION) {
         return report.ok("this version of Kubernetes adds no sidecars: `overlay-operator inject` does");
@@ -175,6 +187,7 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
 /// Checks the CA, and the root key that signs tokens.
 pub(super) fn keys(facts: &Facts, report: &mut Report) {
     const REPLACE: &str = "replace it: see charts/overlay-operator/docs/keys.md#rotate-the-keys";
+    // `unchecked_meshes` lists the OverlayNodes when only the installation is checked, and feeds `facts.nodes()`.
     // Without this list, a lost key would look like a key that no mesh needs yet. So report a failure to read it.
     report.value_or_finding("list the OverlayNodes that need the keys", &facts.unchecked_meshes);
     match usable_key(facts, report, names::CA_SECRET, &facts.ca) {
@@ -192,6 +205,8 @@ pub(super) fn keys(facts: &Facts, report: &mut Report) {
 
 /// Returns the fact about the key in Secret `name`. If that key is missing, unreadable or invalid, reports why and
 /// returns None.
+///
+/// The outer result of `key` says whether the Secret could be read, and the inner one whether its key is valid.
 fn usable_key<'a, T>(
     facts: &Facts,
     report: &mut Report,
@@ -206,6 +221,7 @@ fn usable_key<'a, T>(
         Err(Unknown::NotFound) if is_used => report.error(format!("{secret} is missing"), RESTORE),
         Err(Unknown::NotFound) => report.skipped(format!("{secret} does not exist: it comes with the first mesh")),
         Ok(Err(why)) => report.error(format!("{secret} cannot be used: {why}"), RESTORE),
+        // Either the key is valid, or the read was forbidden or has failed.
         _ => return report.value_or_finding(&format!("read {secret}"), key)?.as_ref().ok(),
     }
     None

@@ -11,6 +11,12 @@
 //! | watch of pods | application | lists the pods that should report |
 //! | publisher | link | computes the [`FilesStatus`], and asks for a reconciliation to write it |
 //!
+//! The `Plan` is the link's work, taken from the OverlayNode: which ConfigMap goes to which key or prefix, and which
+//! application *follows* which key, so that its pods get the value as files. A link is replaced when its plan changes.
+//!
+//! With a *rollout*, a few pods, the *canaries*, try a *new* version first, which has a key of its own. The followed
+//! key keeps the *stable* version, and is written from the *stable copy*: a ConfigMap that the director maintains.
+//!
 //! No part ever returns. Each retries its own errors, so one broken ConfigMap does not stop the others.
 
 use std::collections::BTreeMap;
@@ -45,8 +51,10 @@ use crate::log_target;
 pub(super) struct Link {
     plan: Plan,
     cluster: kube::Client,
+    /// This mesh's access to the ConfigMaps of its namespace.
     config_maps: ConfigMaps,
-    /// One client for each ConfigMap of the plan, in the same order.
+    /// One client of the mesh's key-value store for each ConfigMap of the plan, in the same order. The ConfigMap's
+    /// sources, director and target writer share it.
     source_clients: Vec<Values>,
     surveys: Vec<SurveyedKeys>,
 }
@@ -60,6 +68,7 @@ struct SurveyedKeys {
 }
 
 impl SurveyedKeys {
+    /// Prepares the survey of one group of `followed` keys, and adds its read-only token to `credentials`.
     fn new(plan: &Plan, followed: &[TopicFilter], credentials: &mut Credentials) -> Result<Self, CredentialsError> {
         let mut keys = BTreeMap::new();
         for key in followed.iter().filter_map(TopicFilter::topic) {
@@ -69,6 +78,7 @@ impl SurveyedKeys {
             keys.insert(key.clone(), key);
         }
         let mut read: Vec<_> = keys.keys().map(TopicFilter::from).collect();
+        // Reports are values too, under a prefix of their own.
         read.push(overlay_files::report_keys().parse()?);
         let values = credentials.add_client(plan, ValuePermissions { read, write: Vec::new() }).values();
         Ok(Self { keys, values })
@@ -96,12 +106,14 @@ impl Link {
         for config_map in &plan.config_maps {
             let mut own_keys = vec![config_map.destination.clone()];
             if let Some(keys) = config_map.target_keys() {
+                // `both` is one filter that matches the keys of the target and of the new version.
                 own_keys.push(keys.both);
             }
             let permissions = ValuePermissions { read: own_keys.clone(), write: own_keys };
             source_clients.push(credentials.add_client(&plan, permissions).values());
         }
         let mut surveys = Vec::new();
+        // A survey's watch and token each name all its keys, and both are limited in size. So the keys are grouped.
         for followed in survey_groups::split(&plan) {
             surveys.push(SurveyedKeys::new(&plan, &followed, credentials)?);
         }
@@ -115,7 +127,8 @@ impl Link {
         let initial_status = outlet.status.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(source_clients) {
-            // One source writes the key that all pods follow. With a rollout, a second writes the key for canaries.
+            // A `Feed` is a ConfigMap and the key or prefix to which a source writes it. One source writes the key that
+            // all pods follow. With a rollout, a second writes the user's ConfigMap to the key for canaries.
             let feed = Feed::of_key(&plan, config_map);
             parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
             if let Some(feed) = Feed::of_new_version(&plan, config_map) {
@@ -157,6 +170,8 @@ impl Link {
 }
 
 /// Runs a survey, and starts it again until the mesh admits the operator.
+///
+/// Refusals are normal at first: daemons admit the operator only once they have loaded their new configuration.
 async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Sender<Observed>) -> Infallible {
     let mut has_logged = false;
     loop {
@@ -182,16 +197,22 @@ async fn survey(
     let mut survey = Survey::new(values.clone(), &Vec::from_iter(keys.keys().cloned()))?;
     loop {
         survey.changed().await?;
+        // For each watched key, compare its value with the reports of the pods that follow `followed`.
         let statuses =
             keys.iter().map(|(key, followed)| (TopicFilter::from(key), survey.status_against(followed, key)));
         observed.send_modify(|observed| observed.keys.extend(statuses));
+        // Each result scans all reports, so let further changes accumulate.
         sleep(STATUS_BATCH_TIME).await;
     }
 }
 
 /// Computes the status after each change, and sends it when [`Pacing`] allows.
+///
+/// A verdict, such as that all pods have applied a version, is sent at once. A change of mere counts is delayed, so
+/// that the reports of many pods don't cause as many writes.
 async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outlet: Outlet) -> Infallible {
-    // Without this wait, a new leader would clear the status of the previous leader instead of confirming it.
+    // `observed` starts empty. Without this wait, a new leader would clear the status of the previous leader instead of
+    // confirming it. The timeout keeps a part that gets no result from holding back the status.
     let warmed_up = observed.wait_for(|observed| has_all_first_results(plan, observed)).map(drop);
     timeout(WARM_UP, warmed_up).await.ok();
 
@@ -214,6 +235,7 @@ async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outle
             Some(wake_at) => timeout_at(wake_at, changed).await.unwrap_or_default(),
             None => changed.await,
         }
+        // Each status scans all pods, so let further changes accumulate.
         sleep(STATUS_BATCH_TIME).await;
     }
 }

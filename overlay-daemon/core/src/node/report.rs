@@ -1,4 +1,10 @@
 //! Builds the JSON report that `overlay-daemon status` shows. Unlike the metrics, it identifies each peer and client.
+//!
+//! The public methods are not for the report alone: the hub reads them to update the Prometheus metrics.
+//!
+//! - `observed` has the latest readiness, and the expiry of the credentials that the shell has reported.
+//! - An *application* is a configured name for the clients with one identity. All other clients are *unnamed*.
+//! - The *log* is the gossip engine's store of recent messages. A slow subscription catches up from there.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -34,6 +40,7 @@ impl Node {
             "daemon": {
                 "name": self.cx.hello.name,
                 "identity": self.cx.identity,
+                // A random number that identifies this process of the daemon.
                 "incarnation": self.cx.hello.incarnation,
                 "version": env!("CARGO_PKG_VERSION"),
                 "certificate_expires_ms": self.observed.expiry.map(|expiry| expiry.certificate),
@@ -62,6 +69,7 @@ impl Node {
 
     fn application_reports(&self) -> Vec<serde_json::Value> {
         let report = |ApplicationStats { name, rps, requests, rejected }: &ApplicationStats| {
+            // `rejected` has one counter for each reason. `rps` is the reserved rate of requests, not a measured one.
             let rejected: u64 = rejected.iter().sum();
             // The entry without a name is that of the unnamed clients. They are no application, so it is left out.
             Some(json!({"name": name.as_ref()?, "rps": rps, "requests": requests, "rejected": rejected}))
@@ -75,6 +83,7 @@ impl Node {
                 "name": peer.name,
                 "address": peer.address,
                 "identity": peer.identity,
+                // Whether messages can be exchanged with the peer. A session alone is not enough.
                 "ready": self.cx.is_peer_ready(index),
                 "problem": self.peering.health.problem(index).map(ToString::to_string),
             })
@@ -85,12 +94,14 @@ impl Node {
     fn session_report(&self, id: SessionId, state: &SessionState, now: Millis) -> serde_json::Value {
         let (kind, peer) = match (&state.kind, &state.principal) {
             (SessionKind::Peer(peer), _) => {
-                // A peer has no index once its entry in the peers file was removed or replaced.
+                // A peer has no index once its entry in the peers file was removed or replaced. The name that the
+                // session has stored is then shown instead.
                 let configured = peer.index.and_then(|index| self.cx.peers.get(index));
                 ("peer", Some(configured.map_or(peer.name.as_str(), |peer| peer.name.as_str())))
             }
             // A second session with a peer, which carries objects.
             (SessionKind::Transfers, _) => ("transfer", self.transfers.transfer_peer(&self.cx, id)),
+            // A process on the Unix socket.
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
         };
@@ -108,6 +119,7 @@ impl Node {
             "state": state.protocol.state().label(),
             "direction": if state.protocol.role() == Role::Dialer { "out" } else { "in" },
             "transport": Transport::label_of(state.transport),
+            // The kind of TLS key exchange: `hybrid`, `classical` or `none`.
             "group": state.key_exchange,
             "age_ms": age_ms,
             "idle_ms": idle_ms,
@@ -131,6 +143,7 @@ impl Node {
     /// How far the slowest subscription is behind, in milliseconds.
     #[must_use]
     pub fn max_lag_ms(&self, now: Millis) -> u64 {
+        // `behind` lists the sessions with a subscription that is catching up, so the other sessions need no scan.
         let behind = self.streams.subscriptions.behind().filter_map(|id| self.cx.sessions.get(id));
         behind.map(|state| self.lag_ms(state, now)).max().unwrap_or(0)
     }
@@ -146,6 +159,7 @@ impl Node {
     #[must_use]
     pub fn requests_in_flight(&self) -> Vec<u32> {
         let mut in_flight = vec![0_u32; self.cx.peers.indices().len()];
+        // Start with the daemon's total, and move each configured peer's part out of it.
         let mut others = self.cx.sessions.requests_in_flight();
         for (_, state, peer) in self.cx.sessions.peers() {
             if let Some(sum) = peer.index.and_then(|index| in_flight.get_mut(index.0)) {

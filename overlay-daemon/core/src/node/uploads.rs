@@ -3,6 +3,14 @@
 //! An *upload* is a message of over 64 KiB, which arrives as a `Begin` record followed by chunks. It is admitted by its
 //! announced size, and that memory is reserved at once. If it is rejected, its chunks may be on their way already. The
 //! stream then remembers the message's hash and drops those chunks, so that the client gets only one answer.
+//!
+//! `publishing.rs` decodes the records, calls this file, collects the chunks and publishes the message. A stream has
+//! at most one upload at a time.
+//!
+//! - Each message is one *request*. `begin_request` checks the daemon's limits, and `end_request` records the latency.
+//!   A request that has begun must be ended on every path.
+//! - `id` names the session, and `corr_id` the stream within it. `arrival` says when the frame has arrived.
+//! - An `Announcement` is the content of the `Begin` record: the message's number, headers, size and hash.
 
 use super::context::Context;
 use super::events::{Arrival, SessionId};
@@ -24,6 +32,9 @@ const STALLED: Rejection = Rejection::new(
 );
 
 /// Admits a message, and begins its request. `number` is the message's position in its publisher's sequence.
+///
+/// This serves both whole messages and uploads. An upload is a kind of its own, with a stricter limit on requests in
+/// flight.
 pub(super) fn begin_message(
     cx: &mut Context,
     id: SessionId,
@@ -42,6 +53,8 @@ pub(super) fn begin_message(
 }
 
 /// Checks that the stream's token is valid, and that `number` is the next in the publisher's sequence.
+///
+/// 0 stands for the next number. The sequence does not advance here, but only when the message is published.
 fn check_stream(cx: &mut Context, id: SessionId, corr_id: u64, number: u64, time: Time) -> Result<(), Rejection> {
     match cx.sessions.stream_kind_mut(id, corr_id) {
         Some(StreamKind::Publish { validity, publisher, .. }) => {
@@ -53,6 +66,9 @@ fn check_stream(cx: &mut Context, id: SessionId, corr_id: u64, number: u64, time
 }
 
 /// Begins and ends the request of a malformed message, so that it shows in the metrics. Always returns an error.
+///
+/// This kind of request is exempt from the quotas. The client must learn that a retry is useless, and must not get a
+/// temporary rejection first.
 pub(super) fn refuse_malformed<T>(
     cx: &mut Context,
     id: SessionId,
@@ -81,13 +97,15 @@ pub(super) fn begin_upload(
         begin_message(cx, id, corr_id, announcement.number, size, arrival)
     };
 
-    // In either case, the stream's unfinished upload ends. The new upload stays `Rejected` unless it was admitted.
+    // Admitted or not, a `Begin` ends the stream's unfinished upload, which frees its memory and ends its request.
+    // The new upload is `Rejected` at first, so that its chunks are dropped if `admitted?` returns.
     if let Some(unfinished) = replace_upload(cx, id, corr_id, Upload::Rejected { hash: announcement.hash }) {
         cx.sessions.abandon_upload(id, unfinished);
     }
     let mut request = admitted?;
     // While it waits for its chunks, the request counts against the quotas of requests in flight.
     cx.sessions.take_slot(id, &mut request);
+    // Reserve the memory of the whole message.
     cx.sessions.start_upload(id, size);
     let upload = OpenUpload::new(request, announcement, arrival.time.now);
     replace_upload(cx, id, corr_id, Upload::Open(upload));
@@ -111,6 +129,8 @@ pub(super) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
 }
 
 /// Rejects uploads whose next chunk is overdue, because each holds memory and counts as a request in flight.
+///
+/// The node calls this when it checks its timeouts.
 pub(super) fn reject_stalled_uploads(cx: &mut Context, now: Millis) {
     let mut stalled = Vec::new();
     // A session without requests in flight has no open upload, so its streams need no scan.

@@ -1,5 +1,8 @@
 //! Streams a value's content to a blocking thread, which writes it to the disk.
 //!
+//! The follower downloads a version into its staging folder: either a single file, or a tar archive that it unpacks.
+//! The content arrives from a daemon in *pieces*.
+//!
 //! The client is async, and the `tar` crate needs a blocking [`Read`]. A bounded channel connects the two, so a large
 //! value is never in memory as a whole.
 
@@ -37,7 +40,9 @@ impl Read for Content {
     }
 }
 
-/// Downloads a value into `write`, and returns the result of `write`. The client verifies each piece first.
+/// Downloads a value into `write`, and returns the result of `write`: the bytes of the files that it has written.
+///
+/// The client verifies each piece before `write` sees it. If the download fails, the channel closes early.
 pub(super) async fn download(
     values: &Values,
     value: &Value,
@@ -51,9 +56,11 @@ pub(super) async fn download(
     written
 }
 
+/// Describes a failed download. The version itself is not at fault, so the failure is `NotReady`: the follower retries.
 fn download_failure(error: ValueError) -> Failure {
     let cause = match error {
-        // Permission to read a key covers only the object that the key has at the daemon which serves the download.
+        // The content of a large value is stored as an object. Permission to read a key covers only the object that
+        // the key has at the daemon which serves the download. So that daemon answers 403 for any other version.
         ValueError::Rejected(rejection) if rejection.code == 403 => {
             "a daemon has another version of the key".to_owned()
         }
@@ -62,6 +69,7 @@ fn download_failure(error: ValueError) -> Failure {
     Failure::NotReady(format!("cannot download it: {cause}"))
 }
 
+/// Passes the pieces to the writer's channel, and waits whenever the channel is full.
 async fn receive(values: &Values, value: &Value, sender: mpsc::Sender<Bytes>) -> Result<(), ValueError> {
     let mut pieces = values.content(value).await?;
     while let Some(piece) = pieces.try_next().await? {

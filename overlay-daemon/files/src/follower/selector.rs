@@ -4,7 +4,8 @@
 //! needs no operator, but lags. If the key has version A and the volume has B, either may be the newer one. So the
 //! operator keeps writing a [`Target`] that names the right version. A target *lapses* after [`LAPSE`].
 //!
-//! With a rollout, most pods have the *stable* version, while a few, the *canaries*, try the *new* version.
+//! With a rollout, most pods have the *stable* version, while a few, the *canaries*, try the *new* version. The
+//! follower watches up to three keys: the followed key, the key with the new version, and the key with the target.
 //!
 //! The comments below refer to these rules:
 //!
@@ -15,12 +16,14 @@
 //! 4. Once the last target has lapsed, the follower follows the kubelet's volume.
 //! 5. The follower uses the key instead if the volume is missing, is immutable, or mounts a different ConfigMap from
 //!    the one in the last target.
-//! 6. A pod may be *pinned* to a version, which then replaces the stable version. `pinning` says when.
+//! 6. A pod may be *pinned* to a version, which then replaces the stable version. With `newTemplates: Latest`, a pod
+//!    of a new template starts with the ConfigMap's latest version, which its image may need. `pinning` has the rules.
 //!
 //! This file records the events, and `choice` derives the version from them.
 //!
 //! A watch is *current* while its daemon has no reason to think that it misses a write. Versions are identified by
-//! their hash, an [`ObjectName`]. Points in time are durations since the follower started.
+//! their hash, an [`ObjectName`], in fields named `content`. A `Revision` is one write of a key, with that hash. Points
+//! in time are durations since the follower started.
 
 mod pinning;
 mod choice;
@@ -55,7 +58,7 @@ struct Assignment {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VersionSelector {
     // From the mesh.
-    /// The followed key. With a rollout, it has the stable version.
+    /// The followed key's value, and whether the watch is current. With a rollout, the key has the stable version.
     key: Watched,
     /// Whether the key has ever had a value in this run. A follower without targets then stops using the kubelet's
     /// volume, since nothing would tell it which of the two is newer.
@@ -63,6 +66,9 @@ pub(crate) struct VersionSelector {
     /// The value of the key from which canaries get the new version.
     new_version: Option<Revision>,
     /// Whether a target has come since the watch became current. None while the token grants no targets.
+    ///
+    /// The report includes this. `Awaited` makes the operator write the target again, since the follower has ignored
+    /// the existing one (rule 2).
     targets: Option<Targets>,
     /// What the last target has assigned, even if it has lapsed. None until a target is obeyed in this run.
     assignment: Option<Assignment>,
@@ -76,6 +82,7 @@ pub(crate) struct VersionSelector {
     volumes: Option<KubeletVolumes>,
 
     // Kept across restarts.
+    /// The pod's first versions, its pinned version, and what the last target has said.
     state: SelectorState,
     /// The version that an earlier run has left. It may be ahead of the kubelet, so it stays as if a target had just
     /// named it.
@@ -83,6 +90,7 @@ pub(crate) struct VersionSelector {
 }
 
 impl VersionSelector {
+    /// `stored` is what an earlier run has left on the disk. `in_place` is the installed version, if intact.
     pub(crate) fn new(config_map: Option<String>, template: Option<TemplateHash>, stored: Stored) -> Self {
         let inherited = stored.in_place.map(|in_place| in_place.content);
         Self { config_map, template, state: stored.selector_state, inherited, ..Self::default() }
@@ -93,13 +101,14 @@ impl VersionSelector {
         self.targets = Some(Targets::Awaited);
     }
 
-    /// The token no longer permits reading targets.
+    /// The token no longer permits reading targets. The pin ends too, because no target could lift it any more.
     pub(crate) fn forget_targets(&mut self) {
         self.targets = None;
         self.assignment = None;
         self.state.pinned = None;
     }
 
+    /// The watch is current. A repeated call keeps the time since which that holds.
     pub(crate) fn handle_current(&mut self, now: Duration) {
         if !self.is_current() {
             self.key.health = WatchHealth::CurrentSince(now);
@@ -119,15 +128,18 @@ impl VersionSelector {
         self.key.value = key;
         self.has_seen_key |= key.is_some();
         self.new_version = new_version;
-        // A new pod without a kubelet's volume gets its first version from the key.
+        // A new pod without a kubelet's volume gets its first version from the key. With a volume, `record_start`
+        // notes the first version. The operator needs that version to tell whether the pod must restart.
         if self.config_map.is_none() && self.inherited.is_none() && self.targets.is_some() {
             // `first` is the version that init containers read, if that is not the volume's `initial` version.
             self.state.first = self.state.first.or(key.map(|key| key.content));
         }
     }
 
+    /// Records the versions in the kubelet's volumes, after the first read and whenever the kubelet has changed them.
     pub(crate) fn handle_volumes(&mut self, volumes: KubeletVolumes) {
         // The first usable read in the pod's life decides the version with which the pod starts (rules 1 and 6).
+        // `record_start` then sets `initial`, the volume's version at the start, which mounts with `subPath` keep.
         if self.state.initial.is_none() {
             self.record_start(&volumes);
         }
@@ -136,19 +148,21 @@ impl VersionSelector {
 
     /// Obeys a target that the operator has just written. `follower` is this follower's own id.
     pub(crate) fn handle_target(&mut self, target: &Target, follower: FollowerId, now: Duration) {
-        // Rule 2.
+        // Rule 2. The target that is found on connecting arrives before the watch is current.
         if !self.is_current() {
             return;
         }
         let new_version = target.new_version_for(follower);
         self.assignment = Some(Assignment { stable: target.content, new_version, lapses_at: now + LAPSE });
-        // Rule 5. `is_frozen` is never cleared: the kubelet does not update a volume again once its ConfigMap was
-        // immutable.
+        // Rule 5. The volume is *superseded* if the target names another ConfigMap, and *frozen* if the target calls
+        // the mounted one immutable. `is_frozen` is never cleared: the kubelet does not update a volume again once its
+        // ConfigMap was immutable.
         self.state.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.config_map);
         self.state.is_frozen |= target.immutable && !self.state.is_superseded;
         self.state.pinned = self.pinned_after(target, follower);
         self.state.stable = Some(target.content);
-        // The version that was rolled back, if any.
+        // The version that was rolled back, if any. The user's ConfigMap may still have it, and `choice` must not fall
+        // back to that ConfigMap then.
         self.state.failed = target.failed;
         self.targets = Some(Targets::Heard);
     }
@@ -163,7 +177,9 @@ impl VersionSelector {
         self.state
     }
 
-    /// The selector's part of the report.
+    /// The selector's part of the follower's report to the operator.
+    ///
+    /// `stable` and `failed` repeat the last target, so that an operator that has lost its records can recover them.
     pub(crate) fn report(&self) -> SelectionReport {
         let SelectorState { initial, first, pinned, stable, failed, .. } = self.state;
         SelectionReport { targets: self.targets, initial, first, pinned, stable, failed }

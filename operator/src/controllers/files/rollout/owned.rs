@@ -12,7 +12,12 @@
 //! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
 //!   `newTemplates: Latest` needs it.
-//! - A *permit* limits how many whole ConfigMaps the operator has in memory at once.
+//! - A *permit* limits how many whole ConfigMaps the operator has in memory at once. Each request here holds one until
+//!   the response is reduced to a `StoredConfigMap`, which keeps no file contents.
+//! - The `State` of a rollout names the stable, the new and the failed version. It is JSON in the annotation `STATE`
+//!   of the stable copy.
+//! - In a `RolloutContext`, `config_map` describes the user's ConfigMap, `plan` the OverlayNode, and `config_maps` is
+//!   the client for the API server.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +47,10 @@ pub(super) struct StoredConfigMap {
     pub(super) state: Option<State>,
     /// The hash of the files.
     pub(super) content: ObjectName,
+    /// The UIDs of the owners. Recovery tells by them whether a copy comes from another OverlayNode, as from a backup.
     pub(super) owner_uids: Vec<String>,
     resource_version: String,
+    /// The names of the files, so that a patch can remove those that are no longer wanted.
     file_names: Vec<String>,
 }
 
@@ -53,6 +60,7 @@ impl StoredConfigMap {
         self.state.as_ref().filter(|state| state.stable() == self.content)
     }
 
+    /// Extracts what the rollout needs. A state in a later format is an error, whereas a damaged state becomes None.
     fn of(config_map: ConfigMap) -> Result<Self, RolloutError> {
         let state = state_of(&config_map.metadata)?;
         let owner_uids = config_map.owner_references().iter().map(|owner| owner.uid.clone()).collect();
@@ -66,22 +74,23 @@ impl StoredConfigMap {
 /// The files that the ConfigMap has after a write.
 pub(super) enum NewFiles<'a> {
     Unchanged,
-    /// The files of the user's ConfigMap, which must still have this hash.
+    /// The files of the user's ConfigMap, which must still have this hash. `save` reads them, and fails after an edit.
     OfUser(ObjectName),
-    /// Files from the mesh, with the share of the operator's memory that they take.
+    /// Files that recovery has downloaded from the mesh, with the share of the operator's memory that they take.
     OfMesh {
         files: Files,
         _reservation: Permit<'a>,
     },
-    /// Files that the operator has generated.
+    /// Files that the operator has generated: the list of templates.
     Generated(Files),
 }
 
 /// A handle to one of the operator's ConfigMaps. Call [`Self::read`] before the first write, and after a failure.
 pub(super) struct OwnedConfigMap {
+    /// Whether this is the stable copy or the list of templates, for error messages.
     purpose: Purpose,
     pub(super) name: String,
-    /// Whether any read has succeeded.
+    /// Whether any read has succeeded. Only then does None in `stored` mean that the ConfigMap is missing.
     pub(super) is_read: bool,
     /// None if the ConfigMap does not exist, or has not been read.
     pub(super) stored: Option<StoredConfigMap>,
@@ -96,6 +105,7 @@ impl OwnedConfigMap {
         Self { purpose, name, is_read: false, stored: None, owners: Vec::new(), has_fixed_owners: false }
     }
 
+    /// The `resourceVersion` of the last read or write. A watch event with another version means a foreign change.
     pub(super) fn resource_version(&self) -> Option<&str> {
         self.stored.as_ref().map(|stored| stored.resource_version.as_str())
     }
@@ -121,6 +131,8 @@ impl OwnedConfigMap {
     }
 
     /// Writes the state and the files in one request. Fails if the ConfigMap has changed since it was read.
+    ///
+    /// Creates the ConfigMap if it is missing. `state` is None for a list of templates.
     pub(super) async fn save(
         &mut self,
         context: &RolloutContext<'_>,
@@ -149,6 +161,7 @@ impl OwnedConfigMap {
     /// Corrects the owner references, which is needed after an upgrade, or after an owner was deleted and created
     /// again.
     pub(super) async fn correct_owners(&mut self, context: &RolloutContext<'_>) -> Result<(), RolloutError> {
+        // A missing ConfigMap gets its owners when `save` creates it.
         let Some(stored) = &self.stored else { return Ok(()) };
         let has_all = self.owners.iter().all(|owner| stored.owner_uids.iter().any(|uid| owner["uid"] == *uid));
         // After a refusal, don't repeat the request and its warning at each read.
@@ -196,6 +209,7 @@ impl OwnedConfigMap {
             let config_map = serde_json::from_value(body).map_err(kube::Error::SerdeError)?;
             return context.config_maps.create(&config_map).await;
         };
+        // With this precondition, the API server answers 409 if the ConfigMap has changed meanwhile.
         body["metadata"]["resourceVersion"] = resource_version.into();
         context.config_maps.patch(&self.name, body).await
     }

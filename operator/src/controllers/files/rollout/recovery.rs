@@ -5,15 +5,17 @@
 //! again without its status. For example, version B is rolled back to A, and then somebody deletes the copy. The user's
 //! ConfigMap still has B, so simply copying it again would bring B to all pods.
 //!
-//! So recovery first decides which version is stable, by the table in `stable_version.rs`. If the operator has no
-//! record of that version, it asks the running pods, whose reports name the stable and the rolled-back version. A pod
-//! may never report, so this wait has a timeout, `REPORT_TIMEOUT`.
+//! So recovery first decides which version is stable, by the table in `stable_version.rs`. If the user has turned off
+//! or skipped the rollout, that is the user's ConfigMap. Otherwise it is the version in the operator's memory or in the
+//! status. If the operator has no such record, it asks the running pods, whose reports name the stable and the
+//! rolled-back version. A pod may never report, so this wait has a timeout, `REPORT_TIMEOUT`.
 //!
 //! Then recovery looks for the files. A version is named by the hash of its files, so it can be known although the
 //! files are lost. A *substitute* then becomes stable: the version in an intact copy, or else the user's ConfigMap.
 //!
 //! Terms:
 //!
+//! - The *new* version is the one that canaries try. The *failed* version is the one that was rolled back.
 //! - `stored` is the copy as it was read, with the saved [`State`] of the rollout. It is *intact* if its files are that
 //!   state's stable version. `stored` is None if the copy is missing.
 //! - `desired` is the user's ConfigMap, which has the *latest* version. It is None if that ConfigMap is missing.
@@ -53,6 +55,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
+    /// `known` comes from the OverlayNode's status, and is empty if that has no rollout.
     pub(super) fn new(known: KnownVersions) -> Self {
         Self { known, last_state: None, first_request: None, warning: None }
     }
@@ -80,6 +83,7 @@ impl Recovery {
         }
 
         let stable = self.learn_stable_version(context, stored, desired).await.ok_or(RolloutError::Missing)?;
+        // Look for the files in the copy, in the user's ConfigMap and in the mesh.
         let found = stable_files::find(context, stable, stored, desired).await?;
         let (state, files) = match found {
             Some(files) => (self.restored_state(stable, stored, desired), files),
@@ -97,6 +101,9 @@ impl Recovery {
     }
 
     /// The copy's state, if the copy is intact and has an expected version. This is the usual case.
+    ///
+    /// Being intact is not enough, because an old export of the copy is intact too. A copy with the latest version is
+    /// accepted as well: it has what the user asks for.
     fn trusted_state(&self, stored: Option<&StoredConfigMap>, desired: Option<&Desired>) -> Option<State> {
         let state = stored?.intact_state()?;
         let latest = desired.map(|desired| desired.request.content);
@@ -129,6 +136,9 @@ impl Recovery {
         match sources.stable_version()? {
             StableVersion::Decided(stable) => Some(stable),
             StableVersion::AskPods { fallback } => {
+                // `fallback` applies if the pods name no stable version. It is the version of a copy that comes from
+                // another OverlayNode, as from a backup, or else the user's ConfigMap.
+                //
                 // `EarlierCopy` says when the timeout for the reports starts: with `Existed` at once, and with
                 // `Unknown` only when the mesh works. Without a copy, `fallback` is the user's ConfigMap, and an outage
                 // of the mesh must not make that stable untried.
@@ -148,6 +158,8 @@ impl Recovery {
     }
 
     /// Chooses a replacement for a stable version whose files are lost. Sets `warning` if that is the user's ConfigMap.
+    ///
+    /// Also returns where the files come from: `Unchanged` keeps the copy's, and `OfUser` copies the user's ConfigMap.
     async fn adopt_substitute(
         &mut self,
         context: &RolloutContext<'_>,

@@ -1,8 +1,18 @@
 //! Adapts the configuration and the tokens of a mesh to daemons of version 0.1.
 //!
 //! Such daemons run during an upgrade, and wherever an image is pinned. Version 0.1 had two releases, which differ in
-//! what they can read: see [`Release`]. An image's name doesn't tell which release it contains, so `rollout` asks the
-//! daemons, and `status.oldestDaemon` keeps the answer.
+//! what they can read:
+//!
+//! | `Release` | Reads tokens of | The list of clients |
+//! | --- | --- | --- |
+//! | `First` | version 1 | It rejects a configuration that has the list. |
+//! | `Second` | version 2 | It accepts every client if the list is missing. |
+//! | `Later`, from 0.2 on | all versions | It accepts a configuration with or without the list. |
+//!
+//! The *list of clients* is the setting `overlay.clients`: the identities that may connect to a daemon.
+//!
+//! An image's name doesn't tell which release it contains. So `rollout.rs` asks the daemons when it checks that they
+//! have loaded their configuration, and `status.oldestDaemon` keeps the answer.
 
 use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
 
@@ -18,10 +28,12 @@ pub(crate) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
     if let Some(release) = reported_release(node) {
         return release;
     }
+    // Tokens of version 1 are written only for the first release.
     if existing.secrets.token_version() == Some(1) {
         return Release::First;
     }
-    // Later operators write a list of clients too, but unlike the second release they grant rights for objects.
+    // A stored list of clients suggests the second release. Later operators write that list too, but their tokens
+    // also grant rights for the object store, which version 0.1 doesn't know.
     if may_run_second_release(node, existing) && !existing.secrets.token_allows_objects() {
         return Release::Second;
     }
@@ -39,7 +51,8 @@ fn may_run_second_release(node: &OverlayNode, existing: &Existing) -> bool {
     if reported_release(node).is_some() {
         return false;
     }
-    // Daemons that are pinned to the first release crash on a configuration with such a list.
+    // Daemons that are pinned to the first release crash on a configuration with such a list, and so never answer.
+    // A crash loop therefore points to the first release. With false, `config` leaves out an empty list.
     let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
     if conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str()) {
         return false;
@@ -48,6 +61,9 @@ fn may_run_second_release(node: &OverlayNode, existing: &Existing) -> bool {
 }
 
 /// Refuses a large mesh while daemons of version 0.1 run, because they cannot read its compact peers files.
+///
+/// A mesh is *large* above `MAX_SMALL_MESH` replicas, the most that version 0.1 allowed. `current_replicas` are those
+/// of the existing StatefulSet, or 0 without one.
 ///
 /// # Errors
 /// The spec asks for a large mesh, and such daemons run.
@@ -79,6 +95,8 @@ pub(crate) fn token_version(release: Release) -> Option<u16> {
 
 /// Derives `overlay.toml`, the file that daemons of version 0.1 read, from the current `config`.
 ///
+/// Settings that 0.1 lacks reach later daemons in further files, whose names add a suffix to `overlay.toml`.
+///
 /// The two releases disagree about the list of clients. The first rejects a file that has one, and the second accepts
 /// every client if the file has none.
 #[must_use]
@@ -105,6 +123,8 @@ pub(crate) fn config(node: &OverlayNode, existing: &Existing, config: &DaemonCon
 
 /// A copy of `node` with the highest fanout, while daemons of the first release run. Otherwise None.
 ///
+/// The *fanout* is the most peers that a daemon gets within the mesh. The configuration is built from the copy.
+///
 /// A message crosses between daemons of the first release and later ones only once, so the daemons of each kind must
 /// reach each other directly. The operator of the first release connects them all too.
 #[must_use]
@@ -114,7 +134,8 @@ pub(crate) fn fully_connected(oldest: Release, node: &OverlayNode) -> Option<Ove
     }
     let static_peers = node.spec.peers.static_peers.len();
     let all_daemons = names::replicas(node) as usize + static_peers;
-    // With static peers, the highest fanout could give a daemon more peers than it can have.
+    // Static peers are listed in the spec, and come on top of the fanout. With them, the highest fanout could give a
+    // daemon more than `MAX_PEERS`, so the spec's fanout stays.
     if static_peers > 0 && all_daemons > MAX_PEERS + 1 {
         return None;
     }

@@ -5,6 +5,9 @@
 //! the others therefore stay current however long its pod is pending. The running daemons stay connected to each other
 //! until all newcomers are ready.
 //!
+//! A *peers file* lists the peers of one daemon. The mesh has *met* a newcomer once a running daemon has reached it,
+//! and names it in the gossip about membership.
+//!
 //! An annotation of the StatefulSet holds the lowest ordinal of a newcomer, and is written together with the replicas.
 //! When a mesh grows from three daemons to five, it is 3. It becomes 4 when the pod with ordinal 3 is ready, and is
 //! removed when the last pod is ready too.
@@ -37,6 +40,8 @@ struct Version {
 
 /// The lowest ordinal of a newcomer, if the mesh has any. `image` is the image that is about to be applied.
 ///
+/// Each reconciliation calls this before it builds the peers files. `set` is the StatefulSet that exists.
+///
 /// # Errors
 /// The pods cannot be listed.
 pub(crate) async fn first_newcomer(
@@ -45,6 +50,7 @@ pub(crate) async fn first_newcomer(
     set: Option<&StatefulSet>,
     image: &str,
 ) -> Result<Option<u32>, Problem> {
+    // A new mesh has no running daemons to keep current.
     let Some(set) = set else { return Ok(None) };
     // The daemons in another image may be too old to know newcomers, and none of them can be asked yet.
     if stateful_set::image(set) != Some(image) {
@@ -62,10 +68,12 @@ pub(crate) async fn first_newcomer(
 
     let name = names::name(node);
     let pods = survey::list_pods(reader, names::namespace(node), name).await?;
+    // The growth is under way. Advance to the first pod that is not ready, or finish if there is none.
     if let Some(first) = annotated {
         let ready: BTreeSet<String> = pods.iter().filter(|pod| is_ready(pod)).map(Pod::name_any).collect();
         return Ok((first..target).find(|ordinal| !ready.contains(&format!("{name}-{ordinal}"))));
     }
+    // The growth begins. Ordinals start at 0, so the first added daemon has the ordinal `current`.
     let may_name_newcomers = may_name_newcomers(set, &pods).await;
     Ok(may_name_newcomers.then_some(current))
 }
@@ -74,16 +82,18 @@ pub(crate) async fn first_newcomer(
 async fn may_name_newcomers(set: &StatefulSet, pods: &[Pod]) -> bool {
     let pods: Vec<&Pod> = pods.iter().collect();
     let responses = daemons::readyz(&pods, |_, body| Some(knows_newcomers(body))).await;
+    // Pods that have not answered are left out.
     let answers: Vec<bool> = responses.into_values().flatten().collect();
     // If no daemon runs, there are no readers to keep current, and nobody could meet the newcomers.
     if answers.is_empty() {
         return false;
     }
+    // During a rolling update there are two templates, and an answer says nothing about daemons of the other one.
     let is_rolled_out = set.status.as_ref().is_some_and(|status| status.current_revision == status.update_revision);
     is_rolled_out && answers.iter().all(|knows_newcomers| *knows_newcomers)
 }
 
-/// Whether the daemon that gave this response to `/readyz` reads the field `newcomers`.
+/// Whether the daemon that gave this response to `/readyz` reads the field `newcomers` of a peers file.
 fn knows_newcomers(readyz: &str) -> bool {
     version_in(readyz).is_some_and(|version| version >= NEWCOMERS_SINCE)
 }
@@ -97,6 +107,8 @@ fn version_in(readyz: &str) -> Option<Version> {
 }
 
 /// Stores the lowest ordinal of a newcomer for the next reconciliation.
+///
+/// `set` is the newly built StatefulSet. With None it lacks the annotation, so server-side apply removes a stored one.
 pub(crate) fn annotate(set: &mut StatefulSet, first: Option<u32>) {
     if let Some(first) = first {
         set.annotations_mut().insert(FIRST_NEWCOMER.to_owned(), first.to_string());
@@ -104,6 +116,9 @@ pub(crate) fn annotate(set: &mut StatefulSet, first: Option<u32>) {
 }
 
 /// What [`annotate`] has stored.
+///
+/// Restarts and scale-downs read this too. Before they stop a daemon, they must know which sessions to expect, and
+/// daemons keep their earlier peers while there are newcomers.
 pub(super) fn stored_first_newcomer(set: &StatefulSet) -> Option<u32> {
     set.annotations().get(FIRST_NEWCOMER)?.parse().ok()
 }

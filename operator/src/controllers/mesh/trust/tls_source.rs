@@ -1,6 +1,10 @@
 //! Decides where the certificates of an OverlayNode's pods come from: each pod requests its own
 //! (`PodCertificate`), or all share one in a Secret (`SelfManaged`).
 //!
+//! With `PodCertificate`, the kubelet creates a PodCertificateRequest, and the operator signs it. `CertificateSource`
+//! is what the spec requests, and may be `Auto`. `TlsSource` is the result, and is part of the pod template, so a
+//! switch restarts the pods.
+//!
 //! `Auto` prefers `PodCertificate`, but never restarts running pods to get there: the choice is
 //! made again only when they are restarted for another reason.
 
@@ -17,6 +21,8 @@ use crate::controllers::problem::{Problem, Reason};
 /// The source that follows from the spec and from what runs. None if it depends on the cluster:
 /// see [`choose_for_cluster`].
 ///
+/// The caller queries the cluster's capabilities only after None.
+///
 /// `will_restart` says whether the pods of `existing` are restarted even with the same source.
 #[must_use]
 pub(crate) fn choose(
@@ -27,8 +33,11 @@ pub(crate) fn choose(
     let current = existing.map(|set| (set, source_of_set(set)));
     match (requested, current) {
         (CertificateSource::SelfManaged, _) => Some(TlsSource::SelfManaged),
+        // The pods already have the requested source, so the cluster is not checked again.
         (CertificateSource::PodCertificate, Some((_, TlsSource::PodCertificate))) => Some(TlsSource::PodCertificate),
+        // A switch would be the only reason for a restart, so the pods keep their source.
         (CertificateSource::Auto, Some((set, source))) if !will_restart(set, source) => Some(source),
+        // The mesh is new, the user switches to `PodCertificate`, or `Auto` may choose again during a restart.
         (CertificateSource::PodCertificate | CertificateSource::Auto, _) => None,
     }
 }
@@ -39,9 +48,11 @@ pub(crate) fn choose(
 /// # Errors
 /// `PodCertificate` is requested, and the cluster does not support it.
 pub(crate) fn choose_for_cluster(requested: CertificateSource, cluster: &Capabilities) -> Result<TlsSource, Problem> {
+    // The API server must serve PodCertificateRequests, and the operator must have the permission to sign them.
     let supported = cluster.serves_requests && cluster.may_sign;
     match requested {
         CertificateSource::SelfManaged => Ok(TlsSource::SelfManaged),
+        // A pod would never start on a node whose kubelet is too old. So unknown kubelets rule the source out too.
         CertificateSource::Auto if supported && cluster.kubelets == Kubelets::AllSupported => {
             Ok(TlsSource::PodCertificate)
         }
@@ -75,6 +86,7 @@ pub(crate) enum CertificateMode {
     /// Each pod requests its own.
     PerPod {
         /// Whether all running pods have their own: none uses a shared certificate any more.
+        /// The shared key is then removed from its Secret.
         complete: bool,
     },
 }
@@ -94,6 +106,9 @@ impl CertificateMode {
 
 /// Whether each peer is configured with the identity of its pod, rather than with the one that
 /// the pods of an OverlayNode share.
+///
+/// An identity is the SPIFFE id in a certificate. A pod's identity is the shared one, followed by `/pod/POD`. `config`
+/// is the stored ConfigMap with the *peers files*, which tell each daemon the identities to expect of its peers.
 ///
 /// A rolling update to [`CertificateMode::PerPod`] has to finish first. Until then some pods still
 /// have the shared identity, and peers that expect pod identities would reject them. A peer that

@@ -12,11 +12,21 @@
 //! | `push_behind_events` | a pong, which must follow messages and updates | One extra frame is queued. Beyond that, the caller tries again later. |
 //! | `push_renewal` | the START that gives a gossip stream a new token | It takes no lane, and is sent before all of them. |
 //!
+//! A frame passes through these steps:
+//!
+//! 1. One of the methods above queues the frame. If the session's writer is idle, the session joins `sendable`, the
+//!    queue of sessions that can take a batch.
+//! 2. `poll_transmit` takes a batch from the outbox of the next such session, and marks its writer as busy.
+//! 3. When the batch is written, the node calls `handle_sent`, lets subscriptions refill the outbox, and calls
+//!    `resume_sending`.
+//!
 //! Queued frames and batches also take *working memory*: the part of the memory budget that stored objects and values
 //! leave. While it is used up, batches are small, and no further messages or updates of values are queued.
 //!
 //! A *link* is a gossip session with a peer. A *watcher* is a client's stream that receives updates of values.
-//! The *log* is the gossip engine's store of recent messages. A `corr_id` identifies a stream within its session.
+//! The *log* is the gossip engine's store of recent messages. A `corr_id` identifies a stream within its session, and
+//! START is the frame that opens a stream. An *event* is a frame for a subscriber. A *closing* session takes no more
+//! messages, and closes at the latest when its outbox is empty.
 
 use std::collections::VecDeque;
 
@@ -42,7 +52,8 @@ use crate::values;
 
 /// The lane for all frames to subscribers. With a single lane, no message overtakes another.
 const EVENTS: TrafficClass = TrafficClass::Bulk;
-/// The status code of a response after which the stream continues, such as an acknowledgement.
+/// The status code of an interim response, after which the stream continues: an update of values, a record about
+/// objects, or an acknowledgement for flow control.
 pub(in crate::node) const PARTIAL: u16 = 206;
 /// The maximum size of a batch for a writer. A frame that is larger is sent alone.
 pub const BATCH_BYTES: usize = 256 * 1024;
@@ -103,12 +114,16 @@ impl SessionTable {
     }
 
     /// Counts useless frames against a session's limit: see [`crate::flood`].
+    ///
+    /// A received frame is *useless* if it is rejected or dropped, or costs an answer and delivers no data. A session
+    /// that sends too many is paused, and finally closed.
     pub(in crate::node) fn count_useless(&mut self, id: SessionId, frames: u32) {
         if let Some(state) = self.get_mut(id) {
             state.limits.count_useless(frames);
         }
     }
 
+    /// Queues an instruction for the shell, such as to close a connection. `poll_output` hands it out.
     pub(in crate::node) fn output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
@@ -117,6 +132,9 @@ impl SessionTable {
     ///
     /// `next` gets the subscription's cursor and the number of frames that fit into the outbox. It is a callback so
     /// that the session is looked up only once: this is the daemon's hottest path.
+    ///
+    /// The *cursor* is the subscription's position in the log. If the session is gone or closing, or the stream is no
+    /// subscription, the step is `Done`, so that the caller stops reading.
     pub(in crate::node) fn serve(
         &mut self,
         (id, corr_id): (SessionId, u64),
@@ -143,6 +161,9 @@ impl SessionTable {
     }
 
     /// Queues a frame of a message or of gossip. False if there is no capacity.
+    ///
+    /// `class` selects the lane. `source` says whether the message was published here or forwarded. Each source may
+    /// fill only a part of the lane, so that the other still finds room.
     fn push_message(&mut self, id: SessionId, class: TrafficClass, source: Source, frame: Frame) -> bool {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return false };
         let queued = entry.outbox.push_for(class, frame, source).is_ok();
@@ -193,6 +214,8 @@ impl SessionTable {
     }
 
     /// Changes the `corr_id` of the queued frames of stream `from` to `to`.
+    ///
+    /// This is needed when a client renews a stream, and when a peer rejects our renewal and the old stream goes on.
     pub(in crate::node) fn relabel(&mut self, id: SessionId, from: u64, to: u64) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.outbox.move_stream(from, to);
@@ -200,6 +223,8 @@ impl SessionTable {
     }
 
     /// Whether a session has nothing to send.
+    ///
+    /// No `handle_sent` follows then, so a subscription that pauses while it catches up needs a timer to continue.
     pub(in crate::node) fn is_idle(&self, id: SessionId) -> bool {
         self.entries.get(&id).is_none_or(|entry| entry.writer == Writer::Idle && entry.outbox.is_empty())
     }
@@ -253,7 +278,7 @@ impl SessionTable {
         self.close_if_sent(id);
     }
 
-    /// Whether every frame of every session was sent.
+    /// Whether every frame of every session was sent. A graceful shutdown waits for this.
     pub(in crate::node) fn all_sent(&self) -> bool {
         // During a graceful shutdown, `draining_subscriptions` have yet to catch up, so more frames will follow.
         let sent = |entry: &Entry| {
@@ -302,6 +327,7 @@ impl Entry {
         // This is the larger of the two and not their sum, because they are mostly the same bytes: the writer drops a
         // payload once it has copied it into its buffer, and sends a large payload without copying it.
         self.usage.writing = encoded.max(payloads) + encrypted + batch.len() as u64 * FRAME_BYTES;
+        // `delivering` keeps a client from being evicted as idle while it still receives events.
         self.writer = Writer::Busy { delivering: batch.iter().any(|frame| frame.flags.has(Flags::EVENT)) };
     }
 }
@@ -330,6 +356,7 @@ impl LinkOutboxes for SessionTable {
         let Some((id, entry, corr_id)) = self.link_stream(link, tenant) else { return false };
         let payload = match entry.state.peer() {
             Some(peer) if peer.records < ENVELOPES_SINCE => {
+                // The translation needs the mesh's identity, which is the peer's identity without its pod.
                 // This peer reads only version 1 of the records. It doesn't need a record that has no translation, so
                 // such a record counts as sent.
                 let Some(translated) = to_version1(&payload, &peer.identity.without_pod()) else { return true };
@@ -349,6 +376,8 @@ impl LinkOutboxes for SessionTable {
 }
 
 /// How the value engine reaches its watchers. While memory is short, each watcher gets one update at a time.
+///
+/// `send_update` ignores the limit of the lane, so `has_room` is what bounds the queued updates.
 impl values::Outboxes for SessionTable {
     fn has_room(&self, stream: StreamId) -> bool {
         let (frames, bytes) = self.queued(SessionId(stream.session));
@@ -363,6 +392,7 @@ impl values::Outboxes for SessionTable {
 
     fn send_update(&mut self, StreamId { session, corr_id }: StreamId, payload: Bytes) {
         let Some(stream) = self.stream(SessionId(session), corr_id) else { return };
+        // This frame is never sent. It only gives the response its protocol, tenant and `corr_id`.
         let request = Frame::new(Flags::REQ, AppProto::VALUES, stream.tenant, corr_id, Bytes::new());
         self.push_last(SessionId(session), Frame::response(&request, PARTIAL, false, payload));
         // An update is also the answer to the request that opened the stream, or that added keys to it.
@@ -370,7 +400,8 @@ impl values::Outboxes for SessionTable {
     }
 }
 
-/// Builds an event of a subscription. The lowest bit of `attributes` is the publisher's flag APP_E2E.
+/// Builds an event of a subscription. The lowest bit of `attributes` is the publisher's flag APP_E2E, which says that
+/// the application has encrypted the payload end to end.
 fn event(tenant: TenantId, corr_id: u64, attributes: u8, payload: Bytes) -> Frame {
     let e2e = if attributes & 1 == 1 { Flags::APP_E2E } else { Flags::default() };
     Frame::new(Flags::EVENT | e2e, AppProto::PUBSUB, tenant, corr_id, payload)

@@ -8,7 +8,9 @@
 //! The daemon can't write a tombstone for a key that it has not seen. So the note has the *cutoff* 100: any older entry
 //! under the prefix counts as deleted, whenever it arrives.
 //!
-//! A *clock* is the timestamp in a version. Fields that end in `_ms` are plain milliseconds instead.
+//! A *clock* is the timestamp in a version: milliseconds since 1970, and a counter. Fields that end in `_ms` are plain
+//! milliseconds instead. The examples use the same numbers for both. A *tag* is the hash of a request and its content,
+//! so a retry has the same tag. A *table* holds the values of one tenant at one daemon.
 //!
 //! Daemons replicate notes after entries, so a daemon that has a note also has the entries of the same request. Daemons
 //! of version 0.3 get no notes.
@@ -53,14 +55,16 @@ const PREFIX: u8 = 1;
 pub(crate) struct PrefixClocks {
     /// The clock of the last completed replace. Older entries under the prefix are deleted, whenever they arrive.
     pub(crate) cutoff: u64,
-    /// The latest recorded clock that a source was given before it began to read its data. Later tombstones under the
-    /// prefix are kept from purges until the replace completes, for ten minutes at most.
+    /// The clock of the latest replace that is recorded as begun: its source has got the clock, and reads its input.
+    /// Later tombstones under the prefix are kept from purges until the replace completes, for ten minutes at most.
+    /// Without those tombstones, the replace would bring deleted keys back.
     pub(crate) begun: u64,
     /// The time of the latest tombstone under the prefix that may have been purged: 120 in the example. A replace that
     /// began up to this time is refused.
     pub(crate) outdated_ms: u64,
-    /// The highest clock of a replace that has asked to be lifted. A replace waits for the claims from all daemons
-    /// before it is lifted. So if 100 and 110 ask at the same time, 100 sees the higher claim and is refused.
+    /// The highest clock of a replace that has asked to be lifted. Such a replace first writes its clock here, as its
+    /// *claim*. It then waits until the daemons agree on the fence, which brings it the claims from all daemons. So if
+    /// 100 and 110 ask at the same time, 100 sees the higher claim and is refused.
     pub(crate) claimed: u64,
     /// The time to which a replace was last lifted: 131 in the example. An overlapping replace that began up to this
     /// time is refused, such as 110 if it comes after the lift of 100.
@@ -78,7 +82,7 @@ impl PrefixClocks {
         }
     }
 
-    /// The clock of the last replace, completed or only begun.
+    /// The clock of the last replace, completed or only begun. Notes expire and are evicted by this clock.
     pub(crate) fn last_clock(self) -> u64 {
         self.cutoff.max(self.begun)
     }
@@ -152,7 +156,8 @@ struct ReceiptKey {
 /// The notes of one table, as a log with indexes.
 ///
 /// A new or changed note gets the next *position* in the log, and loses its old position. So a sender only has to
-/// remember the last position that it has sent, and continues with [`Self::after`].
+/// remember the last position that it has sent, and continues with [`Self::after`]. A *sender* is the code that
+/// replicates the table to one peer, or to one client.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     by_position: BTreeMap<u64, Note>,
@@ -209,7 +214,8 @@ impl Notes {
         } else if self.receipt_positions.len() == MAX_RECEIPTS
             && let Some(&oldest) = self.receipts_by_age.first()
         {
-            // A peer may send an evicted receipt back. If daemons accepted that, the receipt would circulate for ever.
+            // The table is full, so the older of the two receipts is dropped. A peer may send an evicted receipt back.
+            // If daemons accepted that, it would get a new position, be sent on, and circulate for ever.
             if receipt < oldest {
                 return;
             }
@@ -246,6 +252,8 @@ impl Notes {
     }
 
     /// The notes on all prefixes that share keys with `prefix`, including `prefix` itself.
+    ///
+    /// A replace is checked against their clocks, claims and lifts. For example, `flags/*` overlaps `flags/eu/*`.
     pub(crate) fn overlapping<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = PrefixClocks> {
         let overlapping = self.prefixes().filter(|(other, _)| overlap(prefix, other));
         overlapping.map(|(_, clocks)| clocks)
@@ -257,6 +265,7 @@ impl Notes {
     /// which decide which files pods get. The right to write `*` does not include them, so a replace of `*` must not
     /// delete them. Only a prefix that itself begins with `.overlay/targets/` affects them.
     pub(crate) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
+        // `prefixes_of_text` yields the positions of the stems with which `key` begins.
         let prefixes = prefixes_of_text(&self.prefix_positions, key).filter_map(|position| self.prefix_at(*position));
         prefixes.filter(move |(prefix, _)| !is_spared(key, prefix.as_str()))
     }
@@ -277,6 +286,8 @@ impl Notes {
     }
 
     /// The note that a new note on `prefix` would evict. `None` if capacity is left, or if `prefix` has a note already.
+    ///
+    /// `writes::versioning` asks this before it adds a note: late writes may still need the evicted cutoff.
     pub(crate) fn evicted_for(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, PrefixClocks)> {
         if self.prefix_positions.len() < MAX_PREFIXES || self.prefix_positions.contains_key(stem(prefix)) {
             return None;

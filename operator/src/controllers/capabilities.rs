@@ -3,6 +3,11 @@
 //!
 //! Both decide the daemons' pod template, and a wrong guess gives pods that never start. Without pod certificates, the
 //! daemons share a certificate in a Secret. A cluster that assigns user ids rejects pods that name other ones.
+//!
+//! With pod certificates, a kubelet creates a PodCertificateRequest that names a *signer*, and that signer issues the
+//! certificate. The operator is the signer `SIGNER`. So the API server must serve these requests, RBAC must let the
+//! operator sign, and the kubelet must be new enough. `mesh/pod_template.rs` asks for these facts when it reconciles a
+//! mesh, and `mesh/trust/tls_source.rs` decides by them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -41,11 +46,11 @@ pub(crate) struct Capabilities {
 /// Whether the kubelets can request certificates for their pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kubelets {
-    /// The cluster has no nodes, or the operator may not list them.
+    /// The cluster has no nodes, the operator may not list them, or it has not listed them because it cannot sign.
     Unknown,
     /// At least one cannot: pods that need it would never start there.
     SomeUnsupported,
-    /// All can.
+    /// All can. Only then does the certificate source `Auto` choose pod certificates.
     AllSupported,
 }
 
@@ -64,6 +69,7 @@ impl Kubelets {
     }
 }
 
+/// Whether a kubelet of this version, such as `v1.37.2-gke.1`, can request pod certificates.
 /// Versions that cannot be parsed count as unsupported.
 fn is_supported(version: &str) -> bool {
     let mut numbers = version.strip_prefix('v').unwrap_or(version).split('.').map(|part| part.parse::<u32>().ok());
@@ -104,6 +110,7 @@ impl CapabilityCache {
         {
             return Ok(assigns_users);
         }
+        // The cluster is taken for OpenShift if it serves that API group.
         let is_served = self.client.list_api_groups().await?.groups.iter().any(|group| group.name == OPENSHIFT_GROUP);
         let mut latest = self.assigns_users.lock().unwrap_or_else(PoisonError::into_inner);
         // Stays true once it is: a group that is missing for a moment must not restart pods.
@@ -134,7 +141,8 @@ impl CapabilityCache {
     }
 }
 
-/// Whether the API server serves PodCertificateRequests, in the version that the operator uses.
+/// Whether the API server serves PodCertificateRequests, in the version that the operator uses. The signer's
+/// controller also polls this, and starts to watch the requests once they are served.
 ///
 /// # Errors
 /// The request fails.
@@ -167,6 +175,7 @@ async fn may_sign(client: &Client) -> Result<bool, kube::Error> {
     Ok(answer.status.is_some_and(|status| status.allowed))
 }
 
+/// Lists all nodes, and decides by the versions of their kubelets.
 async fn kubelets(client: &Client) -> Result<Kubelets, kube::Error> {
     let api = Api::<Node>::all(client.clone());
     let mut versions = Vec::new();

@@ -12,6 +12,9 @@
 //!
 //! Other tasks can't read the node. So the hub regularly publishes a [`Heartbeat`], a snapshot of the node's state for
 //! the readiness monitor and the *drain* (the graceful shutdown), and updates the metrics.
+//!
+//! The *hub* is the one task that owns the node. Each session has a *reader* task, which sends its frames to the hub as
+//! `Input`s, and a *writer* task. A session is *established* once the node has accepted its first request, HELLO.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -96,12 +99,13 @@ impl HubState {
         }
     }
 
-    /// Takes the node's events for the thread that transfers objects.
+    /// Takes the node's events for the thread that transfers objects. That thread's commands come back as
+    /// `Input::Objects`.
     pub(super) fn poll_object_events(&mut self) -> Vec<overlay_core::transfer::Event> {
         self.node.poll_object_events()
     }
 
-    /// Begins a turn. `read_bytes` is the memory of all read buffers.
+    /// Begins a turn. `read_bytes` is the memory of all read buffers, which counts against the node's memory budget.
     pub(super) fn begin_turn(&mut self, read_bytes: u64) {
         self.time = self.clock.time();
         self.node.handle_reader_memory(read_bytes);
@@ -139,6 +143,7 @@ impl HubState {
                     self.remove_session(id);
                 }
             }
+            // If the frame opens a stream, `grant` is the result of the reader's verification of its token.
             Input::Frame { id, frame, grant, received, memory } => {
                 let arrival = Arrival { time: self.time, received_at: received.duration_since(self.clock_origin) };
                 self.node.handle_frame(id, frame, grant, arrival);
@@ -158,14 +163,17 @@ impl HubState {
                 self.remove_session(id);
             }
             Input::DialFailed(peer, error) => self.node.handle_dial_failed(peer, error),
+            // The credentials were reloaded: the keys that verify tokens, and the tokens that this daemon shows peers.
             Input::Keys { generation, token_keys, peer_tokens } => {
                 self.node.handle_keys(generation, token_keys);
                 self.node.handle_token(peer_tokens);
             }
             Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
+            // A large value is stored as an object. No daemon has these objects any more, so their values are lost.
             Input::LostObjects(lost) => self.node.handle_lost_objects(&lost, self.time),
             Input::Config(config) => self.node.handle_config(&config, self.time.now),
             Input::Peers(peers) => self.replace_peers(peers),
+            // A drain first rejects new sessions and writes, and closes all sessions at its end.
             Input::Drain => self.node.handle_drain(),
             Input::CloseSessions => self.node.handle_shutdown(),
         }
@@ -251,6 +259,7 @@ impl HubState {
     fn apply_output(&mut self, output: Output) {
         match output {
             Output::Close(id) => self.remove_session(id),
+            // Tell the peer's dialer whether a session exists.
             Output::PeerStatus { peer, connected } => {
                 if let Some(sender) = self.peers.connected.get(peer.0) {
                     sender.send_replace(connected);
@@ -269,6 +278,7 @@ impl HubState {
                 let name = self.peers.table.get(peer).map_or("", |peer| &peer.name);
                 self.outages.handle_problem(name, &problem, self.time.now);
             }
+            // Another daemon has tried to gossip with this one for longer than scaling can explain.
             Output::UnlistedDaemon { name, identity, has_lasted: true } => tracing::warn!(
                 name,
                 identity,
@@ -326,6 +336,7 @@ impl HubState {
 
         // Collecting the other figures costs more than a whole turn, so that waits until a heartbeat is due. Only a
         // change in the state of a drain is published at once, because the shutdown waits for it.
+        // Drained means that no work is left, and that the peers were told of this daemon's leaving.
         let is_drained = self.node.is_draining() && self.node.is_drained();
         let is_empty = self.node.is_draining() && !self.node.has_sessions();
         let last = self.last_heartbeat;
@@ -353,6 +364,7 @@ impl HubState {
 
     /// Copies the node's statistics into the metrics, and passes its count of value losses to the log of outages.
     fn export_stats(&mut self, now: Millis) {
+        // There is one gauge for each peer, and a last one for all other sessions.
         for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
             gauge.set(i64::from(value));
         }

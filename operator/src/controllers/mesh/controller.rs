@@ -41,10 +41,11 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// The sources of reconciliations, apart from timers.
 pub(crate) struct Triggers {
+    /// Changes of OverlayNodes, of the objects that they own, and of the pods that should have a sidecar.
     pub watches: Watches,
     /// The keys that sign certificates and tokens have changed, which concerns all meshes.
     pub key_changes: mpsc::Receiver<()>,
-    /// The files controller has news for the status of this mesh.
+    /// The files controller, which delivers ConfigMaps through a mesh, has a new result for the status of this mesh.
     pub file_changes: mpsc::Receiver<ObjectRef<OverlayNode>>,
 }
 
@@ -56,6 +57,7 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     // No event reports an object that was deleted while a watch was broken. So each new list triggers all meshes.
+    // `listed` is notified whenever a watch has listed its objects again and replaced its cache.
     let relists = futures::stream::unfold(watches.listed, |listed| async move {
         listed.notified().await;
         Some(((), listed))
@@ -67,6 +69,7 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
         .watches_stream(watches.services, overlay_nodes_of)
         .watches_stream(watches.service_accounts, overlay_nodes_of)
         .watches_stream(watches.disruption_budgets, overlay_nodes_of)
+        // The pods of applications that should have a sidecar, when they appear or disappear.
         .watches_stream(watches.applications, overlay_nodes_of)
         .reconcile_all_on(relists)
         .reconcile_all_on(key_changes)
@@ -75,7 +78,7 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
         .run(reconcile, handle_error, reconciler)
         .for_each(|result| async move {
             match result {
-                // Reported by the reconciliation, or by the watch.
+                // `handle_error` has logged a failed reconciliation. A `QueueError` comes from a watch, which logs it.
                 Ok(_) | Err(controller::Error::ReconcilerFailed(..) | controller::Error::QueueError(_)) => {}
                 // The OverlayNode was deleted before its reconciliation started.
                 Err(controller::Error::ObjectNotFound(_)) => {}
@@ -106,9 +109,13 @@ fn overlay_nodes_of<K: Resource>(object: K) -> Vec<ObjectRef<OverlayNode>> {
 /// Reconciles OverlayNodes and schedules retries.
 struct Reconciler {
     context: Context,
+    /// The delay before the next retry, for each OverlayNode.
     retries: Backoff,
 }
 
+/// Runs the steps for one OverlayNode, and schedules its next reconciliation.
+///
+/// An `Err` means only that the status could not be written. Any other failure is an `Outcome::Blocked`.
 async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Result<Action, kube::Error> {
     let Reconciler { context, retries } = &*reconciler;
     let nodes = &context.reader.caches.nodes;
@@ -126,6 +133,7 @@ async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Resul
     match outcome? {
         // The spec cannot be applied, or credentials cannot be renewed. The status already says why.
         Outcome::Blocked(_) => Ok(Action::requeue(retries.failed(&node, nodes))),
+        // `requeue_after` is the time until a renewal of credentials or a check of the daemons is due.
         Outcome::Done { requeue_after } => {
             retries.reset(&node);
             let resync = RESYNC.saturating_sub(resync_offset(&node));
@@ -134,11 +142,12 @@ async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Resul
     }
 }
 
-/// A reconciliation has not failed if a newer spec has overtaken it, or if it waits for Kubernetes.
+/// How a reconciliation counts in the metrics.
 fn metric_label(outcome: &Result<Outcome, kube::Error>) -> ReconcileResult {
     match outcome {
         Ok(Outcome::Done { .. }) => ReconcileResult::Applied,
-        // A reason that is no warning is a part of normal operation.
+        // A reason that is no warning is a part of normal operation. For example, a newer spec has overtaken this
+        // reconciliation, or Kubernetes has yet to delete the objects of an earlier mesh with the same name.
         Ok(Outcome::Blocked(problem)) if !problem.reason.is_warning() => ReconcileResult::Applied,
         // In a stall, no retry can succeed until a person changes something, such as an invalid spec.
         Ok(Outcome::Blocked(problem)) if problem.reason.is_stall() => ReconcileResult::Stalled,

@@ -1,6 +1,13 @@
 //! The build step: turns a validated spec into credentials and Kubernetes objects. Sends no request.
 //!
 //! [`crate::build`] defines the objects. This module collects its inputs for a mesh in a cluster.
+//!
+//! `steps.rs` creates a `DesiredMesh` whenever it applies a spec. It then applies `objects`, writes `summary`
+//! to the status, and later compares `target_config` with the hashes that the running daemons report.
+//!
+//! A *client* is an entry of `spec.auth.clients`, or a group of sidecars with the same credentials. Each has a Secret.
+//! Daemons of an old release may still run, as during an upgrade. The configuration and the tokens must therefore be
+//! readable by the `oldest_release` in the mesh.
 
 use std::time::{Duration, SystemTime};
 
@@ -22,12 +29,15 @@ use crate::k8s::time;
 /// A mesh with valid configuration and credentials.
 pub(super) struct DesiredMesh<'a> {
     context: &'a Context,
+    /// The OverlayNode with what was read from the cluster, such as its existing objects and the signing keys.
     mesh: &'a Dereferenced<'a>,
+    /// The result of the validate step: the mesh's identity, and the daemons' configuration and peers files.
     valid: &'a ValidatedNode,
     /// The clients whose Secrets are in the mesh's own namespace.
     clients: Vec<MeshClient<'a>>,
     credentials: ValidCredentials,
-    /// `valid.config` without the settings that daemons of version 0.1 reject, for `overlay.toml`, which they read.
+    /// The content of `overlay.toml`, the file that daemons of version 0.1 read. It is `valid.config` without the
+    /// settings that those daemons reject.
     earlier_config: DaemonConfig,
     /// The delay until the first certificate or token is due for renewal.
     pub renew_after: Duration,
@@ -50,7 +60,7 @@ impl<'a> DesiredMesh<'a> {
         Ok(Self { context, mesh, valid, clients, credentials, earlier_config, renew_after })
     }
 
-    /// The mesh and the clients for which the credentials were issued.
+    /// The mesh and the clients for which the credentials were issued. The apply step distributes credentials by it.
     pub(super) fn profile(&self) -> MeshProfile<'_> {
         profile(self.mesh, self.valid, &self.clients)
     }
@@ -82,10 +92,12 @@ impl<'a> DesiredMesh<'a> {
     /// The settings that the status shows.
     pub(super) fn summary(&self, target: &TargetConfig) -> Built {
         let node = self.mesh.node;
+        // None if the pods share no certificate, because each has its own. The status then names no expiry or Secret.
         let shared_certificate_expiry = self.credentials.not_after;
         Built {
             selector: labels::selector_text(names::name(node)),
             config_hash: target.config_hash().to_owned(),
+            // Unlike `config_hash`, this also covers each daemon's peers file.
             running_hash: target.hash(),
             effective: build::effective(node, Some(self.mesh.image.to_owned())),
             tls: TlsStatus {
@@ -102,19 +114,23 @@ impl<'a> DesiredMesh<'a> {
     /// The configuration is too large or cannot be written as TOML, or the overrides of the pod are invalid.
     pub(super) fn objects(&self) -> Result<Objects, Problem> {
         let mut objects = build::objects(&self.inputs()).map_err(|error| build_problem(&error))?;
+        // While a mesh grows, `first_newcomer` is the ordinal of the first added daemon that has yet to join.
         // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
         Ok(objects)
     }
 }
 
+/// Collects what certificates and tokens are issued for. `new` needs this before a `DesiredMesh` exists.
 fn profile<'a>(mesh: &Dereferenced<'a>, valid: &'a ValidatedNode, clients: &'a [MeshClient<'a>]) -> MeshProfile<'a> {
     MeshProfile {
         uid: mesh.node.metadata.uid.as_deref().unwrap_or_default(),
         id: &valid.identity,
         tenants: &valid.config.overlay.tenants,
+        // Whether the pods share a certificate, or each has its own.
         mode: mesh.certificate_mode(),
         clients,
+        // Each release of version 0.1 reads only one version of tokens. None for later daemons, which read all.
         token_version: earlier_daemons::token_version(mesh.oldest_release()),
     }
 }

@@ -5,6 +5,11 @@
 //!
 //! An accepted message must survive the loss of this daemon. So the publisher gets the message's id only after a peer
 //! has *confirmed* that it has a copy. If no peer does so in time, the stream ends with 503.
+//!
+//! A *publish stream* carries the messages of one publisher on one topic. In this file, `id` names the session, and
+//! `corr_id` names the stream within it. The stream's `publisher` numbers the messages, and queues the answers so that
+//! they leave in order. Each message is one *request*, which is admitted under the quotas and must be ended on every
+//! path. *Version 1* is the older format of the records, which old clients still use.
 
 use std::collections::BTreeSet;
 
@@ -37,9 +42,11 @@ const UNCONFIRMED: Rejection =
 
 /// A message that the gossip engine has taken.
 struct Published {
+    /// The message's number and id, which the publisher's next message follows.
     message: LastMessage,
     /// The id in the answer. It differs from `message.id` only for a client of version 1.
     answer: MessageId,
+    /// No wait is needed: the daemon has no peers, or the message is a repetition of a confirmed one.
     is_confirmed: bool,
 }
 
@@ -51,6 +58,7 @@ pub(super) struct Publishing {
 
 impl Publishing {
     /// Answers the streams that wait for a message. `confirmed` is false if no peer has confirmed it in time.
+    /// The node calls this when the gossip engine reports the end of a message's wait.
     pub(super) fn handle_confirmation(
         &mut self,
         cx: &mut Context,
@@ -64,6 +72,7 @@ impl Publishing {
             self.unconfirmed.range(first..).take_while(|(id, _)| *id == message).map(|(_, session)| *session).collect();
         for id in sessions {
             self.unconfirmed.remove(&(message, id));
+            // The session may have closed during the wait.
             let Some(state) = cx.sessions.get(id) else { continue };
             let awaits =
                 |kind: &StreamKind| matches!(kind, StreamKind::Publish { publisher, .. } if publisher.awaits(message));
@@ -92,10 +101,12 @@ impl Publishing {
         frame: Frame,
         arrival: Arrival,
     ) -> Result<(), Rejection> {
+        // The lowest bit of a message's attributes says that the application has encrypted the payload end to end.
         let attributes = u8::from(frame.flags.has(Flags::APP_E2E));
         let is_version1 = cx.sessions.get(id).is_some_and(|state| state.version1().is_some());
         let decode = if is_version1 { version1::decode_publish } else { Publish::decode };
         let Some(record) = decode(frame.payload.clone()) else {
+            // `refuse_malformed` always returns an error. It counts the frame as a request, for the metrics.
             return uploads::refuse_malformed(cx, id, NO_RECORD, arrival);
         };
         match record {
@@ -132,14 +143,17 @@ impl Publishing {
             // The upload has had its rejection, so its remaining chunks get no answer.
             Some(Upload::Rejected { hash }) if hash == chunk.hash => {
                 uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
+                // A dropped frame counts against the session's flood limit.
                 cx.sessions.count_useless(id, 1);
                 return Ok(());
             }
             Some(Upload::Rejected { .. } | Upload::None) | None => return Err(NO_BEGIN),
         };
+        // The request's latency counts from its last frame, so that it excludes the time of the upload.
         upload.request.received_at = arrival.received_at;
 
         if !upload.is_next_chunk(&chunk) {
+            // Release the upload's memory and request. Keep its hash, so that its remaining chunks are dropped above.
             let hash = upload.announcement.hash;
             cx.sessions.abandon_upload(id, Upload::Open(upload));
             uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
@@ -162,6 +176,7 @@ impl Publishing {
         upload: OpenUpload,
         time: Time,
     ) -> Result<(), Rejection> {
+        // Release the memory that was reserved for the upload at its `Begin`.
         cx.sessions.finish_upload(id, upload.announcement.size);
         let Some(payload) = upload.verified_payload() else {
             cx.sessions.end_request(id, upload.request);
@@ -172,7 +187,7 @@ impl Publishing {
     }
 
     /// Keeps a message's request in flight until a peer confirms the message. Ends the request at once if the message
-    /// was rejected, or is confirmed already.
+    /// was rejected, or is confirmed already. Unless the message was rejected, its answer is queued on the stream.
     fn await_confirmation(
         &mut self,
         cx: &mut Context,
@@ -207,11 +222,13 @@ fn publish(
     payload: Bytes,
     time: Time,
 ) -> Result<Published, Rejection> {
+    // A drain, the graceful shutdown, admits no new message. Only an upload that began before it gets this far.
     if cx.is_draining {
         return Err(STOPPING); // an upload that began before the drain: subscriptions have ended
     }
 
-    // The daemon adds the application's name itself, so that subscribers can trust it.
+    // The daemon adds the application's name itself, so that subscribers can trust it. The name is a header, and the
+    // attribute `NAMED`, which no client can set, says that this header comes from a daemon.
     let (attributes, headers) = match cx.sessions.application(id) {
         Some(name) => (attributes | NAMED, name.add_to(&headers)?),
         None => (attributes, headers),
@@ -223,6 +240,7 @@ fn publish(
     };
     let number = publisher.next_number(number)?; // another message may have overtaken an upload
     let topic = topic.clone();
+    // Each message names its predecessor. This chain puts a publisher's messages in order.
     let previous = publisher.last().id;
     let publisher = publisher.id();
     let envelope = Envelope { attributes, topic, publisher, number, previous, headers, size, hash };

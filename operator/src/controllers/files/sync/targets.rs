@@ -12,10 +12,14 @@
 //! - The *key* is where the mesh has the ConfigMap's files. The target has a separate key.
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
 //!   report's `selection` says whether it has heard a target.
+//! - A *rollout* gives a new version to a few pods first, the *canaries*, and to more pods with each *step*. Its
+//!   decisions are saved as a `State`, in an annotation of the stable copy.
 //! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. With a
 //!   rollout, the key is written from this copy.
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
-//!   `newTemplates: Latest` needs it.
+//!   `newTemplates: Latest` needs it. Pods of other, *new* templates start with what the user's ConfigMap has now.
+//! - `Observed` is where the operator's other tasks publish their results for a mesh: the followers' reports, the last
+//!   write of each key (`sources`), and the last decision of each rollout.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -68,14 +72,17 @@ pub(crate) struct TargetWriter {
     pub(crate) api: Api<ConfigMap>,
     /// The name of the user's ConfigMap.
     pub(crate) config_map: String,
-    /// The key that the target confirms, and the ConfigMap from which that key is written.
+    /// The key that the target confirms (`destination`), and the ConfigMap from which that key is written (`name`).
+    /// With a rollout, that ConfigMap is the stable copy. Otherwise it is the user's ConfigMap.
     pub(crate) feed: Feed,
     /// The key of the target itself.
     pub(crate) target_key: Topic,
+    /// The operator's client for the mesh's key-value store.
     pub(crate) values: Values,
 }
 
 impl TargetWriter {
+    /// Writes a target when the draft changes, and otherwise when `interval` has passed since the last attempt.
     pub(crate) async fn run(self, mut observed: watch::Receiver<Observed>) -> Infallible {
         let mut last_draft = None;
         let mut attempted_at = Instant::now();
@@ -93,6 +100,7 @@ impl TargetWriter {
             if draft != last_draft || attempted_at.elapsed() >= interval {
                 let result = self.write(draft.as_ref()).await;
                 failures = if result.is_ok() { 0 } else { failures + 1 };
+                // Warn only once for each series of failures.
                 if failures == WARN_AFTER_FAILURES
                     && let Err(error) = &result
                 {
@@ -106,6 +114,7 @@ impl TargetWriter {
                 attempted_at = Instant::now();
                 last_draft = draft;
             }
+            // Let changes accumulate, because each round scans all reports. Then wait for a change or the next renewal.
             sleep(TARGET_BATCH_TIME).await;
             timeout_at(attempted_at + interval, observed.changed()).await.ok();
         }
@@ -115,6 +124,7 @@ impl TargetWriter {
     fn draft(&self, observed: &Observed) -> Option<Draft> {
         let key = &self.feed.destination;
         let rollout = observed.rollouts.get(key);
+        // A rollout always needs a target, because the target names its canaries.
         if rollout.is_none() && !observed.followers(key).iter().any(needs_target) {
             return None;
         }
@@ -124,10 +134,12 @@ impl TargetWriter {
             return None;
         }
         let source = observed.sources.get(key)?;
+        // The last attempt to write the key has failed, so the key may be stale.
         if source.failure.is_some() {
             return None;
         }
         let written = source.written.as_ref()?;
+        // With a rollout, nothing is confirmed while its state is unknown, as when the stable copy cannot be read.
         let state = if self.feed.is_stable_copy { Some(observed.rollout_state(key)?.clone()) } else { None };
         Some(Draft {
             content: *written.contents.get(key.as_str())?,
@@ -142,7 +154,8 @@ impl TargetWriter {
     async fn write(&self, draft: Option<&Draft>) -> Result<(), TargetError> {
         let Some(draft) = draft else { return Ok(()) };
         // The mesh orders writes by a version. Get that version before asking the API server, so that a delayed write
-        // loses to the next write. Daemons that offer no version have no followers that obey targets.
+        // loses to the next write. A daemon of release 0.3 offers no version. It has no followers that obey targets, so
+        // nothing is written.
         let Some(write_version) = self.values.begin_set(&self.target_key).await? else { return Ok(()) };
         let metadata = self.api.get_metadata(&self.feed.name).await?.metadata;
         if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {

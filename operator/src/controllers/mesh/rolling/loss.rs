@@ -5,6 +5,11 @@
 //!
 //! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
 //! An *object* is a blob that the mesh stores at two daemons, its *keepers*.
+//!
+//! *Values* are the mesh's key-value store. `value_gate` decides whether a stop would lose some, and returns the reason
+//! as a `Risk`. A *member* is one ordinal of the StatefulSet, with the report that its daemon has given the operator.
+//!
+//! Scaling and restarting put the warnings into their `Notes`, and the apply step passes those to `record`.
 
 use std::ops::Range;
 
@@ -22,7 +27,8 @@ use crate::controllers::writer::Writer;
 use crate::log_target;
 use crate::telemetry::metrics::Metrics;
 
-/// The warnings for stopping the daemons with these ordinals at once and for good.
+/// The warnings for stopping the daemons with these ordinals at once and for good. A scale-down needs them with
+/// `spec.stopRegardless`, and when it goes to zero replicas.
 pub(super) fn of_stopping(value_gate: &ValueGate<'_>, ordinals: Range<usize>) -> Notes {
     let value_loss = value_gate.check_stop(&ordinals).as_ref().map(value_warning);
     let object_loss = value_gate.members.get(ordinals).and_then(object_warning);
@@ -36,7 +42,9 @@ pub(super) fn object_warning(stopping: &[Member]) -> Option<String> {
     let objects_at_risk = |member: &Member| match member.report {
         // Both keepers of any object may be among the stopping daemons.
         Some(report) if keepers > 1 => report.kept_objects,
+        // At most one keeper stops, so only objects without a second keeper are at risk.
         Some(report) => report.only_copies,
+        // The daemon has not answered, so its objects are unknown.
         None => 0,
     };
     let worst = stopping.iter().max_by_key(|member| objects_at_risk(member))?;
@@ -68,6 +76,8 @@ pub(crate) async fn record(writer: &Writer, metrics: &Metrics, node: &OverlayNod
 
 /// Records what may be lost because all daemons are about to be stopped at once. If the pods cannot be listed, nothing is
 /// recorded, so that the caller can go on.
+///
+/// `trust/distribution.rs` calls this before it deletes the pods that may have a certificate from a revoked CA.
 pub(crate) async fn record_all(reader: &Reader, writer: &Writer, metrics: &Metrics, node: &OverlayNode) {
     // With a minimum of 0 replicas, the survey ends at the highest pod that exists, whatever the spec says.
     let members = survey::members(reader, node, 0).await;

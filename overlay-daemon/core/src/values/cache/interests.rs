@@ -3,6 +3,14 @@
 //! A pod should pay only for the values that it uses, so the interests are what its application has asked for lately.
 //! An interest is *watched* while a reader has it open. Any other interest was only read, and is evicted when it is no
 //! longer used or its room is needed.
+//!
+//! A *mirror* is a client's copy of some values, which one stream from a daemon keeps current. A *reader* is an open
+//! watch of the application on that copy. A *filter* is a key, or a prefix such as `flags/*`. Its *stem* is its text
+//! without the `*`.
+//!
+//! The mirror's store numbers its changes with *positions*, and each reader has read up to one position. A deletion is
+//! stored as a tombstone, which is later *purged*. A reader is *woken* when it has something new to read: this module
+//! only collects such readers, and the mirror's owner takes them with `take_woken`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +33,7 @@ const MANY_UNRELATED_KEYS: usize = 1_024;
 /// How many prefixes that did not fit are remembered.
 const MAX_OVERSIZED: usize = 64;
 
-/// Names a reader of a view.
+/// Identifies a reader among those of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReaderId(pub(crate) u64);
 
@@ -34,9 +42,9 @@ pub struct ReaderId(pub(crate) u64);
 pub enum ReadError {
     /// The reader was so slow that a tombstone was purged before it had read it.
     TooSlow,
-    /// Its values do not fit.
+    /// The reader's values were evicted, because they do not fit into the client's memory for values.
     TooLarge,
-    /// The token that has replaced its own does not allow its keys.
+    /// The client has a new token, which does not allow the reader's keys.
     Forbidden,
 }
 
@@ -45,8 +53,9 @@ pub enum ReadError {
 pub(crate) enum LoadState {
     /// No daemon has begun to send them.
     Requested,
+    /// A daemon has begun to send them.
     Loading,
-    /// The mirror has had them all once. If they may be old by now, its doubt says so.
+    /// The mirror has had them all once. They may be stale by now, which the mirror reports separately.
     Loaded,
 }
 
@@ -74,7 +83,7 @@ pub(crate) struct Interests {
     readers: BTreeMap<ReaderId, Option<ReadError>>,
     /// The readers that have news.
     woken: BTreeSet<ReaderId>,
-    /// The prefixes that did not fit, and when.
+    /// The prefixes that were evicted for lack of memory, and when. `popular_prefix` avoids these for `IDLE_MS`.
     oversized: BTreeMap<TopicFilter, Millis>,
 }
 
@@ -101,7 +110,7 @@ impl Interests {
         covering.find(|(_, interest)| interest.load_state == LoadState::Loaded).map(|(cover, _)| cover)
     }
 
-    /// Whether a daemon has sent all that it had of a key.
+    /// Whether a loaded interest includes this key. Only then does it mean anything that the daemon has not sent it.
     pub(crate) fn is_loaded(&self, key: &str) -> bool {
         self.by_filter.matching(key).any(|(_, interest)| interest.load_state == LoadState::Loaded)
     }
@@ -113,13 +122,15 @@ impl Interests {
         self.by_filter.len() >= many && self.by_filter.within(stem).nth(many - 1).is_some()
     }
 
+    /// Records a use of an interest, which delays its eviction.
     pub(crate) fn handle_use(&mut self, filter: &TopicFilter, now: Millis) {
         if let Some(interest) = self.by_filter.get_mut(filter) {
             interest.used_at = now;
         }
     }
 
-    /// Returns whether the interest is new.
+    /// Adds an interest unless it exists, and returns whether it is new. Under a loaded prefix, the interest is loaded
+    /// from the start, because the mirror has its values already.
     pub(crate) fn add(&mut self, filter: &TopicFilter, now: Millis) -> bool {
         if self.by_filter.contains(filter) {
             return false;
@@ -130,7 +141,7 @@ impl Interests {
         true
     }
 
-    /// Ends the readers of an interest.
+    /// Ends the readers of an interest: they are woken, and `error` then gives them the reason.
     pub(crate) fn end_readers(&mut self, filter: &TopicFilter, error: ReadError) {
         let Some(interest) = self.by_filter.get(filter) else { return };
         for reader in &interest.readers {
@@ -139,6 +150,7 @@ impl Interests {
         }
     }
 
+    /// Removes an interest without telling its readers. To tell them, call `end_readers` first.
     pub(crate) fn remove(&mut self, filter: &TopicFilter) {
         let Some(interest) = self.by_filter.remove(filter) else { return };
         if interest.is_watched() {
@@ -146,7 +158,7 @@ impl Interests {
         }
     }
 
-    /// The state of the one among these interests that is loaded least.
+    /// The lowest load state among these interests. One that does not exist counts as `Requested`.
     pub(crate) fn load_state(&self, filters: &[TopicFilter]) -> LoadState {
         let state_of = |filter| self.by_filter.get(filter).map_or(LoadState::Requested, |interest| interest.load_state);
         filters.iter().map(state_of).min().unwrap_or(LoadState::Requested)
@@ -161,7 +173,8 @@ impl Interests {
         }
     }
 
-    /// Nothing counts as loaded until a daemon has sent it again.
+    /// Makes all interests count as not loaded, until a daemon has sent them again. The mirror calls this when a daemon
+    /// has refused its session.
     pub(crate) fn unload(&mut self) {
         for interest in self.by_filter.values_mut() {
             interest.load_state = LoadState::Requested;
@@ -181,6 +194,7 @@ impl Interests {
         }
     }
 
+    /// Removes a reader. This counts as a use of its interests, so that they stay for a while.
     pub(crate) fn close(&mut self, reader: ReaderId, filters: &[TopicFilter], now: Millis) {
         self.readers.remove(&reader);
         self.woken.remove(&reader);
@@ -207,7 +221,8 @@ impl Interests {
         has_missed_deletion.then_some(ReadError::TooSlow)
     }
 
-    /// Records that the tombstone of `key` at this position was purged.
+    /// Records that the tombstone of `key` at this position was purged. A reader that has not reached the position has
+    /// missed the deletion, and gets `TooSlow`.
     pub(crate) fn handle_purge(&mut self, key: &str, position: u64) {
         let filters: Vec<TopicFilter> = self.by_filter.matching(key).map(|(filter, _)| filter.clone()).collect();
         for filter in &filters {
@@ -232,6 +247,7 @@ impl Interests {
         }
     }
 
+    /// Wakes every reader, after a change that concerns all keys, such as whether the mirror is current.
     pub(crate) fn wake_all(&mut self) {
         self.woken.extend(self.readers.keys());
     }
@@ -264,6 +280,10 @@ impl Interests {
     /// that the token lets the client read.
     ///
     /// Most lookups in a list of revoked keys are misses, each for another key. Only the whole list can answer those.
+    /// So after a miss, the mirror adds the returned prefix as an interest.
+    ///
+    /// `readable` has the filters that the token grants. Returns None if the token grants no prefix of `key`, if too
+    /// few keys were read, or if the prefix has lately not fitted.
     pub(crate) fn popular_prefix(
         &self,
         key: &TopicFilter,

@@ -3,6 +3,13 @@
 //!
 //! Asking a daemon for a clock takes a round trip. A client saves that while a recent and quick answer has told it the
 //! time of the mesh. It then proposes a clock itself, which the daemon checks.
+//!
+//! A *clock* is the timestamp in a version: milliseconds since 1970 in the high bits, and a counter in the low bits. Of
+//! two writes of a key, the higher clock wins. The *time of the mesh* is a daemon's median of its own wall clock and
+//! those of its peers. A daemon states that time when it offers a clock or accepts a write.
+//!
+//! There is one exception to the order. A clock is *far ahead* if it exceeds the time of the mesh by more than
+//! `MAX_SKEW_MS`. Such a clock raises only the clocks of later writes of the same key.
 
 use std::collections::BTreeMap;
 
@@ -28,11 +35,13 @@ struct Reading {
 
 #[derive(Debug, Default)]
 pub(crate) struct ClientClock {
+    /// The time in the latest answer. None before the first answer.
     reading: Option<Reading>,
-    /// The highest clock that the client has used, and the highest that it has seen.
+    /// The highest clock that the client has used for a write, apart from those in `ahead`.
     used: u64,
+    /// The highest clock of any entry that the client has seen. It is ignored while it is far ahead.
     seen: u64,
-    /// A clock that is far ahead counts only for its own key, so that it does not spread to others.
+    /// The used clocks that were far ahead, by key. Each counts only for its own key, so that it does not spread.
     ahead: BTreeMap<String, u64>,
 }
 
@@ -43,6 +52,7 @@ impl ClientClock {
         self.reading = Some(Reading { mesh_ms, received, is_exact });
     }
 
+    /// Estimates the time of the mesh from the latest answer, however old or slow. Without one, uses the wall clock.
     fn mesh_ms(&self, time: Time) -> u64 {
         let Some(reading) = self.reading else { return time.unix_ms };
         reading.mesh_ms.saturating_add(time.now.since(reading.received.now))
@@ -53,6 +63,7 @@ impl ClientClock {
     }
 
     /// The present clock of the mesh, if the client knows it well enough to propose it.
+    /// With None, the write first asks a daemon for a clock.
     pub(crate) fn now(&self, time: Time) -> Option<u64> {
         let reading = self.reading.filter(|reading| reading.is_exact)?;
         let age_ms = time.now.since(reading.received.now);
@@ -65,11 +76,13 @@ impl ClientClock {
         Some(Version::clock_at(self.mesh_ms(time)))
     }
 
+    /// Records the clock of an entry that the client has learnt of, so that its later writes get a higher clock.
     pub(crate) fn handle_seen(&mut self, clock: u64) {
         self.seen = self.seen.max(clock);
     }
 
-    /// Records that a write of `key` may take effect with this clock.
+    /// Records that a write of `key` may take effect with this clock. It is called before the write is answered, since
+    /// a write without an answer may be stored too. For a write of several keys, `key` is the prefix or first key.
     pub(crate) fn handle_used(&mut self, key: &str, clock: u64, time: Time) {
         if !self.is_far_ahead(clock, time) {
             self.used = self.used.max(clock);
@@ -81,7 +94,8 @@ impl ClientClock {
         self.ahead.insert(key.to_owned(), clock);
     }
 
-    /// The lowest clock for the next write of a key. `known` is the clock with which the client knows that key.
+    /// The lowest clock for the next write of a key. `known` is the clock of the newest entry that the client has for
+    /// that key, or 0. It counts even if it is far ahead, because the write must win over that entry.
     pub(crate) fn lowest(&self, key: &str, known: u64, time: Time) -> u64 {
         let mut highest = known.max(self.ahead.get(key).copied().unwrap_or(0));
         for clock in [self.used, self.seen] {

@@ -5,15 +5,23 @@
 //! A record only shows that its sender's clock is *at least* the time in it, since it may have been delayed. For
 //! example, a daemon that was paused for 5 s reads records that look 5 s slow. Only the answer to a request also shows
 //! what that clock is *at most*, as in NTP.
+//!
+//! A *record* is a message of the replication protocol between peers. `replication/replica.rs` drives this module:
+//!
+//! 1. It passes the sender's time in an arriving record to `PeerClock::handle_record`.
+//! 2. If that record answers a request to compare entries, it also calls `handle_answer`, and then `MeshClock::update`.
+//! 3. While `MeshClock::is_unsure_of` a peer, it requests further comparisons from that peer.
 
 use crate::time::{Millis, Time};
 
-/// Clocks that differ by more than this are far apart.
+/// Clocks that differ by more than this are far apart. A daemon that is far from most of its peers refuses writes.
 pub(crate) const MAX_SKEW_MS: u64 = 30_000;
-/// Clocks that differ by no more than this agree. Peers are told if this daemon's clock is set by more.
+/// Clocks that differ by no more than this agree. If this daemon's clock jumps by more, each peer gets a
+/// record with the new time.
 pub(crate) const TOLERANCE_MS: u64 = 1_000;
 
-/// A wall clock, as its difference from this daemon's monotonic clock.
+/// A wall clock, as its difference from this daemon's monotonic clock, in milliseconds. The difference stays the same
+/// as time passes, so readings from different moments can be compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Offset(i128);
 
@@ -48,13 +56,15 @@ impl PeerClock {
     /// Takes the time in a record that has just arrived.
     pub(crate) fn handle_record(&mut self, unix_ms: u64, now: Millis) {
         self.earliest = Offset::new(unix_ms, now);
+        // A lower bound above the upper bound means that the peer's clock has jumped. The upper bound is then obsolete.
         let was_set_forward = self.latest.is_some_and(|latest| self.earliest.is_clearly_after(latest));
         if was_set_forward {
             self.latest = None;
         }
     }
 
-    /// Takes the time in the answer to a request that was sent at `asked_at`.
+    /// Takes the time in the answer to a request that was sent at `asked_at`. The peer has read its clock after that
+    /// moment, so its clock was at most `unix_ms` at `asked_at`.
     pub(crate) fn handle_answer(&mut self, unix_ms: u64, asked_at: Millis) {
         self.latest = Some(Offset::new(unix_ms, asked_at));
     }
@@ -62,10 +72,12 @@ impl PeerClock {
     /// The peer's clock if that provably differs from `own`, and otherwise `own`. None if the peer's records look slow,
     /// and no round trip has shown yet whether they were only delayed.
     fn estimate(self, own: Offset) -> Option<Offset> {
+        // The peer is ahead. A delay can only make a record look slow, so this needs no round trip.
         if self.earliest.is_clearly_after(own) {
             return Some(self.earliest);
         }
         match self.latest {
+            // Even the upper bound is before `own`, so the peer is behind.
             Some(latest) if own.is_clearly_after(latest) => Some(latest),
             None if own.is_clearly_after(self.earliest) => None,
             Some(_) | None => Some(own),
@@ -73,10 +85,11 @@ impl PeerClock {
     }
 }
 
+/// This daemon's wall clock, and the time of the mesh.
 #[derive(Debug, Default)]
 pub(crate) struct MeshClock {
     own: Offset,
-    /// None until a peer has said its time. It stays while no peer is connected.
+    /// The time of the mesh. None until a peer has said its time. It stays while no peer is connected.
     median: Option<Offset>,
     is_far_from_peers: bool,
 }
@@ -110,19 +123,22 @@ impl MeshClock {
 
     /// Whether it takes another round trip to tell if a peer's records are late or its clock differs.
     pub(crate) fn is_unsure_of(&self, peer: PeerClock) -> bool {
+        // The bounds are vague if the upper one is missing, or if a slow round trip has left them far from each other.
         let is_vague = peer.latest.is_none_or(|latest| latest.is_clearly_after(peer.earliest));
         is_vague && self.own.differs(peer.earliest, TOLERANCE_MS)
     }
 
-    /// Whether this daemon's clock is far from those of most of its peers.
+    /// Whether this daemon's clock is far from those of most of its peers. The daemon then refuses writes.
     pub(crate) fn is_far_from_peers(&self) -> bool {
         self.is_far_from_peers
     }
 
+    /// This daemon's own wall clock. Records to peers carry this time, and not the median.
     pub(crate) fn own_ms(&self, now: Millis) -> u64 {
         self.own.unix_ms(now)
     }
 
+    /// The time of the mesh, in milliseconds since 1970.
     pub(crate) fn mesh_ms(&self, now: Millis) -> u64 {
         self.median.unwrap_or(self.own).unix_ms(now)
     }

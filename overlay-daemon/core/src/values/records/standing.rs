@@ -5,6 +5,13 @@
 //! A *source* is a program that has the authoritative data of a prefix. When it has written all keys of the prefix, it
 //! has *filled* it. The prefix is then *complete* until the mesh may have lost one of these keys, and *unknown* from
 //! then until the next fill. A key's *content is lost* if its value names an object that no daemon has any more.
+//!
+//! A client also uses the standing to judge an entry that it has and the daemon lacks. The entry was deleted, or the
+//! mesh has lost it, or it has not reached this daemon yet. Two times of the daemon's *horizon* tell these cases apart:
+//!
+//! - Since `remembers_since_ms`, the mesh has lost no write. Values are only in memory, so older ones may be lost.
+//! - Up to `purged_ms`, tombstones may have been *purged*: removed, so that a deletion leaves no trace. The deletion of
+//!   a newer entry would still have its tombstone.
 
 use bytes::{Buf, BufMut};
 
@@ -21,7 +28,8 @@ use crate::values::storage::marks::{FillState, Unfilled};
 /// What a client understands of a daemon's updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientVersion {
-    /// Version 0.3. It is sent neither cutoffs nor the causes of unknown prefixes.
+    /// Version 0.3, from before writes had a commit record. It is sent neither the causes of unknown prefixes
+    /// nor *cutoffs*, the records that delete all older keys under a prefix.
     BeforeCommits,
     /// It understands everything.
     Current,
@@ -33,6 +41,7 @@ pub enum ClientVersion {
 /// version 0.3 then take it for unknown without knowing about lost contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SourceState {
+    /// The source's prefix, or the single key whose content is lost.
     keys: TopicFilter,
     /// When it was last marked as complete. None while it is unknown.
     filled_ms: Option<u64>,
@@ -57,7 +66,7 @@ impl SourceState {
 /// How far a daemon's values can be trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Why the daemon may lack writes that were accepted more than 10 s ago.
+    /// Why the daemon may lack writes that were accepted more than 10 s ago. None if the daemon is current.
     pub doubt: Option<Doubt>,
     /// The daemon has dropped values for lack of memory.
     pub(crate) is_full: bool,
@@ -90,6 +99,7 @@ impl Standing {
             return Some(Unknown::Full);
         }
         let keys = &self.first_unfilled()?.keys;
+        // A real source always has a prefix. So a single key stands for lost content: see `SourceState`.
         match keys.topic() {
             Some(key) => Some(Unknown::LostContent(key)),
             None => Some(Unknown::Unfilled(keys.clone())),
@@ -100,7 +110,8 @@ impl Standing {
         self.sources.iter().find(|source| source.filled_ms.is_none())
     }
 
-    /// Why the prefix of [`Unknown::Unfilled`] waits for its source.
+    /// Why the prefix of [`Unknown::Unfilled`] waits for its source. None for a full daemon, because `unknown` then
+    /// reports `Full` and no prefix.
     pub(crate) fn unfilled_cause(&self) -> Option<Unfilled> {
         if self.is_full {
             return None;
@@ -122,6 +133,7 @@ impl Standing {
     /// The part that concerns a client that asks for these keys. `lost` has the keys whose content is lost.
     pub(crate) fn for_client(&self, keys: &[TopicFilter], lost: &Store, version: ClientVersion) -> Self {
         let mut sources = Vec::new();
+        // One lost key is enough, because `unknown` reports only the first entry of `sources` that is not filled.
         let first_lost_key = keys.iter().find_map(|filter| lost.matching(filter).next()?.key().parse().ok());
         if let Some(key) = first_lost_key {
             sources.push(SourceState::of_lost_content(key));
@@ -135,7 +147,8 @@ impl Standing {
         Self { sources, ..*self }
     }
 
-    /// A copy that has only the wanted prefixes, and none of the keys whose content is lost.
+    /// A copy that has only the wanted prefixes, and none of the keys whose content is lost. This is the form for a
+    /// client that mirrors its keys, because such a client finds the lost ones among its own entries.
     pub(crate) fn with_sources(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Self {
         let sources = self.prefixes().filter(|source| is_wanted(&source.keys)).cloned().collect();
         Self { sources, ..*self }
@@ -144,19 +157,24 @@ impl Standing {
     /// Whether an entry that the client has, and the daemon lacks, must have been deleted. The other explanations are
     /// that the mesh has lost it, or that it has not reached this daemon yet.
     pub(crate) fn proves_deletion(&self, entry: &Entry) -> bool {
+        // Such a daemon may lack any entry.
         if self.doubt.is_some() || self.is_full {
             return false;
         }
         let Some(source) = self.prefixes().find(|source| entry.matches(&source.keys)) else {
+            // The key has no source. If the entry is neither lost nor on its way, its tombstone was purged.
             return self.remembers(entry) && !self.may_be_on_its_way(entry);
         };
+        // While the prefix is unknown, the source may still write the key again.
         let Some(filled_ms) = source.filled_ms else { return false };
+        // `Forgotten` is a tombstone which says that the mesh no longer knows the key, although the source may still
+        // have it. Its `at_ms` is the time at which the key was forgotten.
         if entry.kind() == Kind::Forgotten {
             // The source has filled the prefix since the key was forgotten, and has left the key out.
             return entry.stamp().at_ms < filled_ms;
         }
-        // A fill replaces only what the mesh has lost. Any other key may still arrive, even if it is older than the
-        // fill.
+        // The prefix is complete, so a lost key that the source still has would have been written again. But a fill
+        // replaces only what the mesh has lost. Any other key may still arrive, even if it is older than the fill.
         !self.may_be_on_its_way(entry)
     }
 
@@ -171,6 +189,8 @@ impl Standing {
         self.remembers(entry) && entry.version().unix_ms() > self.horizon.purged_ms
     }
 
+    /// Appends the flags, the doubt, the horizon and the sources. 0 stands for None in each field. The sources have a
+    /// byte for their cause only if a flag says so, because clients of version 0.3 expect no such byte.
     pub(crate) fn encode(&self, to: &mut Vec<u8>) {
         let has_causes = self.sources.iter().any(|source| source.cause.is_some());
         to.put_u8(pack([self.is_full, has_causes]));
@@ -191,7 +211,7 @@ impl Standing {
         let [is_full, has_causes] = unpack(from)?;
         let cause_code = from.try_get_u8().ok()?;
         let since_unix_ms = from.try_get_u64().ok()?;
-        // A later version may know more causes.
+        // A later version may know more causes. An unknown one must still count as a doubt, so it becomes `Behind`.
         let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == cause_code).unwrap_or(Cause::Behind);
         let doubt = (cause_code != 0).then_some(Doubt { cause, since_unix_ms });
         let horizon = Horizon::decode(from)?;

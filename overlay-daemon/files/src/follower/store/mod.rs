@@ -5,6 +5,10 @@
 //! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. The *layout*
 //! arranges the view. It may keep an old version there for slow readers, by default only for a large folder.
 //!
+//! The store serves a *follower*, the process that keeps a path equal to a value of the mesh, and notifies the program.
+//! A *version* is one state of the files, and `content` is its hash. A *switch* puts a version in place with one
+//! rename. The program then accepts or refuses the version. After a refusal, the follower restores the fallback.
+//!
 //! | Modules | Purpose |
 //! | --- | --- |
 //! | `permissions`, `inventory` | describe the files of a version |
@@ -84,6 +88,7 @@ impl From<FileSet> for Present {
 pub(crate) struct Store {
     // Settings.
     options: FollowOptions,
+    /// Whether the path is a single file or a folder.
     kind: PathKind,
     /// How the follower learns whether the program accepts a version.
     listener: Listener,
@@ -124,6 +129,7 @@ impl Store {
         };
         disk::create_folders(&view)?;
         disk::require_writable(&view)?;
+        // `own_volume` is the kubelet's volume of the same ConfigMap, in whose place the program mounts the view.
         // Other volumes may be mounted inside the view. The container runtime can't create their mount points, since
         // the program's mount is read-only.
         for mount_point in options.own_volume.iter().flat_map(|volume| volume.mount_points()) {
@@ -158,7 +164,8 @@ impl Store {
         self.layout.is_attached() && self.state.is_attached()
     }
 
-    /// Describes the path for the applier, without reading the disk.
+    /// Describes the path, without reading the disk. The *applier*, a state machine without I/O, decides the next step
+    /// of applying a version from this description.
     pub(crate) fn stored(&self) -> Stored {
         let fallback = self.record.fallback.as_ref();
         let in_place = |content| InPlace {
@@ -189,7 +196,7 @@ impl Store {
         }
     }
 
-    /// Performs an action for the *applier*, the state machine that decides the steps of applying a version.
+    /// Performs a step that the applier has decided on.
     pub(crate) fn carry_out(&mut self, action: DiskAction) -> io::Result<()> {
         match action {
             DiskAction::Inspect(wanted) => {
@@ -198,6 +205,7 @@ impl Store {
                 self.record_wanted(wanted)
             }
             DiskAction::Install(revision) => self.install(revision),
+            // Record that the program has accepted the version in place.
             DiskAction::Confirm => self.confirm(),
             DiskAction::RollBack => self.roll_back(),
             DiskAction::Tidy => {
@@ -207,13 +215,15 @@ impl Store {
         }
     }
 
-    /// Frees space by deleting the previous version, which is only kept for slow readers.
+    /// Frees space by deleting the previous version, which is only kept for slow readers. The follower calls this
+    /// when a download has found the volume full, and then tries again.
     pub(crate) fn drop_previous(&mut self) -> io::Result<()> {
         self.layout.release_previous()?;
         self.tidy();
         Ok(())
     }
 
+    /// Writes a changed record to the disk. If that fails, the store keeps the old record.
     fn save_record(&mut self, record: Record) -> io::Result<()> {
         if record != self.record {
             self.state.write(&record)?;
@@ -230,10 +240,12 @@ impl Store {
     }
 
     /// The acceptance of files that are new to the program. It is recorded before the notification, in case of a crash.
+    /// `Asked` means that the program's answer is outstanding, and `Unasked` that this follower expects no answer.
     fn initial_acceptance(&self) -> Acceptance {
         if self.listener.answers() { Acceptance::Asked } else { Acceptance::Unasked }
     }
 
+    /// Saves the list of the present files, by which the next run recognises their version.
     /// A failure is ignored: without a saved inventory, the next run examines the files themselves.
     fn save_inventory(&self) {
         if let Some(content) = self.present.content {
@@ -255,8 +267,10 @@ impl Store {
     /// Removes the staging folder, unused versions and the *trash*, a folder for old files whose deletion has failed or
     /// was put off. A failure is only logged, and blocks no version.
     fn tidy(&mut self) {
+        // Without a staging folder of this run, remove the one that a crash may have left in the state folder.
         let staging = self.staging.take().map_or(self.state.staging(), |staging| staging.root);
         let mut result = disk::remove_or_move(&staging, &self.state.trash());
+        // Each step runs even if an earlier one has failed. `and` keeps the first error.
         result = result.and(self.layout.tidy(self.retained()));
         if self.record.fallback.is_none() {
             result = result.and(disk::remove(&self.state.fallback()));

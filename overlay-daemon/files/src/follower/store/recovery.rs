@@ -11,6 +11,10 @@
 //!
 //! A folder is arranged like a ConfigMap volume: the link `..data` points to a subfolder with the files. That
 //! subfolder's name contains the version's hash, and shows whether the release that wrote it kept a record.
+//!
+//! A *switch* puts another version in place with one rename. The store's `layout` does that, for a folder or for a
+//! single file. The store's `present` describes the version that is in place. The record's `acceptance` says whether
+//! the program has accepted its version.
 
 use std::io;
 
@@ -43,6 +47,7 @@ impl Store {
                 self.load_present(expected)?;
             }
         }
+        // Remove the staging folder and the unused versions that an earlier run has left.
         self.tidy();
         // The user may have changed `--mode` since the last run, and files that are in place are not installed again.
         self.update_modes(None);
@@ -51,6 +56,7 @@ impl Store {
 
     /// Corrects `record` for the present key and files, and makes it the store's record. Does not write it yet.
     fn adopt_record(&mut self, mut record: Record, old_state: &OldState<'_>) -> io::Result<()> {
+        // `newest` is the last write of the key that the follower has set out to apply. Older writes must not undo it.
         // The newest write and the fallback are useless if they belong to another key.
         if record.key != self.options.key.as_str() {
             record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
@@ -101,14 +107,16 @@ impl Store {
         };
         let saved = saved.filter(|saved| saved.content == found.content);
         let is_damaged = match (self.kind, saved) {
-            // The hash fits the inventory, so the same files must be there.
+            // The inventory was saved for the version that was found, so both must list the same files.
             (_, Some(saved)) => !saved.inventory.names().eq(found.inventory.names()),
-            // A single file was just hashed, so only the record can reveal an edit.
+            // Here and below, no inventory is saved for this version. `find` has only hashed the single file, so it
+            // takes any content for a version. Only the record can reveal an edit.
             (PathKind::File, None) => expected.is_some_and(|expected| expected != found.content),
             // `find` has verified the files against their subfolder's name.
             (PathKind::Folder, None) => false,
         };
         if is_damaged {
+            // No version counts as present, so the files are fetched again. `--once` applies one version and exits.
             // With `is_edited_file`, a run with `--once` still succeeds if the mesh has no usable value.
             self.present = Present { content: None, is_edited_file: self.kind == PathKind::File, ..found.into() };
         } else {
@@ -118,9 +126,13 @@ impl Store {
         Ok(())
     }
 
-    /// The record for a path that has none. The files count as accepted if the program answers notifications, and they
-    /// seem to come from a release that kept no records. If the name of their subfolder shows that there was a record,
-    /// the program's answer was lost with it.
+    /// The record for a path that has none.
+    ///
+    /// The files count as accepted if the program answers notifications, and the files seem to come from release 0.4.
+    /// That release kept no record, but marked files that were not accepted yet. `adopt_record` handles that mark.
+    ///
+    /// If the name of the subfolder shows that there was a record, the program's answer was lost with the record. The
+    /// files then count as `Unasked`, as they do if this follower gets no answers.
     fn first_record(&self) -> Record {
         let had_record = linked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
         // A program answers through a reload command or an HTTP endpoint. `Unasked` means that it was not notified, but

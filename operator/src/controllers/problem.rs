@@ -3,6 +3,10 @@
 //! Users learn of a failure from the status, so the steps of a reconciliation return it as a `Problem`: the reason and
 //! the message of a condition. The reason also decides whether it is a warning, and whether it is a *stall*, which no
 //! retry can end until a person changes something.
+//!
+//! All conditions share one enum of reasons. From `AllReady` to `NotReady`, the reasons describe the spec and the pods,
+//! as in the condition `Ready`. The later ones name their condition, and those that begin with `Files` belong to
+//! `FilesApplied`. `mesh::conditions` chooses among them.
 
 use serde::Deserialize;
 
@@ -19,7 +23,7 @@ pub(crate) enum Reason {
     Paused,
     /// Pods are being created, updated or deleted.
     Progressing,
-    /// The next daemon is not stopped until the mesh is whole without it.
+    /// A restart or scale-down waits, because stopping the next daemon would lose data or split the mesh.
     WaitingForMesh,
     /// All daemons are ready, but some still run an older configuration.
     ConfigPending,
@@ -29,13 +33,15 @@ pub(crate) enum Reason {
     DaemonsNotReady,
     /// Something else owns an object with a name that the OverlayNode needs.
     NameConflict,
-    /// Objects of a deleted OverlayNode with the same name still exist.
+    /// Objects of a deleted OverlayNode with the same name still exist, until Kubernetes' garbage collector deletes
+    /// them.
     AwaitingCollection,
     /// The configuration does not fit into a ConfigMap.
     ConfigTooLarge,
     /// The spec passed the CRD's schema, but daemons would reject the resulting configuration.
     InvalidSpec,
-    /// The Secret of the CA or of the token root is missing while OverlayNodes depend on it.
+    /// The Secret of the CA or of the *token root*, the key that signs tokens, is missing while OverlayNodes depend on
+    /// it.
     #[serde(rename = "CAMissing")]
     CaMissing,
     /// The CA or the token root cannot be used.
@@ -65,17 +71,17 @@ pub(crate) enum Reason {
     Unschedulable,
     /// Daemons run and report that they are not ready.
     NotReady,
-    /// A Secret with certificates or tokens cannot be renewed.
+    /// `TrustReady` is false: a Secret with certificates or tokens cannot be renewed.
     RenewalFailed,
-    /// Certificates and tokens are valid.
+    /// `TrustReady` is true: certificates and tokens are valid.
     Issued,
-    /// There is nothing left to do.
+    /// `Reconciling` is false: there is nothing left to apply.
     UpToDate,
-    /// Nothing has to be changed by a person.
+    /// `Stalled` is false: nothing has to be changed by a person.
     NotStalled,
-    /// Nothing is wrong with the mesh's key-value store.
+    /// `ValuesReady` is true: nothing is wrong with the mesh's key-value store.
     Available,
-    /// Something is wrong with the mesh's key-value store.
+    /// `ValuesReady` is false: the key-value store has a trouble, such as being full or having lost values.
     #[serde(skip)]
     Values(Trouble),
     /// All ConfigMaps are written, and all pods have applied their files.
@@ -155,7 +161,8 @@ impl Reason {
         }
     }
 
-    /// Whether a person has to change something before a retry can succeed.
+    /// Whether a person has to change something before a retry can succeed. Such a problem sets the condition
+    /// `Stalled`.
     #[must_use]
     pub(crate) fn is_stall(self) -> bool {
         matches!(
@@ -170,7 +177,8 @@ impl Reason {
         )
     }
 
-    /// Whether somebody should look at the mesh. The other reasons are a part of normal operation.
+    /// Whether somebody should look at the mesh. Such a reason is logged as a warning, and its event has the type
+    /// `Warning`. The other reasons are a part of normal operation.
     #[must_use]
     pub(crate) fn is_warning(self) -> bool {
         !matches!(
@@ -192,7 +200,7 @@ impl Reason {
         )
     }
 
-    /// Whether the reason concerns the CA or the token root, which is the key that signs tokens.
+    /// Whether the reason concerns the CA or the token root. The condition `TrustReady` then reports it too.
     #[must_use]
     pub(crate) fn is_about_trust(self) -> bool {
         matches!(self, Self::CaMissing | Self::CaInvalid)
@@ -218,6 +226,7 @@ impl Problem {
     /// A failed request about the object `name`.
     #[must_use]
     pub(crate) fn request_failed(kind: &str, name: &str, error: &kube::Error) -> Self {
+        // An invalid object would be rejected again, so that is a stall. Any other failure may pass.
         let rejected = matches!(error, kube::Error::Api(status) if status.is_invalid());
         let reason = if rejected { Reason::Rejected } else { Reason::ApplyFailed };
         Self { reason, message: format!("{kind} {name}: {}", describe(error)) }

@@ -2,6 +2,8 @@
 //!
 //! The status of an OverlayNode is not enough, because it stays as it is while no operator runs. For example, it may
 //! say `Ready` after two daemons have crashed. So these checks also use the daemons' pods and metrics.
+//!
+//! Each error or warning has a message and a *remedy*, which tells the user what to do.
 
 use k8s_openapi::jiff::Timestamp;
 
@@ -16,6 +18,7 @@ use crate::daemon_admin::values::{self, ValueReport};
 /// Checks every mesh, and reports the daemons that belong to none.
 pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {
     let scope = workloads.namespace.as_ref().map_or("all namespaces".to_owned(), |name| format!("namespace {name}"));
+    // `value_or_finding` returns None for a list that could not be read, and adds the reason to the report.
     let Some(all) = report.value_or_finding(&format!("list OverlayNodes in {scope}"), &workloads.meshes) else {
         return;
     };
@@ -25,8 +28,10 @@ pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) 
         let findings_before = report.findings().len();
         match node {
             Ok(node) => mesh(facts, node, daemons, report),
+            // This OverlayNode could not be parsed. `why` has its name and the reason.
             Err(why) => report.error(why, "correct that field; until then, the operator ignores the spec"),
         }
+        // A healthy mesh adds no finding of its own. One line at the end counts these meshes.
         if report.findings().len() == findings_before {
             healthy += 1;
         }
@@ -49,7 +54,8 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     let id = mesh_id(node);
     let namespace = names::namespace(node);
 
-    // If no operator works on the mesh, then its status is stale, and further findings would mislead.
+    // If no operator works on the mesh, then its status is stale, and further findings would mislead. If no operator
+    // was found at all, nothing is known about the managed namespaces.
     let operators = facts.operators.as_deref().unwrap_or_default();
     if !operators.is_empty() && !operators.iter().any(|operator| operator.manages(namespace)) {
         // `--operator-namespace` has limited the search, so another installation may manage this mesh.
@@ -63,8 +69,10 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
         let remedy = "if that lasts, the operator is down, lacks permissions, or does not manage this namespace";
         return report.error(format!("no operator has seen the latest spec of {id}"), remedy);
     }
+    // An observed spec implies a status.
     let Some(status) = &node.status else { return };
 
+    // Repeat what the operator has reported: the conditions `Ready` and `TrustReady`, and its warnings about the spec.
     conditions(node, status, facts.now, report);
     for warning in &status.warnings {
         let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
@@ -73,10 +81,12 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
 
     let pods: Vec<&PodFacts> = daemons.into_iter().flatten().filter(|pod| pod.belongs_to(node)).collect();
     value_troubles(node, status, &pods, facts.now, report);
+    // The remaining checks need the pods. Without the list, every daemon would seem to be missing.
     if daemons.is_none() {
         return;
     }
     memory(node, status, &pods, report);
+    // If the status does not say `Ready`, then `conditions` has reported why.
     if status.is("Ready") {
         confirm_readiness(node, status, &pods, report);
     }
@@ -88,6 +98,8 @@ fn confirm_readiness(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&Po
     let namespace = names::namespace(node);
     let ready: Vec<_> = pods.iter().filter(|pod| pod.is_ready).collect();
     let lacking_peers = ready.iter().find(|pod| pod.lacks_peers());
+    // A running operator would have corrected the status. With enough ready daemons, the mesh may still be partitioned,
+    // because a daemon can be ready without some of its peers.
     if ready.len() < usize::try_from(status.ready_replicas).unwrap_or(0) {
         let message =
             format!("{id} has {} ready daemons, although its status says {}", ready.len(), status.ready_replicas);
@@ -102,8 +114,9 @@ fn confirm_readiness(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&Po
 
 /// Reports problems of the mesh's key-value store, such as a lack of capacity.
 ///
-/// The daemons' metrics are more recent than the status, so they count if any daemon has loaded its values. But only
-/// the status has the time of a past loss.
+/// The daemons' metrics are more recent than the status, so they count if any daemon has *loaded* its values, that is,
+/// has got those of its peers since it started. Otherwise the condition `ValuesReady` is repeated. Only the status has
+/// the time of a past loss.
 fn value_troubles(
     node: &OverlayNode,
     status: &OverlayNodeStatus,
@@ -125,6 +138,9 @@ fn value_troubles(
 
 /// Reports daemons with too little memory. A LimitRange, a webhook or an autoscaler may give pods another limit than
 /// the spec.
+///
+/// A daemon rejects requests to stay within its memory *budget*, which `status.effective` shows. The container's limit
+/// must exceed that budget by some overhead, or the kernel kills the daemon first.
 fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], report: &mut Report) {
     let budget = status.effective.as_ref().and_then(|effective| u64::try_from(effective.limits.memory_bytes).ok());
     let spec_limit = node.spec.resources.as_ref().and_then(|resources| resources.limits.get("memory"));
@@ -138,6 +154,7 @@ fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], re
         Some((pod.id(), limit.clone(), memory_advice(limit, budget?)?))
     };
     let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(|pod| pod.id()).collect();
+    // A limit that is too low also explains any killed daemons, so only one of the two is reported.
     if let Some((pod, limit, advice)) = pods.iter().find_map(too_low) {
         report.warning(
             format!(

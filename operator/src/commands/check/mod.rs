@@ -14,6 +14,9 @@
 //! | `sidecars`, `autoscalers`, `files` | check the applications |
 //! | `status_warning` | parses the warnings in the status of a mesh |
 //! | `report` | collects and prints the findings |
+//!
+//! The operator's *keys* are the CA and the key that signs tokens. *Applications* are the user's pods that ask for a
+//! sidecar. A *finding* is one result in the report: ok, skipped, a warning or an error.
 
 mod request;
 mod permissions;
@@ -90,6 +93,7 @@ pub async fn run(Args { namespace, operator_namespace, as_operator, output, clus
     }
     let text = match output {
         Format::Text => report.to_string(),
+        // `format` is the version of this JSON output.
         Format::Json => format!("{}\n", json!({ "format": 1, "ok": report.is_ok(), "findings": report.findings() })),
     };
     if let Err(error) = write_text(&mut std::io::stdout(), &text) {
@@ -100,6 +104,8 @@ pub async fn run(Args { namespace, operator_namespace, as_operator, output, clus
 }
 
 /// Runs all checks. The installation comes first, so that the report lists causes before their effects.
+///
+/// `section` begins a section of the report. A check that gets the plain `report` adds to the section before it.
 fn judge(facts: &Facts, report: &mut Report) {
     installation::cluster(facts, report.section("cluster"));
     installation::crd(facts, report.section("crd"));
@@ -107,7 +113,8 @@ fn judge(facts: &Facts, report: &mut Report) {
     installation::permissions(facts, report.section("permissions"));
     installation::injection(facts, report.section("injection"));
     installation::keys(facts, report.section("certificates"));
-    // The workloads are the meshes and their applications. None if only the installation is checked.
+    // The workloads are the meshes and their applications. None with `--as-operator`, which checks only the
+    // installation.
     if let Some(workloads) = &facts.workloads {
         credentials::secrets(workloads, report);
         credentials::rotation(workloads, report);

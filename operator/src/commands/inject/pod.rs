@@ -1,9 +1,10 @@
 //! Adds a sidecar to a pod, or removes it.
 //!
 //! The sidecar becomes the first init container. Every other container gets the variables and the token with which a
-//! program uses the sidecar. The pod is edited as JSON, so that unknown and invalid fields pass through unchanged.
+//! program uses the sidecar. All these are copied from `SidecarStatus`, a part of the OverlayNode's status. The pod is
+//! edited as JSON, so that unknown and invalid fields pass through unchanged.
 //!
-//! `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
+//! The admission policy in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
 use serde_json::{Map, Value};
 
@@ -22,8 +23,8 @@ pub(super) fn is_sidecar(container: &Value) -> bool {
     container["name"] == names::SIDECAR_CONTAINER
 }
 
-/// Removes and returns the sidecar of an earlier injection. If the pod lacks our annotation, then the user wrote the
-/// container, and it stays.
+/// Removes and returns the sidecar of an earlier injection, and removes the annotation that `annotate` has set. If the
+/// pod lacks that annotation, then the user wrote the container, and it stays.
 pub(super) fn take_sidecar(pod: &mut Value) -> Option<Value> {
     let annotations = pod.pointer_mut("/metadata/annotations")?.as_object_mut()?;
     annotations.remove(labels::SIDECAR_STATUS)?;
@@ -36,7 +37,7 @@ pub(super) fn take_sidecar(pod: &mut Value) -> Option<Value> {
 }
 
 /// Removes the variables, mounts and volumes that came with a sidecar. Pull secrets stay, since other images may need
-/// them.
+/// them. Only a pod that gets no new sidecar needs this, because `add` replaces these fields itself.
 pub(super) fn remove_variables_and_volumes(pod: &mut Value) {
     let names_sidecar_volume = |item: &Value| SIDECAR_VOLUMES.iter().any(|name| item["name"] == *name);
     for_each_container(pod, |container| {
@@ -55,7 +56,8 @@ pub(super) fn add(pod: &mut Value, sidecar: &SidecarStatus) -> Result<(), serde_
     let env = serde_json::to_value(&sidecar.env)?;
     let mounts = serde_json::to_value(&sidecar.volume_mounts)?;
     for_each_container(pod, |container| {
-        // Kubernetes expands $(OVERLAY_URL) only in later variables.
+        // Our variables go first, so that the user's can refer to them: Kubernetes expands $(OVERLAY_URL) only in later
+        // variables.
         upsert(container, "env", "name", list(&env), Position::First);
         upsert(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
     });
@@ -67,6 +69,7 @@ pub(super) fn add(pod: &mut Value, sidecar: &SidecarStatus) -> Result<(), serde_
             upsert(spec, "imagePullSecrets", "name", std::slice::from_ref(secret), Position::Last);
         }
     }
+    // Add the sidecar only now, so that the loop above doesn't give it the application's variables and mounts.
     upsert(spec, "initContainers", "name", &[serde_json::to_value(&sidecar.container)?], Position::First);
     Ok(())
 }
@@ -90,6 +93,9 @@ pub(super) fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Va
 }
 
 /// Points every volume that has the ConfigMap `from` at the ConfigMap `to`.
+///
+/// With a rollout, `takeover` points the user's volumes at the operator's copy of the stable version, so that they get
+/// no untested version. `undo` points them back.
 pub(super) fn replace_config_map(pod: &mut Value, from: &str, to: &str) {
     let replace = |source: &mut Value| {
         if let Some(name) = source.pointer_mut("/configMap/name").filter(|name| *name == from) {
@@ -116,6 +122,7 @@ pub(super) fn list_mut(value: Option<&mut Value>) -> &mut [Value] {
 #[derive(Clone, Copy)]
 pub(super) enum Position {
     First,
+    /// For the follower, the init container that keeps the pod's files up to date. It starts right after the sidecar.
     Second,
     Last,
 }

@@ -5,6 +5,8 @@
 //!
 //! A common mistake is to label the Deployment instead of its pod template. On its way down, the search remembers such
 //! a misplaced or misspelt label. It warns unless the pod has the real label with the same value.
+//!
+//! The *sidecar label* is `overlay.rustyonions.io/sidecar` (`SIDECAR`), and its value names an OverlayNode.
 
 use serde_json::Value;
 
@@ -17,7 +19,9 @@ use crate::manifest::Object;
 pub(super) struct Owner {
     /// The object's file, line, kind and name. Messages begin with this.
     pub(super) title: String,
+    /// The object's name. A pod gets a warning if this is the name of an application, but its ServiceAccount is not.
     pub(super) name: String,
+    /// The innermost namespace that the manifest names. None stands for the command's default namespace.
     pub(super) namespace: Option<String>,
     /// The innermost misplaced label between the top of the document and the pod.
     misplaced: Option<MisplacedLabel>,
@@ -28,6 +32,7 @@ pub(super) struct Owner {
 struct MisplacedLabel {
     /// The key and its position, such as "KEY in the labels of the Deployment".
     description: String,
+    /// The value of the misplaced label, to compare it with that of the pod's real label.
     value: Value,
 }
 
@@ -42,7 +47,8 @@ pub(super) struct Pod<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Contents<'a> {
     pub(super) pods: Vec<Pod<'a>>,
-    /// The names of OverlayNodes.
+    /// The names of the OverlayNodes in the manifests. If the cluster lacks such a mesh, the user is told to apply it
+    /// first.
     pub(super) meshes: Vec<String>,
     pub(super) warnings: Vec<String>,
     /// The titles of Namespaces that have the label.
@@ -55,6 +61,7 @@ pub(super) fn mesh_label(pod: &Value) -> Option<&str> {
 }
 
 impl<'a> Contents<'a> {
+    /// Searches all documents, and collects the warnings. `location` is a document's file and line.
     pub(super) fn of(objects: &'a mut [Object]) -> Self {
         let mut contents = Self::default();
         for Object { location, value } in objects {
@@ -72,6 +79,7 @@ impl<'a> Contents<'a> {
             let titles = contents.labelled_namespaces.iter();
             contents.warnings.extend(titles.map(|title| format!("{title}: the label {SIDECAR} {advice}")));
         }
+        // The command would add nothing. Say so, unless a more specific warning may already explain why.
         if labelled_pods == 0 && contents.warnings.is_empty() {
             contents
                 .warnings
@@ -83,6 +91,7 @@ impl<'a> Contents<'a> {
     /// Searches `value` recursively. `outer` is the owner of the JSON that contains `value`.
     fn search(&mut self, value: &'a mut Value, location: &str, outer: &Owner) {
         let is_pod = value["spec"]["containers"].is_array();
+        // A pod, or any object with metadata, may change the owner. Other JSON keeps the outer owner.
         let inner = (is_pod || value["metadata"].is_object()).then(|| outer.enter(value, location, is_pod));
         let owner = inner.as_ref().unwrap_or(outer);
         if value["kind"] == KIND && value["apiVersion"] == API_VERSION {
@@ -100,7 +109,8 @@ impl<'a> Contents<'a> {
         if value["kind"] == "Namespace" && mesh_label(value).is_some() {
             self.labelled_namespaces.push(owner.title.clone());
         }
-        // A patch or a custom resource may label its pods without having their containers.
+        // A patch or a custom resource may label its pods without having their containers. The search below then finds
+        // no pod, and the user gets a warning.
         let labels_its_pods = is_resource(value) && contains_label(&value["spec"]);
         let pods_before = self.pods.len();
         match value {
@@ -139,7 +149,8 @@ impl Owner {
         if let Some(namespace) = metadata["namespace"].as_str().filter(|namespace| !namespace.is_empty()) {
             owner.namespace = Some(namespace.to_owned());
         }
-        // Look for the label wherever a user may have put it by mistake.
+        // Look for the label wherever a user may have put it by mistake. `holder` names this object in the warning. An
+        // "outer template" has metadata, but neither a kind nor containers, like the `jobTemplate` of a CronJob.
         let holder = value["kind"].as_str().unwrap_or(if is_pod { "pod template" } else { "outer template" });
         for (field, entries) in
             [("metadata", metadata), ("annotations", &metadata["annotations"]), ("labels", &metadata["labels"])]
@@ -189,7 +200,8 @@ fn resembles_label(key: &str) -> bool {
     key != SIDECAR_STATUS && (is_guessed || is_misspelt())
 }
 
-/// Whether the label is among any labels in `value`. Selectors don't count.
+/// Whether the label is among any `labels` in `value`, or any `podLabels`, as Helm values call them. Selectors don't
+/// count.
 fn contains_label(value: &Value) -> bool {
     match value {
         Value::Object(fields) => {

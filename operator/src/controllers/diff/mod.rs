@@ -20,7 +20,7 @@ use crate::build::{Objects, labels};
 use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;
 
-/// The annotation with the digest of the desired object.
+/// The annotation with the digest of the desired object. It is a desired field itself, so a new digest causes a write.
 pub(crate) const DIGEST: &str = "overlay.rustyonions.io/applied";
 
 /// An owned object as it should be. No `Debug`: Secrets contain private keys.
@@ -49,6 +49,9 @@ impl DesiredObject {
     /// # Errors
     /// As [`Self::new`].
     pub(crate) fn all(objects: &Objects) -> Result<Vec<Self>, Problem> {
+        // The StatefulSet comes last, so that its pods find their ServiceAccount, Secrets and configuration. `before`
+        // and `after` are the objects that every mesh has, on either side of the clients' Secrets and the
+        // NetworkPolicy.
         let tls = objects.tls.as_ref().map(|tls| Self::new(ObjectKind::Secret, tls));
         let before = [
             Self::new(ObjectKind::ServiceAccount, &objects.service_account),
@@ -135,7 +138,8 @@ pub(crate) struct Change<'a> {
     /// The path of a field that somebody else has changed since the operator applied the same manifest.
     /// Applying undoes that edit, and an event tells the user so.
     pub reverted_field: Option<String>,
-    /// The existing object, if it has [fields of others](foreign_fields) to remove.
+    /// The existing object, if it has [foreign fields](foreign_fields) to remove: fields that somebody else has added.
+    /// The caller first makes the operator their manager, so that server-side apply removes them.
     pub with_foreign_fields: Option<&'a Value>,
 }
 
@@ -176,7 +180,9 @@ fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'
     }
     // A subset also hides *foreign fields*, which somebody else has added, such as a `nodeSelector`. `taken_over` looks
     // for them in `managedFields`, and returns None if there are none.
-    // Foreign fields are removed in a write of their own, so that its effect shows which field somebody had set.
+    //
+    // They are removed only once nothing else differs. Comparing the object before and after that write then shows
+    // which field somebody had set: see `changed_in_spec`.
     let has_foreign_fields = foreign_fields::taken_over(object.kind, existing).is_some();
     has_foreign_fields.then_some(Change { object, reverted_field: None, with_foreign_fields: Some(existing) })
 }
@@ -205,8 +211,10 @@ fn was_applied(desired: &DesiredObject, existing: &Value) -> bool {
     digest(&desired.manifest) == digest(existing)
 }
 
-/// An object without a controller belongs to the OverlayNode if it has its label: backups may
-/// restore objects without owner references.
+/// Checks that an existing object belongs to the OverlayNode, so that the operator may write it.
+///
+/// An object without a controller belongs to the OverlayNode if it has its label: backups may restore objects without
+/// owner references.
 fn check_owner(desired: &DesiredObject, existing: &Value, owner: Owner<'_>) -> Result<(), Conflict> {
     let kind = desired.kind;
     let name = desired.name.clone();
@@ -222,6 +230,7 @@ fn check_owner(desired: &DesiredObject, existing: &Value, owner: Owner<'_>) -> R
     }
     let text = |key: &str| controller[key].as_str().unwrap_or_default().to_owned();
     let group = text("apiVersion").split_once('/').map(|(group, _)| group.to_owned());
+    // An OverlayNode with the same name but another UID is a deleted predecessor.
     if text("kind") == KIND && text("name") == owner.name && group.as_deref() == Some(GROUP) {
         return Err(Conflict::Leftover { kind, name });
     }
@@ -275,7 +284,8 @@ pub(crate) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
     Problem { reason: Reason::NameConflict, message }
 }
 
-/// The path of a field in the `spec` of `before` that is gone or has another value in `after`.
+/// The path of a field in the `spec` of `before` that is gone or has another value in `after`. After a write that has
+/// removed foreign fields, this names such a field for the user's warning.
 #[must_use]
 pub(crate) fn changed_in_spec(before: &Value, after: &Value) -> Option<String> {
     difference(&before["spec"], &after["spec"], "spec", "").map(|path| format!("spec{path}"))
@@ -310,6 +320,8 @@ const OMITTED_IF_ZERO: [&str; 9] =
 
 fn object_difference(desired: &Map<String, Value>, existing: &Map<String, Value>, field: &str) -> Option<String> {
     desired.iter().find_map(|(key, desired)| {
+        // Within this closure, None means that the field is equal, and the search goes on. An empty subpath means that
+        // the field itself is missing.
         let subpath = match existing.get(key) {
             Some(existing) => difference(desired, existing, key, field)?,
             None if is_omitted(key, desired) => return None,
@@ -331,6 +343,8 @@ fn is_omitted(key: &str, value: &Value) -> bool {
     }
 }
 
+/// Like `difference`, for lists. In a merged list, each desired element may match any existing one. Other lists must
+/// match element by element.
 fn array_difference(desired: &[Value], existing: &[Value], field: &str, parent: &str) -> Option<String> {
     if !is_merged(field) && desired.len() != existing.len() {
         return Some(String::new());
@@ -373,6 +387,7 @@ fn is_merged(field: &str) -> bool {
     )
 }
 
+/// Whether the field is a Kubernetes quantity. The API server rewrites those, for example `1000m` as `1`.
 fn is_quantity(field: &str, parent: &str) -> bool {
     matches!(parent, "limits" | "requests") || matches!(field, "divisor" | "sizeLimit")
 }

@@ -6,6 +6,9 @@
 //!
 //! A stream is identified by the `corr_id` of its frames. To *renew* a stream is to continue it with a new token, under
 //! a new `corr_id`.
+//!
+//! The end that dials sends HELLO as its first request, and a daemon introduces itself in it. A START frame with a
+//! token then opens each stream. A *peer* is a daemon that is listed in this daemon's peers file.
 
 use std::collections::BTreeMap;
 
@@ -38,14 +41,15 @@ pub(super) struct SessionState {
     pub(super) protocol: Session<StreamKind>,
     /// The authenticated identity of the other end.
     pub(super) principal: Principal,
-    /// The configured peer that this daemon dialed for gossip.
+    /// The configured peer that this daemon dialed for gossip. None for an accepted session, and for one that was
+    /// dialed for objects. `kind` stays `Client` until the peer has answered HELLO.
     pub(super) dialed: Option<PeerIndex>,
     /// None for the Unix socket.
     pub(super) transport: Option<Transport>,
     /// The key exchange's name in reports.
     pub(super) key_exchange: &'static str,
     pub(super) kind: SessionKind,
-    /// The HELLO of a daemon that isn't a configured peer, and may become one.
+    /// The HELLO of a daemon that isn't a configured peer. It is kept because a later peers file may list that daemon.
     pub(super) unknown_daemon: Option<DaemonHello>,
     /// The version of a client's records. None until HELLO or the first token reveals the version.
     pub(super) records: Option<ClientRecords>,
@@ -57,7 +61,8 @@ pub(super) struct SessionState {
     pub(super) limits: SessionLimits,
     /// Set if the session was not admitted. It stays open only until its HELLO is answered with this rejection.
     pub(super) rejection: Option<Rejection>,
-    /// During the drain, the `corr_id`s of the subscriptions that end as soon as they have caught up.
+    /// During the *drain*, the daemon's graceful shutdown, the `corr_id`s of the subscriptions that end as soon as they
+    /// have caught up.
     pub(super) draining_subscriptions: Vec<u64>,
 }
 
@@ -66,14 +71,15 @@ pub(super) struct SessionState {
 pub(super) enum ClientRecords {
     /// Version 1. Its events contain the identity of the mesh's OverlayNode, which is kept here to translate them.
     Version1(SpiffeId),
-    /// Versions 2 to 4, before values were written by `Commit`. They differ from the current version only in the
-    /// answers about values.
+    /// Versions 2 to 4, before values were written with the record `Commit`. They differ from the current version only
+    /// in the answers about values.
     BeforeCommits,
     Current,
 }
 
 impl ClientRecords {
-    /// `identity` is that of this daemon.
+    /// Classifies a client's version. `COMMITS_SINCE` is 5, and `ENVELOPES_SINCE` is 2. `identity` is that of this
+    /// daemon, which without its pod's name is the identity of the OverlayNode.
     pub(super) fn new(version: u16, identity: &SpiffeId) -> Self {
         match version {
             COMMITS_SINCE.. => Self::Current,
@@ -90,7 +96,7 @@ pub(super) enum SessionKind {
     Client,
     /// A configured peer.
     Peer(PeerSession),
-    /// A second session with a configured peer, for objects.
+    /// A second session with a configured peer, which carries only *objects*: blobs that are read by their hash.
     Transfers,
 }
 
@@ -107,9 +113,11 @@ pub(super) struct PeerSession {
     pub(super) link: LinkId,
     /// The version of the peer's gossip records.
     pub(super) records: u16,
-    /// Whether the peer runs on the same Kubernetes node as this daemon.
+    /// Whether the peer runs on the same Kubernetes node as this daemon. The two can then fail together, so a peer on
+    /// another node is preferred as the second holder of a message.
     pub(super) shares_node: bool,
-    /// For each tenant, the `corr_id` of the outbound gossip stream that is in use.
+    /// For each tenant, the `corr_id` of the outbound gossip stream that is in use. During a renewal, that is the new
+    /// stream.
     pub(super) streams: BTreeMap<TenantId, u64>,
     /// When to retry a renewal that the peer has rejected.
     pub(super) renew_at: Option<Millis>,
@@ -118,17 +126,21 @@ pub(super) struct PeerSession {
 /// The purpose of a stream, with the state for that purpose.
 #[derive(Debug)]
 pub(super) enum StreamKind {
+    /// A client's messages on one topic.
     Publish {
         topic: Topic,
         /// The period in which the stream's token is valid.
         validity: Validity,
+        /// Tracks the numbers of the publisher's messages, and keeps their answers in order.
         publisher: Publisher,
         upload: Upload,
     },
+    /// A subscription. The cursor tracks how far it has read the daemon's log of messages.
     Subscribe(Cursor),
-    /// Anything that [`crate::transfer`] handles.
+    /// A stream for objects. Its state is in [`crate::transfer`].
     Objects,
-    /// Anything that [`crate::values`] handles.
+    /// A stream for the key-value store. Its state is in [`crate::values`], and these fields only serve to estimate its
+    /// memory.
     Values {
         /// The size of the START's payload.
         request_bytes: usize,
@@ -139,15 +151,18 @@ pub(super) enum StreamKind {
     GossipIn,
     /// This daemon's gossip.
     GossipOut {
-        /// The generation of the token with which the stream was opened.
+        /// The generation of the token with which the stream was opened. The daemon's generation rises whenever its
+        /// tokens change, and streams of an older one are renewed.
         token_generation: u64,
-        /// The old stream that this one renews. None once the peer has accepted the renewal.
+        /// The old stream that this one renews, to which the daemon returns if the peer rejects the new token. None for
+        /// a first stream, and once the peer has accepted the renewal.
         renews: Option<u64>,
     },
 }
 
 impl StreamKind {
-    /// Bytes that a stream takes, here and in the table of subscriptions.
+    /// Bytes that a stream takes, here and in the table of subscriptions. They count against the daemon's memory
+    /// budget.
     pub(super) fn memory(&self) -> u64 {
         let topic_bytes = |text: &str| TOPIC_BYTES + 2 * text.len() as u64;
         let extra_bytes = match self {
@@ -168,7 +183,7 @@ impl StreamKind {
 /// The metadata of a message, which a publisher sends ahead of the payload.
 #[derive(Debug)]
 pub(super) struct Announcement {
-    /// Bit flags. The lowest bit is the publisher's flag APP_E2E.
+    /// Bit flags. The lowest bit is the flag APP_E2E: the publisher has encrypted the payload end to end.
     pub(super) attributes: u8,
     /// The message's position in its publisher's sequence. 0 stands for the next number.
     pub(super) number: u64,
@@ -177,7 +192,7 @@ pub(super) struct Announcement {
     pub(super) hash: Digest,
 }
 
-/// A message that a publisher sends in chunks.
+/// A large message that a publisher sends in chunks, after its `Announcement`. A stream has one upload at a time.
 #[derive(Debug)]
 pub(super) enum Upload {
     None,
@@ -191,10 +206,11 @@ pub(super) enum Upload {
 /// An admitted upload, with the chunks that have arrived so far.
 #[derive(Debug)]
 pub(super) struct OpenUpload {
+    /// The admitted request, which counts as in flight until the upload ends.
     pub(super) request: Request,
     pub(super) announcement: Announcement,
     pub(super) received_bytes: usize,
-    /// When the upload began, or its latest chunk arrived.
+    /// When the upload began, or its latest chunk arrived. An upload without progress times out.
     pub(super) progress_at: Millis,
     chunks: Vec<Bytes>,
     hasher: Box<blake3::Hasher>,

@@ -2,6 +2,10 @@
 //!
 //! The first list says for each ConfigMap whether the mesh has it. The second says for each key how many pods have
 //! applied it. Pipelines read both together, so both are computed from the same snapshot of [`Observed`].
+//!
+//! The `Plan` is what the spec asks for: ConfigMaps, each with its key or prefix in the mesh (its `destination`), and
+//! the keys that applications follow. `Observed` is what the operator has seen of its own writes, of the pods and their
+//! reports, and of rollouts. A *rollout* tries a new version of a ConfigMap on a few pods first.
 
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::TopicFilter;
@@ -27,6 +31,8 @@ impl FilesStatus {
         let config_maps = plan.config_maps.iter().map(|config_map| {
             let status = config_map_status(config_map, observed);
             let Some(settings) = &config_map.rollout else { return status };
+            // With a rollout, the key gets only the stable version. So `status` alone would hide a new version that is
+            // being tried or was rolled back.
             with_rollout(
                 status,
                 settings,
@@ -49,6 +55,7 @@ impl FilesStatus {
         self.config_maps.iter().find(|status| status.name == planned.name && status.target == planned.destination)
     }
 
+    /// The status of a ConfigMap's rollout. Callers learn from it which version was stable before they started.
     pub(crate) fn rollout(&self, planned: &PlannedConfigMap) -> Option<&RolloutStatus> {
         self.config_map(planned)?.rollout.as_ref()
     }
@@ -60,9 +67,10 @@ impl FilesStatus {
         status.map(copy).unwrap_or_default()
     }
 
-    /// The status while the operator cannot observe the mesh. `reason` becomes each message, except that of a rollback.
+    /// The status while the operator cannot observe the mesh, for example because no daemon is ready. `reason` becomes
+    /// each message, except that of a rollback.
     pub(crate) fn unknown(plan: &Plan, previous: &Self, reason: &str) -> Self {
-        // Without pods, the time does not matter.
+        // An empty `Observed` has no pods, so the time does not matter.
         let mut status = Self::compute(plan, &Observed::default(), previous, Timestamp::UNIX_EPOCH);
         // A trial is an unfinished or failed rollout. Without observations, the only trials are the rollbacks that
         // `compute` has kept from `previous`, so this filter spares their messages.
@@ -75,7 +83,8 @@ impl FilesStatus {
         status
     }
 
-    /// Whether this status has the same version and the same [`Verdict`] for the key of `other`.
+    /// Whether this status has the same version and the same [`Verdict`] for the key of `other`. `content` is the hash
+    /// of that version. Callers use this to notice a new outcome, which deserves an event or an early status update.
     pub(super) fn has_same_verdict(&self, other: &FileStatus) -> bool {
         let Some(own) = self.file(&other.key) else { return false };
         own.content == other.content && Verdict::of(own) == Verdict::of(other)
@@ -104,18 +113,22 @@ impl Verdict {
 
 /// The status of the write to the ConfigMap's key or prefix, without regard to a rollout.
 fn config_map_status(config_map: &PlannedConfigMap, observed: &Observed) -> ConfigMapStatus {
+    // `source` has the results of the operator's writes to the key. It is empty until the first result.
     let source = observed.sources.get(&config_map.destination).cloned().unwrap_or_default();
     // A doubt is a reason why the mesh may no longer have the written version.
     let (state, message) = match (source.failure, source.doubt) {
         (Some(failure), _) => (ConfigMapState::Failed, Some(failure)),
         (None, Some(doubt)) => (ConfigMapState::Pending, Some(doubt)),
         (None, None) if source.written.is_some() => (ConfigMapState::Written, None),
+        // No write has succeeded or failed yet, so the message says that no daemon answers.
         (None, None) => (ConfigMapState::Pending, Some(NO_ANSWER.to_owned())),
     };
     ConfigMapStatus {
         name: config_map.name.clone(),
         target: config_map.destination.clone(),
         state,
+        // The stamp is the written ConfigMap's `resourceVersion`. With a rollout, it identifies the stable version
+        // instead, and `with_rollout` replaces it.
         resource_version: source.written.map(|written| written.stamp),
         message,
         rollout: None,

@@ -6,6 +6,15 @@
 //! With a rollout, the ConfigMap is the *stable copy*, in which the operator keeps the stable version. Everything in
 //! that copy reaches all pods, and somebody could edit it or overwrite it with an old export. So a copy is written only
 //! if its files match its saved state, and the *director*, which runs the rollout, confirms that version.
+//!
+//! A ConfigMap with a rollout therefore has two `Feed`s: from the stable copy to the key that all pods follow, and from
+//! the user's ConfigMap to a second key, which only canaries read. The copy's *state* is an annotation with the hash of
+//! the stable version and the progress of the rollout.
+//!
+//! `Observed` is shared by all tasks for one mesh, and the status is computed from it. This module adds the results of
+//! its writes. It reads the director's decisions there, and the results of the *survey*, the task that reads the keys
+//! and the pods' reports back from the mesh. For each attempt, `Source` calls `read`, uploads the files, and calls
+//! `handle_result`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -38,6 +47,7 @@ pub(crate) const MISSING: &str =
 pub(crate) struct Feed {
     pub(crate) name: String,
     pub(crate) destination: TopicFilter,
+    /// Whether `name` is the operator's stable copy, and not the user's ConfigMap.
     pub(crate) is_stable_copy: bool,
 }
 
@@ -56,12 +66,14 @@ impl Feed {
         Some(Self { name: config_map.name.clone(), destination: (&key).into(), is_stable_copy: false })
     }
 
-    /// Returns a *stamp*: a text that changes whenever the key must be written again.
+    /// Returns a *stamp*: a text that changes whenever the key must be written again. None for a stable copy without a
+    /// readable state.
     pub(super) fn stamp(&self, metadata: &ObjectMeta) -> Option<String> {
         if !self.is_stable_copy {
             return metadata.resource_version.clone();
         }
-        // The `resourceVersion` of a stable copy also changes with each step of a rollout, while its files stay.
+        // The `resourceVersion` of a stable copy also changes with each step of a rollout, while its files stay. The
+        // state's stamp changes only with the stable version, or when the user asks to skip or retry a rollout.
         let state = state_of(metadata).ok().flatten()?;
         Some(state.stamp())
     }
@@ -79,6 +91,7 @@ pub(crate) async fn keep_written(
         // The copy may not exist before the director's first decision. The sender outlives this future.
         observed.subscribe().wait_for(|observed| observed.rollout_state(&feed.destination).is_some()).await.ok();
     }
+    // Without a `ttl`, the values get the longest lifetime that the mesh allows.
     let source = Source { values, keys: feed.destination.clone(), ttl: None, log: log(plan, &feed, observed.clone()) };
     let changes = config_maps.subscribe(&feed.name);
     let mut input = ConfigMapInput { config_maps, changes, feed: &feed, observed, last_read: None, upload: None };
@@ -106,12 +119,15 @@ fn log(plan: &Plan, feed: &Feed, observed: watch::Sender<Observed>) -> Log {
         Notice::Doubt(doubt) => {
             observed.send_modify(|observed| observed.sources.entry(destination.clone()).or_default().doubt = doubt);
         }
+        // The progress of an upload is not worth a log line.
         Notice::Uploaded { .. } => {}
     })
 }
 
+/// The input of a `Source`: one ConfigMap, which is read from the API server for each attempt.
 struct ConfigMapInput<'a> {
     config_maps: &'a ConfigMaps,
+    /// The watch of the ConfigMap's metadata. It may lag, so it only says when to read again.
     changes: ConfigMapChanges,
     feed: &'a Feed,
     observed: &'a watch::Sender<Observed>,
@@ -157,13 +173,15 @@ impl Input for ConfigMapInput<'_> {
         let found = found.map_err(|error| SyncError::Invalid(format!("it cannot be read: {}", describe(&error))))?;
         let found = found.ok_or_else(|| SyncError::Invalid(MISSING.to_owned()))?;
         let stamp = self.feed.stamp(&found.metadata).unwrap_or_default();
+        // The hash that the files should have, if this is a stable copy.
         let stable = state_of(&found.metadata).ok().flatten().map(|state| state.stable());
+        // Followers are told this, because the kubelet never updates the volume of an immutable ConfigMap.
         let is_immutable = found.immutable == Some(true);
         let files = config_map::files(found);
         drop(permit);
         upload.shrink_to(files.iter().map(|(name, bytes)| name.len() + bytes.len()).sum());
 
-        // A wrong stable copy would reach all pods without a rollout.
+        // A wrong stable copy would reach all pods without a rollout. `content` hashes the files.
         if self.feed.is_stable_copy && stable != Some(config_map::content(&files)?) {
             return Err(SyncError::Invalid("somebody has edited its stable copy, which is being restored".to_owned()));
         }
@@ -200,6 +218,8 @@ impl Input for ConfigMapInput<'_> {
         self.observed.send_modify(|observed| {
             let state = observed.sources.entry(destination.clone()).or_default();
             match result {
+                // The hash is Some if all files were written to a single key. For a prefix, `read` has the hashes
+                // already.
                 Ok(folder_hash) => {
                     let mut written = self.last_read.clone().unwrap_or_default();
                     if let Some(hash) = folder_hash {

@@ -2,6 +2,10 @@
 //!
 //! `overlay_rejected_total` must not miss a rejection (I-5), so this module is the only way to send one. The other
 //! methods that queue a response assert that the response is not a rejection.
+//!
+//! A `Rejection` is a status with a fixed message, and a `Refusal` adds the details of one case. A session's outbox has
+//! several queues, its *lanes*. `queue_control` uses the lane for control frames, and `queue_last` queues a frame
+//! behind all messages to subscribers.
 
 use bytes::Bytes;
 
@@ -18,8 +22,9 @@ use crate::status::{Reason, Refusal, Rejection};
 impl SessionTable {
     /// Answers a frame with a rejection. `end` sets the flag END, which closes the stream.
     ///
-    /// The frame counts as [useless](crate::flood). A START counts several times, because verifying its token's
-    /// signature was expensive (F6).
+    /// The frame counts as [useless](crate::flood): a session that sends too many such frames is paused, and finally
+    /// closed. A START opens a stream and counts several times, because verifying its token's signature was expensive
+    /// (F6).
     pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
         let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
         self.count_useless(id, useless);
@@ -35,6 +40,7 @@ impl SessionTable {
         stream: &Stream<StreamKind>,
         refusal: Refusal,
     ) {
+        // There is no frame to answer. This stand-in only gives the response the stream's protocol, tenant and id.
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         let response = self.counted_response(id, &request, refusal, true);
 
@@ -49,26 +55,32 @@ impl SessionTable {
 
     /// Sends a rejection of the session itself, then closes it.
     pub(in crate::node) fn reject_session(&mut self, id: SessionId, rejection: &Rejection) {
+        // The stand-in request has the `corr_id` 0, because the rejection belongs to no stream.
         let request = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 0, Bytes::new());
         let response = self.counted_response(id, &request, rejection.clone().into(), true);
         self.queue_control(id, response);
         self.close_when_sent(id);
     }
 
+    /// Counts a rejection unless it is routine, and builds its frame. The caller queues that frame.
     fn counted_response(&mut self, id: SessionId, request: &Frame, refusal: Refusal, end: bool) -> Frame {
         let Refusal(rejection, detail) = refusal;
         self.count_unless_routine(id, &rejection);
         Frame::response(request, rejection.status.code(), end, rejection.body_with(request.corr_id, &detail))
     }
 
-    /// Counts a rejection of a session or of its request, unless it is [routine](crate::routine).
+    /// Counts a rejection of a session or of its request, unless it is [routine](crate::routine). Every healthy mesh
+    /// sends routine rejections, such as "the daemon is stopping", so they must not raise alerts.
+    ///
+    /// `Node` also calls this for a new session that it closes without sending the rejection.
     pub(in crate::node) fn count_unless_routine(&mut self, id: SessionId, rejection: &Rejection) {
         if let Some(reason) = counted_reason(rejection) {
             self.count_rejection_of(id, reason);
         }
     }
 
-    /// Counts a rejection both for the daemon and for the session's application.
+    /// Counts a rejection both for the daemon and for the session's application. Each application has a *share* of the
+    /// daemon's quota, with counters of its own. `close` also calls this, if it closes a session for a `Reason`.
     pub(super) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
         self.quota.count_rejection(self.share(id), reason);
         self.count_rejection(reason);

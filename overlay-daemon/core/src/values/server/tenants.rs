@@ -3,6 +3,10 @@
 //!
 //! A *purge* removes tombstones before their time. All daemons have to agree on it first, so the room is not free at
 //! once.
+//!
+//! A *tenant* is a separate set of keys. Its `Replica` has the table of its entries, and exchanges them with the peers.
+//! Its *writers* are the clients' writes in progress. A *tombstone* is the entry of a deleted or expired key, and
+//! counts against the limits too. `Usage` counts keys and bytes.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +21,7 @@ use crate::values::storage::capacity::{self, Usage};
 use crate::values::storage::table::TableContext;
 use crate::values::writes::writer::Writer;
 
+/// The values of all tenants at one daemon, and the limits that they share.
 #[derive(Debug)]
 pub(crate) struct Tenants {
     pub(crate) limits: ValueLimits,
@@ -50,12 +55,14 @@ impl Tenants {
         self.by_id.values().flat_map(|tenant| tenant.writers.values()).map(Writer::staged_bytes).sum()
     }
 
-    /// The bytes for the names of the keys that clients copy.
+    /// The bytes for the names of the keys that clients copy. A client such as a sidecar keeps a copy of the keys that
+    /// it uses, and the daemon remembers their names to send it their changes.
     pub(crate) fn copied_name_bytes(&self) -> u64 {
         self.by_id.values().map(|tenant| tenant.watchers.name_bytes()).sum()
     }
 
-    /// A tenant, and the context that is needed to change its table.
+    /// A tenant, and the context that is needed to change its table: the limits, how much of them the other tenants
+    /// use, and the time of the mesh. That time is the median of the clocks of this daemon and its peers.
     pub(crate) fn with_context(&mut self, id: TenantId, now: Millis) -> Option<(&mut Tenant, TableContext<'_>)> {
         let usage_of_all = self.usage();
         let tenant = self.by_id.get_mut(&id)?;
@@ -64,30 +71,40 @@ impl Tenants {
         Some((tenant, cx))
     }
 
+    /// Whether the daemons are agreeing on a purge for any tenant, and can be expected to finish. Writes that lack room
+    /// are resumed once this is false.
     pub(crate) fn is_any_purging(&self) -> bool {
         self.replicas().any(purging::is_progressing)
     }
 
-    /// Begins a purge that frees `shortfall`, unless one is under way.
+    /// Begins a purge that frees `shortfall`, unless one is under way. `shortfall` is the room that a write lacks. Ok
+    /// means that the write should wait for the purge, and then try again.
     ///
     /// # Errors
     /// No purge can free that much now.
     pub(crate) fn make_room(&mut self, shortfall: Usage, now: Millis) -> Result<(), Refusal> {
+        // Even all tombstones would not free enough, and live values are not evicted here.
         if !shortfall.fits_into(self.tombstone_usage()) {
             return Err(capacity::no_room(shortfall, &self.limits, capacity::NO_REMARK));
         }
         if self.is_any_purging() {
             return Ok(());
         }
+        // A tenant can purge only while all its daemons can take part: they are connected, have all entries, and are of
+        // version 0.4 or later.
         let mut purgeable = Vec::new();
         for replica in self.replicas().filter(|replica| purging::is_possible(replica)) {
             purgeable.extend(replica.table.purgeable_tombstones(replica.clock().mesh_ms(now)));
         }
+        // The *watermark* is a pair of times that selects the oldest tombstones, across all tenants.
         let Some(watermark) = capacity::choose_tombstones(purgeable, shortfall, &self.limits) else {
+            // There are enough tombstones, but some have to stay, and the remark tells the client why. Either a daemon
+            // can't take part, or an unfinished replace (see `purge_excess`) would bring their keys back.
             let can_all_purge = self.replicas().all(purging::is_possible);
             let remark = if can_all_purge { capacity::KEPT_FOR_REPLACE } else { capacity::KEPT_FOR_DAEMONS };
             return Err(capacity::no_room(shortfall, &self.limits, remark));
         };
+        // Each tenant has an agreement of its own, and all use the same watermark.
         for id in self.ids() {
             let Some((tenant, cx)) = self.with_context(id, now) else { continue };
             if purging::is_possible(&tenant.replica) && !tenant.replica.table.tombstone_usage().is_zero() {
@@ -97,8 +114,11 @@ impl Tenants {
         Ok(())
     }
 
-    /// Purges the tombstones that a replace has left above the limits, so that the writes of other daemons stay below
-    /// the hard cap.
+    /// Purges the tombstones that a replace has left above the limits. Called after each stored write of a client.
+    ///
+    /// A *replace* writes all keys of a prefix, and leaves tombstones for the keys that it doesn't list. These count
+    /// only against the *hard cap*, which is twice the limits. At the hard cap, a daemon drops the entries of its
+    /// peers, so the purge keeps room for the writes of other daemons.
     pub(crate) fn purge_excess(&mut self, now: Millis) {
         let excess = self.usage().saturating_sub(Usage::limit(&self.limits));
         let purgeable = excess.min_of_each(self.tombstone_usage());

@@ -4,10 +4,14 @@
 //! none accepts an older write. The daemons get there in three stages:
 //!
 //! 1. The daemon that needs room raises the *fence*. Every daemon that hears of that refuses writes up to the fence.
-//! 2. The daemons count *steps*. A daemon's step is one more than the lowest step of its peers, and travels behind all
-//!    its entries. After as many steps as the mesh has hops, a daemon therefore has every write up to the fence.
+//! 2. The daemons count *steps*. A daemon's step is one more than the lowest step of its peers. A peer's step counts
+//!    only once all its earlier entries have arrived. After as many steps as the mesh has hops, a daemon therefore has
+//!    every write up to the fence.
 //! 3. After twice as many steps, it knows that every other daemon has them too. It *releases* the fence, and all
 //!    daemons purge the same tombstones.
+//!
+//! The fence is a `Watermark`: a point in time, against which the version of a write is compared. Each daemon sends its
+//! `PurgeAgreement` to its peers along with its entries. `replication::purging` decides when a daemon may take part.
 
 use bytes::{Buf, BufMut};
 
@@ -16,9 +20,10 @@ use crate::values::model::entry::Entry;
 /// Selects the tombstones that are no later than both times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Watermark {
-    /// The time of their versions.
+    /// The latest time of a selected tombstone's version, in milliseconds since 1970.
     pub(crate) version_ms: u64,
-    /// When their values ended. A value that expires can be much older than that.
+    /// The latest time at which a selected tombstone's value was deleted or expired. The version of an expired value
+    /// can be much older than its end, so one time is not enough.
     pub(crate) ended_ms: u64,
 }
 
@@ -29,6 +34,9 @@ impl Watermark {
     }
 
     /// A watermark that only fences off the writes up to this time, and selects no further tombstone.
+    ///
+    /// Writes of whole prefixes use an agreement for its other effects: older writes are refused from then on, and
+    /// everything that other daemons have accepted before arrives here.
     pub(crate) fn fence_only(version_ms: u64) -> Self {
         Self { version_ms, ended_ms: 0 }
     }
@@ -38,6 +46,7 @@ impl Watermark {
         Self { version_ms: self.version_ms.max(other.version_ms), ended_ms: self.ended_ms.max(other.ended_ms) }
     }
 
+    /// Whether this watermark selects everything that `other` does.
     pub(crate) fn covers(self, other: Self) -> bool {
         self.version_ms >= other.version_ms && self.ended_ms >= other.ended_ms
     }
@@ -84,24 +93,27 @@ impl PurgeAgreement {
         }
     }
 
-    /// Takes only the fence that a peer has released. That is valid even before all entries of the peer have come.
+    /// Takes only the fence that a peer has released. All daemons have agreed on that fence already, so it is valid
+    /// even before all entries of the peer have come.
     pub(crate) fn merge_released(&mut self, peer: Self) {
         self.released = self.released.join(peer.released);
         self.fence = self.fence.join(self.released);
     }
 
-    /// Takes the fences of a peer that has sent all its entries.
+    /// Takes both fences of a peer that has sent all its entries. A higher fence makes this daemon join that agreement.
     pub(crate) fn merge(&mut self, peer: Self) {
         self.merge_released(peer);
         self.fence = self.fence.join(peer.fence);
     }
 
-    /// Begins to count from 0 again. Call it whenever this daemon or a peer can't take part.
+    /// Begins to count from 0 again. Call it whenever this daemon or a peer can't take part, for example because it is
+    /// disconnected or may lack entries. Step 0 holds back all other daemons too.
     pub(crate) fn reset_steps(&mut self) {
         self.step = 0;
     }
 
-    /// Counts the steps of an agreement that is under way, from what each peer has said last.
+    /// Counts the steps of an agreement that is under way, from what each peer has said last. `max_hops` is the most
+    /// hops that can lie between two daemons of the mesh.
     ///
     /// A peer with another fence is counting for another agreement, and keeps the step at 0. A daemon without peers has
     /// nobody to wait for, and releases the fence at once.

@@ -8,7 +8,16 @@
 //! ends with `Tidy`, which removes unused files. `self.next` is the next action of a round that is under way.
 //!
 //! `wanted.fetch` and `files.notification` schedule the next download and the next notification. `postpone` plans a
-//! later attempt, even after `give_up` has ended the attempts.
+//! later attempt, even after `give_up` has ended the attempts. `reset` makes an attempt due at once.
+//!
+//! A refusal passes through this file as follows:
+//!
+//! 1. The notification fails. `handle_not_accepted` sets `self.refusal`, and asks for a rollback.
+//! 2. The fallback is restored. `count_refusal` gives up the refused version, and the program is notified again.
+//! 3. If that notification fails too, `handle_not_accepted` runs again, and may schedule the second attempt.
+//!
+//! `files.in_place` describes the installed version. A `Setback` says why a version is not applied, and goes into the
+//! follower's report.
 //!
 //! `content` is the hash of a version's files. The *wanted* version is the one that should be in place. Points in time
 //! are durations since the follower started.
@@ -34,6 +43,7 @@ impl Applier {
     /// | there is a fallback | rolled back. `self.refusal` holds the report until the round ends |
     /// | otherwise | reported as refused |
     pub(super) fn handle_not_accepted(&mut self, content: ObjectName, failure: &Failure, now: Duration) -> Action {
+        // Unless a rollback replaces the files, the program is notified of them again after a backoff.
         self.files.notification.postpone(now);
         let has_just_rolled_back = self.refusal.is_some();
         if has_just_rolled_back {
@@ -41,7 +51,9 @@ impl Applier {
             return Action::Disk(DiskAction::Tidy);
         }
 
-        // Until `grace_until`, the program may still be starting, so its failure says nothing about the version.
+        // `NotReady` means that the program is down. Until `grace_until`, it may still be starting. In both cases, its
+        // failure says nothing about the version. Only files without a fallback, and a follower's start, get that
+        // grace.
         let is_refusal = !matches!(failure, Failure::NotReady(_)) && now >= self.files.grace_until;
         let kind = if is_refusal { ProblemKind::Refused } else { ProblemKind::Pending };
         let setback = Setback { content, kind, reason: failure.to_string() };
@@ -54,7 +66,7 @@ impl Applier {
     }
 
     /// Gives up the refused version after its rollback, unless it deserves a second attempt. Does nothing if the
-    /// rollback had another cause than a refusal.
+    /// rollback had another cause than a refusal, such as a rollout that has withdrawn the version.
     pub(super) fn count_refusal(&mut self, now: Duration) {
         if let Some(wanted) = self.attempts_at_refused() {
             wanted.refusals += 1;
@@ -81,29 +93,32 @@ impl Applier {
         }
     }
 
-    /// When a retry that is `due` may begin, while the program has yet to accept the restored files. None if it must
-    /// wait for that.
+    /// When the next attempt at a refused version may begin, if its backoff ends at `due`. The scheduler asks this
+    /// while the program has yet to accept the restored files. None means that the attempt waits for that acceptance.
     pub(super) fn retry_time_after_rollback(&self, due: Duration) -> Option<Duration> {
-        // The retry waits for that acceptance. If the program has never run those files, it may never come, so the
-        // retry waits only until the program has had time to start. `is_fallback` tells the two cases apart: after a
-        // rollback, the store keeps the restored version as the fallback only if the program had accepted it before.
+        // If the program has never run the restored files, it may never accept them. The attempt then waits only until
+        // the program has had time to start. `is_fallback` tells the two cases apart: after a rollback, the restored
+        // version remains the fallback only if the program had accepted it before.
         let has_run_restored_files = self.files.in_place.is_some_and(|in_place| in_place.is_fallback);
         if has_run_restored_files { None } else { Some(due.max(self.files.grace_until)) }
     }
 
-    /// The attempts at the version that the program has refused in this round.
+    /// The attempts at the version that the program has refused in this round. None if there was no refusal, or if that
+    /// version is no longer wanted.
     fn attempts_at_refused(&mut self) -> Option<&mut Attempts> {
         self.attempts_at(self.refusal.as_ref()?.content)
     }
 
     /// Whether the program has refused the wanted version, and the applier plans no further attempt.
     pub(crate) fn is_refused(&self) -> bool {
-        // `refusals` counts only the program's refusals. It stays zero if the user's check or a size limit has refused
-        // the version.
+        // `wanted.is_refused()` says that the downloads were given up, and not because of damaged files. That is also
+        // true if the user's check or a size limit has refused the version. `refusals` counts only the program's
+        // refusals.
         self.next.is_none() && self.wanted.as_ref().is_some_and(|wanted| wanted.refusals > 0 && wanted.is_refused())
     }
 
-    /// Makes another attempt at a version that the program has refused.
+    /// Makes another attempt at a version that the program has refused. The version may have needed other files of the
+    /// pod, so this is called when such files change.
     pub(crate) fn retry_refused(&mut self) {
         if self.is_refused()
             && let Some(wanted) = &mut self.wanted

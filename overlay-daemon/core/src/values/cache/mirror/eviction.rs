@@ -1,7 +1,18 @@
 //! Keeps a mirror small. Reads add interests all the time, so those that are unused or don't fit are evicted again.
 //!
-//! An *interest* is a key or prefix that the mirror holds. It is *watched* while a reader has it open. A *fixed*
-//! session names its keys once, and can't add or remove any.
+//! A *mirror* is a client's in-memory copy of the values that it uses with one token. A session with a daemon keeps the
+//! mirror up to date. An *interest* is a key or prefix that the mirror holds. It is *watched* while a reader, such as a
+//! watch or a list in progress, has it open. Any other interest remains from an earlier read.
+//!
+//! A session normally adds and removes keys at any time (`Mode::Changing`). A *fixed* session names its keys once. That
+//! is the case if the mirror serves only one watch's keys, if the daemon is older than version 0.4, or if the daemon
+//! has no room for the names of so many keys.
+//!
+//! When a token is renewed, the new token's mirror *inherits* the interests and values of the earlier mirror.
+//!
+//! Interests are evicted when they are idle (`evict_idle`), too many (`evict_surplus`) or too large. For the last case,
+//! `View::make_room` calls `evict_reads` once all mirrors take over half of their byte limit, and `end_watches` once
+//! they exceed that limit.
 
 use std::cmp::Reverse;
 
@@ -13,17 +24,18 @@ use crate::values::cache::selection::Mode;
 use crate::values::model::entry::Entry;
 use crate::values::model::filters::stem;
 
-/// How long unwatched interests stay after the mirror of a newer token has inherited them, unless this one is used
-/// again.
+/// How long a mirror keeps its unwatched interests after the mirror of a newer token has inherited them. Reads normally
+/// come with the new token from then on. Another use of the earlier mirror cancels this timeout.
 const INHERITED_MS: u64 = 15_000;
 
 impl Mirror {
-    /// Whether it has no interests, and so needs no session.
+    /// Whether the mirror has no interests, and so needs no session.
     #[must_use]
     pub fn is_unused(&self) -> bool {
         self.interests.all().len() == 0
     }
 
+    /// When the mirror was last used. The least recently used mirror loses its unwatched interests first.
     pub(crate) fn used_at(&self) -> Millis {
         self.used_at
     }
@@ -32,22 +44,26 @@ impl Mirror {
         self.interests.has_unwatched()
     }
 
-    /// Whether a read may add its key. In a fixed session, each would cause a new download of all others.
+    /// Whether a read may add its key. In a fixed session, each new key would need a new session, and so a new download
+    /// of all other keys.
     pub(crate) fn takes_reads(&self) -> bool {
         self.session.selection.mode() == Mode::Changing
     }
 
-    /// Whether a watch may add its keys. If not, it gets a mirror and a session of its own.
+    /// Whether a watch may add its keys. If not, the watch gets a mirror and a session of its own. A fixed session can
+    /// serve only keys that are covered by a loaded interest which it has named.
     pub(crate) fn takes_watch(&self, keys: &[TopicFilter]) -> bool {
         self.takes_reads() || keys.iter().all(|filter| self.has_fixed_cover(filter))
     }
 
+    /// Records a use of the mirror, which also cancels the timeout `INHERITED_MS`.
     pub(super) fn handle_use(&mut self, now: Millis) {
         self.used_at = now;
         self.inherited_at = None;
     }
 
-    /// Records that the interest `cover` has answered a read of `filter`.
+    /// Records that the interest `cover` has answered a read of `filter`. `cover` is `filter` itself, or a prefix of
+    /// it.
     ///
     /// A key that is read under a prefix becomes an interest of its own, so that reads of a few keys don't keep a whole
     /// prefix that was listed once. If many keys are read there, the prefix is kept instead.
@@ -60,21 +76,23 @@ impl Mirror {
         self.evict_surplus();
     }
 
+    /// Evicts unwatched interests if there are too many: first those that are not loaded, then the least recently used.
     pub(super) fn evict_surplus(&mut self) {
         for filter in self.interests.surplus() {
             self.remove_interest(&filter);
         }
     }
 
-    /// Handles a read that has added its key. If many keys like it were read, the mirror asks for their whole prefix.
+    /// Handles a read that has added its key. If many keys under one prefix were read, the mirror asks for the whole
+    /// prefix, so that further reads there need no daemon. `readable` limits that prefix to what the token may read.
     pub fn handle_miss(&mut self, key: &TopicFilter, now: Millis) {
         if let Some(prefix) = self.interests.popular_prefix(key, &self.readable, now) {
             self.add_interest(&prefix, now);
         }
     }
 
-    /// Drops what was not used for some minutes. While the mesh is away, values stay, since they could not be had
-    /// again.
+    /// Evicts the unwatched interests that were not used for `IDLE_MS`, or that a newer mirror has inherited. While the
+    /// mesh is unreachable, fully loaded interests stay, since their values could not be loaded again.
     pub fn evict_idle(&mut self, now: Millis) {
         let is_away = self.is_disconnected();
         let is_inherited = self.inherited_at.is_some_and(|at| now.since(at) >= INHERITED_MS);
@@ -85,7 +103,8 @@ impl Mirror {
         });
     }
 
-    /// Counts what is watched in the mirror of an earlier token as used in this one.
+    /// Counts what is watched in the mirror of an earlier token as used in this one. A watch stays with its token for
+    /// hours, and `evict_idle` would meanwhile drop the values that this mirror has inherited for it.
     pub(crate) fn keep_watched_in(&mut self, earlier: &Self, now: Millis) {
         for (filter, interest) in earlier.interests.all().iter() {
             if interest.is_watched() {
@@ -94,7 +113,7 @@ impl Mirror {
         }
     }
 
-    /// Drops all that no reader has open.
+    /// Evicts all unwatched interests. Called when the token has expired, or the mirror's session has ended for good.
     pub fn evict_all(&mut self) {
         self.evict_unwatched(|_| true);
     }
@@ -118,14 +137,16 @@ impl Mirror {
     pub(crate) fn evict_reads(&mut self, bytes: u64, now: Millis) {
         let unwatched = self.largest_first(|interest| !interest.is_watched());
         for filter in self.evict_until_free(unwatched, bytes) {
+            // Remember that the prefix did not fit, or `handle_miss` would soon ask for it again.
             if filter.prefix().is_some() {
                 self.interests.handle_oversized(&filter, now);
             }
         }
     }
 
-    /// Ends its largest watches, until `bytes` are free or none is left. Those that are just loading go first, so that
-    /// a list ends no watch.
+    /// Ends the mirror's largest watches, until `bytes` are free or none is left. Interests that are still loading go
+    /// first, so that an oversized list fails by itself and ends no established watch. Interests for which no daemon
+    /// has begun to send values are skipped.
     pub(crate) fn end_watches(&mut self, bytes: u64) {
         let mut evictable = self.largest_first(|interest| interest.load_state == LoadState::Loading);
         evictable.extend(self.largest_first(|interest| interest.load_state == LoadState::Loaded));

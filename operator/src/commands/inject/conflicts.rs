@@ -2,6 +2,10 @@
 //!
 //! The sidecar shares the pod's ports, and its variables, mounts and volumes replace those of the same name or path.
 //! For example, a container that sets its own `OVERLAY_URL` loses that value. None of this stops the injection.
+//!
+//! `sidecar` is always what the OverlayNode's status says to add to the pod: the sidecar's container, volumes for the
+//! pod, and the variables (`env`) and mounts that each of the pod's own containers gets. Those give a program the
+//! sidecar's URL and a token.
 
 use serde_json::Value;
 
@@ -36,10 +40,12 @@ pub(super) fn warnings(pod: &Value, sidecar: &SidecarStatus, history: History) -
     warnings
 }
 
+/// Returns the conflicts of one of the pod's own containers: ports, variables and mounts.
 fn container_warnings(container: &Value, sidecar: &SidecarStatus, history: History) -> Vec<String> {
     let name = container["name"].as_str().unwrap_or_default();
     let mut warnings = Vec::new();
     for SidecarPort { port, field } in sidecar_ports(sidecar) {
+        // The sidecar serves HTTP, so only a TCP port conflicts. TCP is Kubernetes' default protocol.
         let is_tcp = |existing: &Value| existing["protocol"].as_str().is_none_or(|protocol| protocol == "TCP");
         if list(&container["ports"]).iter().any(|existing| existing["containerPort"] == port && is_tcp(existing)) {
             warnings
@@ -57,6 +63,8 @@ fn container_warnings(container: &Value, sidecar: &SidecarStatus, history: Histo
             }
         }
     }
+    // This check needs no `history`: a mount from a previous injection names the sidecar's volume, and so is no
+    // conflict.
     for mount in &sidecar.volume_mounts {
         let conflicts = |existing: &Value| existing["mountPath"] == mount.mount_path && existing["name"] != mount.name;
         if list(&container["volumeMounts"]).iter().any(conflicts) {
@@ -69,8 +77,10 @@ fn container_warnings(container: &Value, sidecar: &SidecarStatus, history: Histo
 
 /// Returns a warning if the pod gets the shared credentials, but was probably meant to be a listed application.
 ///
-/// Pods get the *shared credentials* if `spec.sidecar.applications` does not list their ServiceAccount. The signs of a
-/// mistake are a `workload` that has the application's name, or a ServiceAccount that differs from it by one typo.
+/// An application is named after its ServiceAccount. Pods get the *shared credentials* if `spec.sidecar.applications`
+/// does not list their ServiceAccount. `workload` is the name of the object that contains the pod, such as a
+/// Deployment. The signs of a mistake are a `workload` that has an application's name, or a ServiceAccount that differs
+/// from that name by one typo.
 pub(super) fn missed_application(pod: &Value, workload: &str, sidecar: &SidecarStatus) -> Option<String> {
     let account = service_account(pod);
     let applications: Vec<&str> = sidecar.applications.iter().map(|application| application.name.as_str()).collect();
@@ -92,7 +102,8 @@ struct SidecarPort {
     field: &'static str,
 }
 
-/// The container declares only its port for metrics. The main port is taken from the URL that applications get.
+/// The ports that the sidecar listens on. Its container declares only the port for metrics, so the main port is taken
+/// from the URL in the variables that applications get.
 fn sidecar_ports(sidecar: &SidecarStatus) -> Vec<SidecarPort> {
     let mut ports = Vec::new();
     for variable in &sidecar.env {

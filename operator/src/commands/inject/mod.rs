@@ -16,7 +16,7 @@
 //! | `resources` | chooses the cpu and memory of the new containers |
 //! | `pod`, `files` | add and remove the sidecar and the follower |
 //! | `takeover`, `follower_settings` | point the pod's mounts of a ConfigMap at the follower's files |
-//! | `undo` | records the changes to the pod's own fields, for the next run |
+//! | `undo` | records the changes to the pod's own fields, so that the next run can revert them |
 
 mod workload;
 mod lookup;
@@ -84,6 +84,8 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
         InjectError::Manifests(lines.join("\n"))
     })?;
+    // `pods` borrows from `objects`, so the steps below edit the manifests in place. `meshes` has the names of the
+    // OverlayNodes that the manifests themselves define.
     let Contents { pods, meshes, warnings, .. } = Contents::of(&mut objects);
     for warning in &warnings {
         print_line(format_args!("warning: {warning}"));
@@ -95,7 +97,9 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         injections.extend(Injection::prepare(pod));
     }
 
-    // A label becomes a part of a request's path, so check all labels before the first request.
+    // `label` names the pod's OverlayNode, as `NAME` or `NAME.NAMESPACE`. Both parts go into the path of a request to
+    // the API server, so check all labels before the first request. `DEFAULT_NAMESPACE` is only a placeholder for this
+    // check: `apply` uses the pod's real namespace.
     for Injection { pod, label, .. } in &injections {
         let (mesh, namespace) = names::resolve(label, names::DEFAULT_NAMESPACE);
         if !is_name(mesh) || !is_name(namespace) {

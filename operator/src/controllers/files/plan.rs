@@ -51,20 +51,26 @@ pub(crate) struct PlannedApplication {
     pub(super) service_account: String,
     /// The items of its `files`.
     pub(super) entries: Vec<FileEntry>,
-    /// The items that replace a ConfigMap volume of the pod.
+    /// The items of `entries` that replace a ConfigMap volume of the pod. Each also names the ConfigMap that the
+    /// kubelet mounts to give a new pod its first files: the user's, or the stable copy.
     pub(super) takeovers: Vec<Takeover>,
 }
 
 impl Plan {
     /// The plan for these ConfigMaps, and for the files that `sidecar` gives to new pods. None if there are neither.
+    ///
+    /// `sidecar` is the OverlayNode's `status.sidecar`: the containers and volumes that are injected into the pods of
+    /// each application. The caller passes it and `config_maps` separately, because both must describe the last applied
+    /// spec, which may be older than that of `node`.
     pub(crate) fn new(
         node: &OverlayNode,
         config_maps: &[ConfigMapSource],
         sidecar: Option<&SidecarStatus>,
     ) -> Option<Self> {
         let config_maps: Vec<_> = config_maps.iter().filter_map(PlannedConfigMap::of).collect();
-        // `sidecar` comes from the status, where it names only those stable copies that exist. Name all of them here.
-        // Otherwise, creating a copy would change the plan and restart the link.
+        // In the status, `sidecar` mounts only those stable copies that exist: see `avoid_missing_copies`. The plan
+        // names all of them, by passing an empty set of missing copies. Otherwise, creating a copy would change the
+        // plan and restart the link.
         let mut sidecar = sidecar.cloned();
         if let Some(sidecar) = &mut sidecar {
             set_mounted_config_maps(names::name(node), &rollout_keys(&config_maps), sidecar, &BTreeSet::new());
@@ -108,7 +114,9 @@ impl Plan {
         self.applications.iter().filter(|application| application.entry(key).is_some()).collect()
     }
 
-    /// Whether the link has work even without daemons: new pods need the stable copy, and users may skip a rollout.
+    /// Whether the link must run even without daemons, which is so if pods follow a key with a rollout. New pods mount
+    /// the stable copy, which the link maintains. The annotation `skip-rollout`, which makes a version stable at once,
+    /// must also work while the mesh is down.
     pub(super) fn works_without_mesh(&self) -> bool {
         self.followed_keys().into_iter().any(|key| self.has_rollout(key))
     }
@@ -126,6 +134,8 @@ impl Plan {
 
     /// Makes new pods mount the user's ConfigMap for the keys in `missing`, and the stable copy for other rollouts.
     /// `missing` has the keys whose stable copy does not exist: a pod that had to mount it could not start.
+    ///
+    /// The reconciliation calls this on the `sidecar` that it is about to write to the status.
     pub(crate) fn avoid_missing_copies(&self, sidecar: &mut SidecarStatus, missing: &BTreeSet<TopicFilter>) {
         set_mounted_config_maps(&self.node.name, &rollout_keys(&self.config_maps), sidecar, missing);
     }
@@ -147,8 +157,8 @@ impl PlannedConfigMap {
         self.destination == *key && self.rollout.is_some()
     }
 
-    /// The operator's two keys that accompany the key of this ConfigMap: one tells pods which version to have, and one
-    /// has a rollout's new version. None if the ConfigMap is written to a prefix.
+    /// The operator's two keys that accompany the key of this ConfigMap. `target` tells the pods which version to use,
+    /// and `new_version` has the files that canaries try. None if the ConfigMap is written to a prefix.
     pub(super) fn target_keys(&self) -> Option<TargetKeys> {
         TargetKeys::of(self.destination.topic()?.as_str())
     }

@@ -1,5 +1,9 @@
 //! This daemon's outbound gossip streams: one for each peer and tenant.
 //!
+//! To open a stream, the daemon sends a START with its token. The peer accepts with code 200, or rejects with an error
+//! code. After an acceptance, `peer.streams` maps the tenant to that stream, and the two *engines* send on it:
+//! `cx.gossip` for messages, and `cx.values` for the key-value store. They know the peer's session as `peer.link`.
+//!
 //! A stream ends when its token expires, but gossip must not pause then. So when the daemon gets a new token, it
 //! *renews* each stream. For example, to renew stream 3, it sends a START for stream 5 with the new token, and
 //! continues on stream 5 at once. If the peer accepts, the peer ends stream 3. If the peer rejects the token, the
@@ -47,7 +51,7 @@ fn retry_delay_ms(rejection: &Frame) -> u64 {
 fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
     let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
     cx.gossip.handle_tenant_up(peer.link, tenant, time.now);
-    // Older peers exchange no values.
+    // `COUNTS_SINCE` is also the first version of the records that has values. Older peers exchange none.
     if peer.records >= COUNTS_SINCE {
         cx.values.handle_stream_up(peer.link, tenant, time);
     }
@@ -56,7 +60,8 @@ fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
 /// Opens and renews the streams. The streams themselves are stored in their sessions.
 #[derive(Debug)]
 pub(super) struct GossipStreams {
-    /// The capability tokens that this daemon presents to its peers.
+    /// The capability tokens that this daemon presents to its peers. There are two, because the oldest peers read only
+    /// an earlier token format. `for_records` chooses one.
     tokens: PeerTokens,
     /// Incremented whenever `tokens` changes. A stream of an older generation needs renewal.
     generation: u64,
@@ -68,7 +73,7 @@ impl GossipStreams {
         Self { tokens: PeerTokens::default(), generation: 0, jitter: Jitter::new(incarnation.0) }
     }
 
-    /// The token for peers that speak the current version of the records.
+    /// The token in the current format. The separate sessions that carry objects between peers present it too.
     pub(super) fn token(&self) -> &Bytes {
         &self.tokens.current
     }
@@ -77,6 +82,8 @@ impl GossipStreams {
     /// session is closed instead, and is dialed again.
     fn back_off(&mut self, cx: &mut Context, id: SessionId, asked_ms: u64, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
+        // `limits` counts the rejections in a row and computes the delay. `protocol` is the state machine of the
+        // session, and `schedule` arms its timer, which ends the backoff.
         match state.limits.handle_rejection(state.protocol.state(), asked_ms, now, &mut self.jitter) {
             Some(delay_ms) => {
                 state.protocol.back_off(delay_ms, now);
@@ -90,7 +97,8 @@ impl GossipStreams {
     }
 
     /// While this daemon *sheds* writes, that is, rejects them under overload, puts all peer sessions into a backoff so
-    /// that they open no streams (I-6 in `tests/REQUIREMENTS.md`).
+    /// that they open no streams (I-6 in `tests/REQUIREMENTS.md`). Open streams continue. The node calls this at each
+    /// tick, which extends the backoff for as long as the overload lasts.
     pub(super) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
         if !cx.shedding.is_on() {
             return;
@@ -104,7 +112,8 @@ impl GossipStreams {
         }
     }
 
-    /// Opens the gossip streams that a peer's session lacks, one for each tenant.
+    /// Opens the gossip streams that a peer's session lacks, one for each tenant. Called when the session becomes
+    /// active, and when a backoff ends.
     pub(super) fn open_gossip(&mut self, cx: &mut Context, id: SessionId) {
         let tokens = self.tokens.clone();
         let token_generation = self.generation;
@@ -163,8 +172,11 @@ impl GossipStreams {
             return;
         }
 
+        // After accepting a renewal, the peer ends the old stream with code 200. That is no rejection.
         let ends_renewed_stream = response.code == 200 && has_end && !is_current;
-        // For example, the peer has rejected a single record. Gossip expects no answers, so this is ignored.
+        // A response without END leaves the stream open. An error on the current stream then concerns only one record,
+        // for example. Gossip expects no answers, so such a response is ignored. An error on a stream that is not
+        // current, or any other END, counts as a rejection of the stream.
         let stream_continues = !has_end && (is_current || response.code < Status::BadRequest.code());
         if is_accepted {
             self.handle_stream_accepted(cx, health, id, response, time);
@@ -188,6 +200,7 @@ impl GossipStreams {
         state.limits.handle_success();
         let Some(peer) = state.peer_mut() else { return };
         let previous = peer.streams.insert(response.tenant, response.corr_id);
+        // If the tenant already had a stream in use, the engines are sending, and need not start again.
         if previous.is_none() {
             tenant_up(cx, id, response.tenant, time);
             self.renew_gossip(cx, id); // the token may have changed since the START
@@ -220,14 +233,15 @@ impl GossipStreams {
         self.note_rejection(cx, health, id, rejection);
     }
 
-    /// Records a peer's rejection of a gossip stream as a problem with that peer.
+    /// Records a peer's rejection of a gossip stream in `health`, which reports the problems with each peer.
     fn note_rejection(&mut self, cx: &mut Context, health: &mut PeerHealthTable, id: SessionId, rejection: &Frame) {
         if let Some(peer) = cx.peer_of(id) {
             health.note_problem(cx, peer, PeerProblem::of_stream(rejection));
         }
     }
 
-    /// Ends a backoff early and reopens the rejected streams. Call it when the peer is likely to accept them now.
+    /// Ends a backoff early and reopens the rejected streams. Called when the peer is likely to accept them now: this
+    /// daemon has a new token, or the peer has opened a stream of its own, and so lists this daemon.
     pub(super) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
         // The backoff from `back_off_under_pressure` must last for as long as writes are shed.
         if cx.shedding.is_on() {
@@ -283,6 +297,7 @@ impl GossipStreams {
         state.limits.handle_success();
         let stream = state.protocol.stream_mut(corr_id);
         if let Some(StreamKind::GossipOut { renews, .. }) = stream.map(|stream| &mut stream.kind) {
+            // From now on, responses on this stream are no answers to a renewal, and the stream can itself be renewed.
             *renews = None;
         }
         health.handle_gossip_accepted(cx, id);
@@ -290,7 +305,7 @@ impl GossipStreams {
     }
 
     /// Returns to the stream `old` after the peer has rejected its renewal. The peer has dropped the records that were
-    /// sent on the new stream, so every message is announced again.
+    /// sent on the new stream, so `tenant_up` makes the engines start their exchange with this peer again.
     fn handle_renewal_rejected(
         &mut self,
         cx: &mut Context,
@@ -309,6 +324,7 @@ impl GossipStreams {
         let Some(peer) = state.peer_mut() else { return };
         if is_open {
             peer.streams.insert(rejection.tenant, old);
+            // The old stream works, so the session does not back off. Only the renewal waits, for `retry_renewals`.
             peer.renew_at = Some(time.now.after(retry_delay_ms(rejection).clamp(INITIAL_DELAY_MS, MAX_DELAY_MS)));
             tenant_up(cx, id, rejection.tenant, time);
         } else {
@@ -318,7 +334,7 @@ impl GossipStreams {
         }
     }
 
-    /// Retries the rejected renewals whose delay has passed.
+    /// Retries the rejected renewals whose delay has passed. The node calls this at each tick.
     pub(super) fn retry_renewals(&mut self, cx: &mut Context, now: Millis) {
         for id in cx.sessions.linked() {
             let peer = cx.sessions.get_mut(id).and_then(|state| state.peer_mut());

@@ -5,6 +5,9 @@
 //!
 //! An overloaded daemon *sheds* writes: it rejects them, and goes on serving reads. The *drain* is the graceful
 //! shutdown. START is the frame that opens a stream.
+//!
+//! An *application* is a configured group of clients that share an identity and a quota. Requests per second and in
+//! flight are limited at three levels: the session, the application and the daemon. `admission.rs` applies the rules.
 
 /// The label `route` of `request_latency_seconds`, for the requests of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +20,7 @@ pub enum Route {
     Publish,
     /// The START of a subscription.
     Subscribe,
-    /// The renewal of a client's stream.
+    /// The renewal of a client's stream, which continues the stream with a new token.
     Renew,
     /// The START of a peer's stream.
     Gossip,
@@ -80,7 +83,7 @@ impl Route {
     }
 }
 
-/// The classes of requests that admission distinguishes.
+/// The classes of requests that admission distinguishes. A variant without a comment is described at its `Route`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {
     Hello,
@@ -102,9 +105,11 @@ pub(super) enum RequestKind {
     /// A client adds keys to its *copy*, the values that it keeps in memory. A sidecar does so on a key's first read.
     KeyLoad,
     ValueWatch,
-    /// The START of a write names no keys. Its first batch turns it into one of the next three kinds.
+    /// A write of values whose START names no keys. The keys follow in *batches*, and the first batch turns the write
+    /// into one of the next three kinds.
     UnclassifiedWrite,
     ValueWrite,
+    /// A write that only deletes keys, or a whole prefix.
     ValueDelete,
     /// A write in which a follower of files says which version it has applied.
     Report,
@@ -131,7 +136,8 @@ pub(super) enum Access {
 /// Which limits on requests per second apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rate {
-    /// None. The limit of [`crate::flood`] bounds such requests instead.
+    /// None. The limit of [`crate::flood`] bounds such requests instead: a session that sends too many useless frames
+    /// is not read for a while.
     Exempt,
     /// As [`Self::Exempt`], but the request shows in the metrics of its application.
     Counted,
@@ -148,7 +154,8 @@ pub(super) enum InFlight {
     Exempt,
     /// The request needs a free slot.
     Bound,
-    /// The client decides how long the request keeps its slot, so half of the daemon's slots must be free.
+    /// The client decides how long the request keeps its slot, for example by sending chunks slowly. So half of the
+    /// daemon's slots must be free, unless the application is within the slots that are reserved for it.
     BoundToHalf,
 }
 
@@ -176,20 +183,25 @@ impl RequestKind {
             Self::MalformedMessage => (Route::Publish, Access::Control, Rate::Exempt, InFlight::Exempt),
             Self::Publish => (Route::Publish, Access::Write, Rate::All, InFlight::Bound),
             Self::ChunkedPublish => (Route::Publish, Access::Write, Rate::All, InFlight::BoundToHalf),
+            // These two hold their slot only until the stream is open.
             Self::Subscribe => (Route::Subscribe, Access::Read, Rate::All, InFlight::Bound),
             Self::Renew => (Route::Renew, Access::Read, Rate::All, InFlight::Bound),
 
+            // Reads and watches take no slot. The limits on streams in a session and on memory bound them instead.
             Self::ValueRead => (Route::ValueRead, Access::Read, Rate::All, InFlight::Exempt),
             // A sidecar that starts reads thousands of keys at once, and a refusal would end its whole copy.
             Self::KeyLoad => (Route::ValueRead, Access::Read, Rate::Counted, InFlight::Exempt),
             Self::ValueWatch => (Route::ValueWatch, Access::Read, Rate::All, InFlight::Exempt),
-            // The write may turn out to be a deletion or a report, so it gets the milder rule of each.
+            // The write may turn out to be a deletion or a report, so it gets the milder rule of each: `LightWrite`
+            // from the deletion, and `InFlight::Exempt` from the report. The first batch is checked again by its real
+            // kind.
             Self::UnclassifiedWrite => (Route::ValueWrite, Access::LightWrite, Rate::All, InFlight::Exempt),
             Self::ValueWrite => (Route::ValueWrite, Access::Write, Rate::All, InFlight::Bound),
             Self::ValueDelete => (Route::ValueWrite, Access::LightWrite, Rate::All, InFlight::Bound),
-            // All followers report at the same moment after each change, which is no overload.
+            // A report takes no slot: all followers report at the same moment after each change, which is no overload.
             Self::Report => (Route::ValueReport, Access::Write, Rate::All, InFlight::Exempt),
 
+            // A read takes no slot. The daemon's separate limit on requests for objects bounds it instead.
             Self::ObjectRead => (Route::ObjectRead, Access::Read, Rate::All, InFlight::Exempt),
             Self::ObjectWrite => (Route::ObjectWrite, Access::Write, Rate::All, InFlight::Bound),
             Self::ObjectExtend | Self::ObjectDelete => {

@@ -1,7 +1,10 @@
-//! The file operations of a follower. They set modes explicitly, so the umask has no effect.
+//! The file operations of a *follower*, the process that writes the value of a key to a file or folder. They set modes
+//! explicitly, so the umask has no effect.
 //!
 //! A follower must survive a crash or a full volume between any two operations. To test that, each change of the disk
 //! first calls [`fault_point`], where the simulator injects these faults. Outside tests, `fault_point` does nothing.
+//!
+//! The *trash* is a folder for old files that the follower will delete later, or may not delete.
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
@@ -22,7 +25,7 @@ use faults::fault_point;
 /// The setgid bit. New files in a folder with this bit get the folder's group.
 pub(super) const SET_GROUP_ID: u32 = 0o2000;
 
-/// Whether a change of the disk needs free space.
+/// Whether a change of the disk needs free space. On a simulated full volume, only those that need it fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Space {
     Needed,
@@ -40,14 +43,15 @@ pub(super) fn create_private_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Like [`create_private_file`], but anybody may read the file.
+/// Like [`create_private_file`], but anybody may read the file: `mode` stands for 0644 or 0755.
 pub(crate) fn create_file(path: &Path, mode: Mode) -> io::Result<File> {
     let file = create_private_file(path)?;
     file.set_permissions(Permissions::from_mode(mode.bits()))?;
     Ok(file)
 }
 
-/// Overwrites the start of a file in place.
+/// Overwrites the start of a file in place. The follower saves its state this way, in a file that is padded to a
+/// minimum size, so that saving also works on a full volume.
 pub(super) fn overwrite(file: &File, bytes: &[u8]) -> io::Result<()> {
     fault_point(Space::NotNeeded)?;
     file.write_all_at(bytes, 0)
@@ -68,14 +72,16 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }
 
-/// Creates a folder, and keeps the setgid bit that the folder inherits from its parent.
+/// Creates a folder, and keeps the setgid bit that the folder inherits from its parent. In a pod with `fsGroup`, that
+/// bit gives new files the group of the volume.
 fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
     fault_point(Space::Needed)?;
     DirBuilder::new().mode(mode).create(path)?;
+    // The umask may have removed bits from `mode`.
     set_mode(path, mode | fs::metadata(path)?.mode() & SET_GROUP_ID)
 }
 
-/// Creates a folder and its missing ancestors.
+/// Creates a folder and its missing ancestors, with mode 0755.
 pub(super) fn create_folders(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|folder| !folder.is_dir()).collect();
     for folder in missing.iter().rev() {
@@ -88,7 +94,11 @@ pub(super) fn create_folders(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Finds or creates a folder that this user owns. If something else is at `path`, the folder is `PATH-UID`.
+/// Finds or creates a folder that this user owns, for the follower's state or for files that it prepares. `mode`
+/// applies only to a new folder.
+///
+/// If something else is at `path`, such as a link or another user's folder, the folder is `PATH-UID`, with this user's
+/// id. Fails if that is taken too.
 pub(super) fn own_folder(path: &Path, mode: u32) -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let mut numbered = path.as_os_str().to_owned();
@@ -122,6 +132,8 @@ pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = source.metadata()?;
     let mut copy = create_private_file(to)?;
     io::copy(&mut source, &mut copy)?;
+    // Group and owner are set separately, because an unprivileged process may be able to change only the group. The
+    // owner comes last: a process may no longer be allowed to set the mode of a file that it has given away.
     let _ = fchown(&copy, None, Some(metadata.gid()));
     copy.set_permissions(metadata.permissions())?;
     let _ = fchown(&copy, Some(metadata.uid()), None);
@@ -160,6 +172,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
         return fs::remove_file(path);
     }
     let Err(error) = fs::remove_dir_all(path) else { return Ok(()) };
+    // `remove_dir_all` stops at its first error, so try each remaining entry. The caller still gets the error.
     if error.kind() == io::ErrorKind::PermissionDenied {
         for entry in WalkDir::new(path).contents_first(true).into_iter().flatten() {
             let _is_foreign = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir(entry.path()));
@@ -186,7 +199,8 @@ pub(super) fn touch(path: &Path) {
     let _ = utimensat(CWD, path, &Timestamps { last_access: now, last_modification: now }, AtFlags::empty());
 }
 
-/// Whether `path` still leads to this open file.
+/// Whether `path` still leads to this open file. The follower uses this to notice that somebody has removed or replaced
+/// what it has locked.
 pub(super) fn is_at(file: &File, path: &Path) -> bool {
     let identity = |file: fs::Metadata| (file.dev(), file.ino());
     fs::metadata(path).is_ok_and(|found| file.metadata().is_ok_and(|open| identity(open) == identity(found)))
@@ -242,10 +256,11 @@ pub(super) fn require_writable(folder: &Path) -> io::Result<()> {
 
 /// Fails if the volume of `folder` clearly lacks space, so that a hopeless download does not fill a shared volume.
 pub(super) fn require_space(folder: &Path, bytes: u64) -> io::Result<()> {
-    /// An archive is a little larger than its files.
+    /// `bytes` is the size of the value. A folder travels as an archive, which is a little larger than its files.
     const TOLERANCE_BYTES: u64 = 64 << 10;
     let Ok(volume) = rustix::fs::statvfs(folder) else { return Ok(()) };
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
+    // A file system that reports no size, such as ramfs, says nothing about its free space.
     if volume.f_blocks == 0 || free.saturating_add(TOLERANCE_BYTES) >= bytes {
         return Ok(());
     }

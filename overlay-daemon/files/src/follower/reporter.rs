@@ -4,7 +4,8 @@
 //! report changes, before it expires, and after the mesh has lost its data. A failed write never stops the follower.
 //!
 //! A report has two sources. [`ApplyOutcome`] says which version the follower has applied or refused.
-//! [`SelectionReport`] tells the operator which versions the pod started with, and which it knows as stable or failed.
+//! [`SelectionReport`] comes from the *selector*, which chooses the version that this follower should have. It tells
+//! the operator which versions the pod started with, and which it knows as stable or rolled back.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -31,11 +32,13 @@ pub(super) struct Reporter<'a> {
     follow_options: &'a FollowOptions,
     options: &'a ReportOptions,
     log: &'a Log,
-    /// The key of the report that the mesh may have.
+    /// The key of the last attempted write, which `withdraw` deletes. None if there is nothing that it could delete.
     key_to_withdraw: Option<Topic>,
     /// When this follower first reported since the mesh last lost data, in Unix milliseconds by the mesh's clock.
-    /// A status counts from the earliest such time when it waits for the other followers to report again.
+    /// After such a loss, a reader of the status can't know how many reports are still missing, so it waits a while for
+    /// them. That wait counts from the earliest `since_ms` of all reports.
     since_ms: Option<u64>,
+    /// Whether a failure has been logged since the last successful write.
     has_warned: bool,
 }
 
@@ -49,14 +52,15 @@ impl<'a> Reporter<'a> {
         Self { values, follow_options, options, log, key_to_withdraw: None, since_ms: None, has_warned: false }
     }
 
-    /// Keeps the report current until the future is dropped. `tracked` comes from the *tracker*, which reads the
-    /// follower's watch on the mesh.
+    /// Keeps the report current until the future is dropped. `outcomes` has the latest result of applying a version.
+    /// `tracked` comes from the *tracker*, which reads the follower's watch on the mesh.
     pub(super) async fn run(
         &mut self,
         mut outcomes: watch::Receiver<ApplyOutcome>,
         mut tracked: watch::Receiver<Tracked>,
     ) -> Infallible {
-        // A write can't succeed before a daemon has answered the watch.
+        // A write can't succeed before a daemon has answered the watch. The answer brings `remembers_since`, the time
+        // at which the mesh started or last lost data.
         let mut remembers_since = wait_for_state(&mut tracked, Tracked::has_daemon_answered).await.remembers_since;
         let mut backoff = Backoff::up_to(LONGEST_REPORT_PAUSE);
         loop {
@@ -67,10 +71,11 @@ impl<'a> Reporter<'a> {
                     backoff.reset();
                     self.renewal_interval()
                 }
-                // The tracker already warns about an unreachable mesh.
+                // No daemon has answered or confirmed the write in time, so retry soon. The tracker already warns about
+                // an unreachable mesh.
                 Err(ValueError::Unavailable(_) | ValueError::Unconfirmed(_)) => backoff.next_pause(),
                 Err(error) => {
-                    // If the mesh rejects the request or the token, it would reject the deletion too.
+                    // If the mesh rejects the request or the token, it would reject the deletion in `withdraw` too.
                     if is_permanent_rejection(&error) {
                         self.key_to_withdraw = None;
                     }
@@ -102,7 +107,8 @@ impl<'a> Reporter<'a> {
 
     /// Writes one report, and remembers its key for [`Self::withdraw`].
     async fn write(&mut self, outcome: ApplyOutcome, selection: SelectionReport) -> Result<(), ValueError> {
-        // Reread the token each time, since a new token may name another prefix for reports.
+        // The report's key contains the application, which is taken from the prefix that the token may write reports
+        // to. Reread the token each time, since a new token may name another prefix.
         let token = self.options.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
         let author = Author { application: &application_of(&token), name: &self.options.name };
         let key = author.report_key(&self.follow_options.key, &self.follow_options.path);
@@ -121,6 +127,7 @@ impl<'a> Reporter<'a> {
         self.key_to_withdraw = Some(key.clone());
         // Reuse the session of an open watch, which saves a handshake.
         let value = self.values.clone().in_sessions_of_watches().set(&key, &content, options).await?;
+        // The version of the stored value has the mesh's time of this write.
         if self.since_ms.is_none() {
             self.since_ms = Some(value.version().unix_ms());
         }
@@ -147,6 +154,7 @@ impl<'a> Reporter<'a> {
         }
         self.has_warned = true;
         let cause = match error {
+            // 403 means that the token lacks the permission. `report_right` is the prefix that it needs.
             ValueError::Rejected(rejection) if rejection.code == 403 => {
                 format!("add '{}' to values.write of its token", report_right("APPLICATION"))
             }

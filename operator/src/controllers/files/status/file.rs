@@ -1,5 +1,9 @@
 //! Computes one item of `status.files`: how many pods have applied the value of a key. Performs no I/O.
 //!
+//! An application *follows* a key if its `files` list the key. Each of its pods then writes a *report* to the mesh,
+//! which says which version the pod has applied or refused. This file matches those reports with the pods that
+//! Kubernetes lists.
+//!
 //! A *doubt* is a reason why the key may not be applied, whatever the counts say: for example, the pods could not be
 //! listed. A doubt keeps the key pending, and becomes its message.
 //!
@@ -29,7 +33,8 @@ struct Tally {
 }
 
 impl Tally {
-    /// Adds an application's pods. `known_failure` is its failure in the previous status.
+    /// Adds an application's pods. `known_failure` is its failure in the previous status. A pod that fails now replaces
+    /// that failure, and a pod that works with the version *disproves* it, so that it is dropped.
     fn add_counted(&mut self, application: &str, known_failure: Option<&FileFailure>, pods: Vec<CountedPod>) {
         if let Some(failure) = history::failure_to_remember(application, known_failure, &pods) {
             if self.doubt.is_none() {
@@ -47,7 +52,11 @@ impl Tally {
     }
 }
 
-/// The status of `key`. `previous` is its `lastChange` in the previous status.
+/// The status of `key`. `previous` is its `lastChange` in the previous status: the last version of the key, the time of
+/// its write, and the failures on it.
+///
+/// `plan` lists the ConfigMaps and applications of the OverlayNode. `observed` has the operator's latest view of the
+/// keys, the reports and the pods.
 pub(super) fn file_status(
     plan: &Plan,
     key: &TopicFilter,
@@ -55,7 +64,9 @@ pub(super) fn file_status(
     previous: Option<&FileChange>,
     now: Timestamp,
 ) -> FileStatus {
-    // The value is present in the right version, absent, or neither: the operator may be unsure of its version.
+    // The value is present in the right version, absent, or neither: for example, no daemon has answered, or the mesh
+    // does not show the operator's last write yet. Reports count only in the first case, since they could otherwise be
+    // about an old version.
     let value = key_value(plan, key, observed);
     let is_absent = matches!(value, KeyValue::Absent(_));
     let present = value.present();
@@ -69,8 +80,9 @@ pub(super) fn file_status(
     let mut tally = Tally { pods: Vec::new(), failures: Vec::new(), doubt: value.doubt() };
     let mut is_needed = false;
     for application in &plan.applications {
-        // An application has an entry for each key that it follows.
+        // `entry` is the item of the application's `files` for this key. Without one, the key is not followed.
         let Some(entry) = application.entry(key) else { continue };
+        // This application can do without the key, so its pods have nothing to apply and are not counted.
         if is_absent && entry.optional {
             continue;
         }
@@ -91,6 +103,7 @@ pub(super) fn file_status(
     if !is_needed {
         status.state = FileState::Applied;
     }
+    // `content` is the hash of the files that the mesh shows for the key, even if that is not the right version.
     status.content = observed.keys.get(key).and_then(|surveyed| surveyed.content).map(|content| content.to_string());
     status.last_change = last_change.map(|change| FileChange { failures, ..change });
     status.warnings = warnings(plan, key, observed);
@@ -99,6 +112,7 @@ pub(super) fn file_status(
 
 /// Explains a remembered failure that the counts would hide, because all present pods have applied the version.
 fn explain_past_failure(failure: &FileFailure, pods: &[CountedPod]) -> Option<String> {
+    // Such a pod already shows in the counts, and keeps the key from being applied.
     if pods.iter().any(|pod| pod.state != PodFileState::Applied) {
         return None;
     }

@@ -3,7 +3,12 @@
 //! A pipeline may know nothing of rollouts, and only wait until its ConfigMap is `Written`. It must not go on while
 //! only the canaries have the new version. So a version counts as written only once it is stable and the key has it.
 //!
-//! The status calls the new version `candidate`.
+//! A rollout gives a *new version* of the user's ConfigMap to a few pods, the canaries, in steps. If they stay healthy,
+//! that version becomes the *stable* one. The status calls the new version `candidate`.
+//!
+//! The *director* is the task that runs the rollout. Its `Decision` has the rollout's `state` (the versions and the
+//! step) and an `outcome`, which says where the rollout stands. The director saves the state in the *stable copy*, the
+//! operator's ConfigMap with the stable version.
 
 use overlay_files::rollout::{Decision, Outcome};
 use overlay_files::short_name;
@@ -13,9 +18,12 @@ use crate::controllers::files::observed::ObservedRollout;
 
 /// Returns the status of a ConfigMap with a rollout.
 ///
-/// The key is written from the *stable copy*, the operator's ConfigMap with the stable version. `of_copy` is the status
-/// of that write, so its `resource_version` is not Kubernetes', but the `State::stamp` that identifies the written
-/// stable version.
+/// The key is written from the stable copy, and `of_copy` is the status of that write. Its `resource_version` is not
+/// Kubernetes', but the `State::stamp` of the written state. The stamp changes whenever the key must be written again,
+/// for example with a new stable version.
+///
+/// `observed` is the director's latest result, if it has one. It has no decision while the stable copy can't be read or
+/// written. `previous` is this ConfigMap's item in the previous status.
 pub(super) fn with_rollout(
     of_copy: ConfigMapStatus,
     settings: &Rollout,
@@ -28,7 +36,8 @@ pub(super) fn with_rollout(
         None => undecided(previous.and_then(|previous| previous.rollout.clone()), settings),
     };
 
-    // Failures come first, then a running rollout, and then the write of the stable version.
+    // Failures come first: of the director, of the new version, and of the write. Then comes a running rollout, and
+    // last the write of the stable version.
     let key_has_stable =
         observed.decision.is_some_and(|decision| of_copy.resource_version == Some(decision.state.stamp()));
     let (state, message) = if let Some(failure) = observed.failure {
@@ -60,12 +69,14 @@ fn decided(
     settings: &Rollout,
 ) -> RolloutStatus {
     let new_version = state.new_version().map(short_name).unwrap_or_default();
-    // The last step, in which all pods get the version, is not listed in the policy.
+    // The policy lists only the steps with canaries. The last step, in which all pods get the version, adds one.
     let step = format!("step {} of {}", state.step().unwrap_or_default(), settings.policy().steps.len() + 1);
     let mut observe_seconds = None;
     let (phase, message) = match outcome {
+        // `warning` says that the stable version was lost.
         Outcome::Stable => (RolloutState::Stable, observed.warning.map(str::to_owned)),
         Outcome::Waiting(reason) => (RolloutState::Waiting, Some(format!("{step}: {new_version} waits: {reason}"))),
+        // `time` is the whole duration of the step. `overlay-operator wait` extends its default timeout with it.
         Outcome::Observing { summary, time } => {
             observe_seconds = u32::try_from(time.as_secs()).ok();
             (RolloutState::Observing, Some(format!("{step}: {summary}")))

@@ -3,7 +3,11 @@
 //! A ConfigMap can have 1 MiB. A new leader that read 200 of them at once would need several hundred MiB. So each
 //! request to the API server needs a permit, and each upload to daemons reserves its bytes.
 //!
-//! Requests and uploads have separate quotas, so that a rollout can be saved while uploads wait for daemons.
+//! Requests and uploads have separate quotas. The state of a rollout is saved in a ConfigMap, and that request must not
+//! block while uploads wait for daemons.
+//!
+//! Each quota has a total for the operator, and a smaller share for each mesh (`*_OF_MESH`). So a slow mesh can't take
+//! all permits.
 
 use std::sync::Arc;
 
@@ -18,9 +22,11 @@ use crate::controllers::writer::Writer;
 
 /// Concurrent requests for whole ConfigMaps. Each takes several times the size of its content.
 const MAX_REQUESTS: usize = 6;
+/// How many of those requests one mesh may have.
 const MAX_REQUESTS_OF_MESH: usize = 2;
 /// The bytes that may be on their way to daemons at once.
 const MAX_UPLOAD_BYTES: usize = 12 << 20;
+/// How many of those bytes one mesh may have.
 const MAX_UPLOAD_BYTES_OF_MESH: usize = 2 << 20;
 /// Kubernetes' limit for the content of a ConfigMap.
 const MAX_CONTENT_BYTES: u32 = 1 << 20;
@@ -35,8 +41,9 @@ pub(crate) struct ConfigMapPool {
 }
 
 impl ConfigMapPool {
-    /// `content_client` must have its own connections. A connection keeps the buffer of its largest response, so only a
-    /// few connections should ever carry whole ConfigMaps.
+    /// `cluster` runs the watches, which carry only metadata. `content_client` reads and writes whole ConfigMaps, and
+    /// must have its own connections. A connection keeps the buffer of its largest response, so only a few connections
+    /// should ever carry whole ConfigMaps.
     pub(crate) fn new(cluster: kube::Client, content_client: kube::Client, writer: &Writer) -> Self {
         Self {
             watches: Arc::new(Watches::new(cluster)),
@@ -47,6 +54,7 @@ impl ConfigMapPool {
         }
     }
 
+    /// Creates the access of one mesh. Each call creates a new share of both quotas.
     pub(crate) fn for_mesh(&self, namespace: &str) -> ConfigMaps {
         ConfigMaps {
             namespace: namespace.to_owned(),
@@ -70,6 +78,8 @@ pub(crate) struct ConfigMaps {
 }
 
 impl ConfigMaps {
+    /// Subscribes to changes of a ConfigMap's metadata, which tell the caller when to read the ConfigMap again.
+    /// Subscribe before the first read, because earlier changes may not be reported.
     pub(crate) fn subscribe(&self, name: &str) -> ConfigMapChanges {
         self.watches.subscribe(&self.namespace, name)
     }
@@ -95,8 +105,10 @@ impl ConfigMaps {
         self.requests.acquire(1).await
     }
 
-    /// Reserves the bytes of one ConfigMap that is kept while daemons answer. Call it before [`Self::permit`], and shrink
-    /// the result once the size is known.
+    /// Reserves memory for one ConfigMap that the caller keeps while daemons answer. The size is unknown before the
+    /// read, so this reserves the maximum. Shrink the result once the size is known.
+    ///
+    /// Call this before [`Self::permit`]: it may wait for other uploads, and so for the mesh.
     pub(crate) async fn reserve_upload(&self) -> Permit<'_> {
         self.upload_bytes.acquire(MAX_CONTENT_BYTES).await
     }

@@ -5,8 +5,12 @@
 //! makes the kubelet refresh its volumes at once. It then compares the hashes in each daemon's `/readyz` with those of
 //! the files that it wrote, the *target*.
 //!
-//! A *rollout* here is this spread of a configuration, and not the staged delivery of a ConfigMap to applications. The
-//! *first* and the *second release* are two builds of version 0.1: see [`Release`].
+//! A *rollout* here is this spread of a configuration, and not the staged delivery of a ConfigMap to applications.
+//!
+//! The check also finds out which *releases* the daemons run. The *first* and the *second release* are two builds of
+//! version 0.1, and `Later` is any newer version: see [`Release`]. They read different tokens and settings, so the
+//! operator writes both for the oldest release that runs. An image's name doesn't tell its release, but the daemon's
+//! hash does. The status keeps the result, and the next reconciliation builds the target for that release.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -37,11 +41,13 @@ pub(crate) struct TargetConfig {
     earlier: EarlierHashes,
     /// The oldest release that the files and tokens were written for.
     oldest: Release,
-    /// The hash of each daemon's peers file, by the daemon's name.
+    /// The hash of each daemon's peers file, which lists the daemons that it connects to. The key is the daemon's name,
+    /// which is also that of its pod.
     peers: BTreeMap<String, String>,
 }
 
-/// The hashes that earlier daemons report for the shared configuration. They differ, because each knows other settings.
+/// The hashes that daemons of earlier releases report for the shared configuration. They differ, because a daemon
+/// hashes only the settings that it knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct EarlierHashes {
     first_release: String,
@@ -65,12 +71,15 @@ struct RunningConfig<'a> {
 enum DaemonState {
     /// The daemon runs the target, and its hash shows that it is of this release.
     Current(Release),
+    /// The daemon reports another configuration or peers file.
     Outdated,
+    /// The daemon's container has started, but gives no valid response.
     Unreachable,
 }
 
 impl TargetConfig {
-    /// Hashes the shared configuration and the peers file of each daemon.
+    /// Hashes the shared configuration and the peers file of each daemon. `inputs.earlier_config` is the configuration
+    /// that daemons of version 0.1 get instead of `inputs.config`.
     ///
     /// # Errors
     /// One of them cannot be written as TOML.
@@ -105,7 +114,8 @@ impl TargetConfig {
         &self.config
     }
 
-    /// One hash of the whole target, as 16 hexadecimal digits.
+    /// One hash of the whole target, as 16 hexadecimal digits. It goes into the annotation of the pods, and into
+    /// `status.runningHash` once all daemons run the target.
     #[must_use]
     pub(crate) fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
@@ -197,7 +207,8 @@ impl RolloutChecks {
     ) -> Option<(Rollout, Option<Duration>)> {
         let status = node.status.as_ref();
         let confirmed_hash = status.and_then(|status| status.running_hash.as_ref());
-        // While pods are being replaced, the new ones may be of another release than the status says.
+        // `settled` means that the StatefulSet has no rolling update. During one, the check must run even with a
+        // confirmed hash, because the new pods may be of another release than the status says.
         if pods.settled && confirmed_hash == Some(&target.hash()) {
             self.backoff.reset(node);
             return None;
@@ -213,6 +224,8 @@ impl RolloutChecks {
         if rollout.is_complete() {
             return Some((rollout, None));
         }
+        // An incomplete rollout counts as a failure, which lengthens the delay. The cache of OverlayNodes only lets the
+        // backoff drop its entries for deleted ones.
         let delay = self.backoff.failed(node, &reader.caches.nodes);
         Some((rollout, Some(delay)))
     }
@@ -235,6 +248,7 @@ async fn pods_of_target(reader: &Reader, node: &OverlayNode, target: &TargetConf
 
 /// Refreshes the volumes of the pods that need it, and returns the state of each started daemon by its name.
 async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig) -> BTreeMap<String, DaemonState> {
+    // Annotate each pod that has not been annotated for this target yet.
     let hash = target.hash();
     for pod in pods {
         if refresh_count(pod, &hash) == 0 {
@@ -248,7 +262,8 @@ async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig)
         responses.into_iter().map(|(name, state)| (name, state.unwrap_or(DaemonState::Unreachable))).collect();
 
     // If an earlier check has annotated a pod that is still outdated, its kubelet may have refreshed the volumes before
-    // it saw the new ConfigMap.
+    // it saw the new ConfigMap. So annotate that pod again. `pods` was listed before the first loop, so a pod that this
+    // check has annotated still has the count 0.
     for pod in pods {
         let earlier_refreshes = refresh_count(pod, &hash);
         let is_outdated = states.get(&pod.name_any()) == Some(&DaemonState::Outdated);
@@ -259,6 +274,8 @@ async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig)
     states
 }
 
+/// Counts the daemons that run the target, and finds their oldest release. A daemon that is missing from `states` has
+/// no started pod. It counts only in `total`, like an outdated daemon.
 fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> Rollout {
     let mut rollout = Rollout { total: target.peers.len(), ..Rollout::default() };
     let mut releases = Vec::new();
@@ -274,7 +291,8 @@ fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> R
     }
 
     let Some(oldest) = releases.into_iter().min() else { return rollout };
-    // One response proves that an old release runs, but it takes all responses to prove that it no longer does.
+    // One response proves that an old release runs, but it takes all responses to prove that it no longer does. Older
+    // releases compare as smaller.
     let is_proven = oldest <= target.oldest || rollout.current == rollout.total;
     if is_proven {
         rollout.oldest = Some(oldest);

@@ -1,7 +1,11 @@
 //! The entries that a client has last read or written. A daemon that is behind may answer with older ones, and the
 //! client then shows these instead.
 //!
-//! A *replace* sets all keys of a prefix, and its *cutoff* says that all older keys under the prefix are deleted.
+//! An *entry* is one version of one key: a value, or the tombstone of a deleted key. The client's `View` records
+//! entries here, and checks each entry from a daemon with `newer_than`.
+//!
+//! A *replace* sets all keys of a prefix, and its *cutoff* says that all older keys under the prefix are deleted. The
+//! cutoff has the form of an entry: a tombstone whose key is the prefix, such as `flags/*`.
 
 use std::collections::VecDeque;
 
@@ -15,11 +19,13 @@ const MAX_CUTOFFS: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct RecentEntries {
+    /// The newest entry of each key, in the order of insertion. Eviction follows that order.
     store: Store,
     /// The cutoffs of the client's last replaces, the newest first.
     ///
-    /// Each is also put into `store`, before the values of its replace, and counts only while it is still there. So a
-    /// cutoff is never applied after those values were evicted.
+    /// Each cutoff is also put into `store`, before the values of its replace, and counts only while it is still there.
+    /// So the cutoff is evicted before those values. Without them, the cutoff would turn a daemon's old value of such a
+    /// key into a tombstone, although the replace has set that key.
     cutoffs: VecDeque<Entry>,
 }
 
@@ -43,8 +49,9 @@ impl RecentEntries {
         self.cutoffs.push_front(cutoff.clone());
     }
 
-    /// Remembers a written entry. Its key moves to the end even if it has a later version, so that it outlasts the
-    /// cutoff.
+    /// Remembers an entry that this client has written. If `store` has a later version of the key, that version stays,
+    /// but is inserted again. Either way, the key moves to the end of the eviction order, and so outlasts the cutoff of
+    /// its replace.
     pub(crate) fn add_written(&mut self, entry: &Entry) {
         let newest = match self.store.get(entry.key_bytes()) {
             Some(known) if !entry.supersedes(known) => known.clone(),
@@ -61,8 +68,8 @@ impl RecentEntries {
         }
     }
 
-    /// What the client knows of this entry's key, if that is newer: a later entry, or the tombstone from its own
-    /// replace.
+    /// Returns what the client shows instead of a daemon's `entry`: a later entry of that key, or a tombstone if one of
+    /// the client's own replaces has deleted the key. None if the client knows nothing newer.
     pub(crate) fn newer_than(&self, entry: &Entry) -> Option<Entry> {
         if let Some(known) = self.store.get(entry.key_bytes())
             && known.supersedes(entry)

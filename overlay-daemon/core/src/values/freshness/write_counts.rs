@@ -1,11 +1,18 @@
 //! Detects writes that a daemon has heard of and has not received.
 //!
-//! Gossip can overtake entries. It may say that a daemon has drained while that daemon's writes are still on their way,
-//! or were lost with their last holder. So each *origin*, which is a daemon process, numbers its writes, and the number
-//! travels twice. Gossip *announces* it at once, and the same number follows the entries on each link.
+//! Two protocols run between daemons. Replication sends the *entries*, the written versions of keys, from peer to peer.
+//! Gossip spreads news about the daemons, and can overtake those entries. It may say that a daemon has shut down while
+//! that daemon's writes are still on their way, or were lost with their last holder.
+//!
+//! So each *origin*, which is a daemon process, numbers its writes. A `Serial` is an origin with such a number. The
+//! number travels twice: gossip *announces* it at once, and replication sends it after the entries on each link. The
+//! number that has come with the entries is the origin's *count*.
 //!
 //! If gossip has announced write 7 of an origin, and the entries have only brought the number 5, the daemon lacks two
 //! writes. It waits for them while they may still come, and otherwise gives them up as lost.
+//!
+//! A count that is dropped here comes back with the next *comparison*. In that exchange, two peers compare digests of
+//! their entries, and then send the entries that differ and all counts. It runs when a session starts, and on a timer.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +22,8 @@ use crate::gossip::{LagTracker, MAX_ORIGINS};
 use crate::identity::Incarnation;
 use crate::time::Millis;
 
-/// Room for the origins that gossip knows, and for as many new ones. The next comparison brings any that did not fit.
+/// Capacity for the origins that gossip knows, and for as many new ones. A count that does not fit is dropped until the
+/// next comparison.
 const MAX_COUNTED_ORIGINS: usize = 2 * MAX_ORIGINS;
 
 /// The writes of one origin that were announced and have not arrived.
@@ -29,12 +37,14 @@ struct MissingWrites {
 
 /// For each origin, the number up to which the daemon has its writes or has given them up.
 ///
-/// As in a `Store`, a count that changes moves to the end, so that each peer only needs a position.
+/// Each change of a count gets the next *position*, and the count gives up its old position. So no queue is needed for
+/// a peer: the daemon only remembers the position up to which it has sent the counts.
 #[derive(Debug, Default)]
 pub(crate) struct WriteCounts {
     by_position: BTreeMap<u64, Serial>,
     /// The position of each origin's count.
     positions: BTreeMap<Incarnation, u64>,
+    /// The position of the last change.
     head: u64,
     /// The counts of origins that gossip does not know. They are kept in case it learns of them, and are not passed on.
     /// The map is emptied when it is full, since a comparison brings back what is needed.
@@ -67,14 +77,15 @@ impl WriteCounts {
         self.count_of(write.origin) >= write.number
     }
 
-    /// Gives a number to the next write of this daemon.
+    /// Numbers a write that this daemon has just stored for a client. `origin` is this daemon.
     pub(crate) fn number_write(&mut self, origin: Incarnation) -> Serial {
         let write = Serial { origin, number: self.count_of(origin) + 1 };
         self.raise(write);
         write
     }
 
-    /// Records that the daemon has an origin's writes up to this one, or has given them up.
+    /// Records that the daemon has an origin's writes up to this one, or has given them up. The replica calls this for
+    /// each count from a peer.
     pub(crate) fn raise(&mut self, write: Serial) {
         let has_room = self.positions.len() < MAX_COUNTED_ORIGINS || self.positions.contains_key(&write.origin);
         if !has_room || write.number <= self.count_of(write.origin) {
@@ -94,7 +105,8 @@ impl WriteCounts {
         self.by_position.remove(&position)
     }
 
-    /// Stops passing on the count of an origin that gossip does not know. Otherwise it would circle for ever.
+    /// Stops passing on the count of an origin that gossip has forgotten, or has not heard of yet. Otherwise peers
+    /// would send that count back and forth for ever, and none could drop it.
     pub(crate) fn handle_unknown_origin(&mut self, origin: Incarnation) {
         self.missing.remove(&origin);
         if let Some(write) = self.remove(origin) {
@@ -106,8 +118,9 @@ impl WriteCounts {
         }
     }
 
-    /// Handles gossip's announcement that a write may have been accepted.
+    /// Handles gossip's announcement of an origin's latest write. The write is missing until the count reaches it.
     pub(crate) fn handle_announcement(&mut self, write: Serial) {
+        // Gossip knows the origin now, so a count that was set aside is valid again.
         if let Some(number) = self.unknown_origins.remove(&write.origin) {
             self.raise(Serial { origin: write.origin, number });
         }
@@ -117,6 +130,9 @@ impl WriteCounts {
     }
 
     /// Measures the lag again. Returns whether the daemon has the writes that had been announced 5 s ago.
+    ///
+    /// The replica needs this to decide whether its values are current. It can't ask whether nothing is missing,
+    /// because a busy mesh always has writes on their way.
     pub(crate) fn update_lag(&mut self, now: Millis) -> bool {
         let missing =
             self.missing.iter().map(|(origin, missing)| Serial { origin: *origin, number: missing.announced });
@@ -127,12 +143,15 @@ impl WriteCounts {
     }
 
     /// Makes [`Self::update_lag`] return false until the daemon has all writes that are announced by its next call.
+    /// The replica calls this while a part of the mesh may be hidden, since announcements may then be missing too.
     pub(crate) fn reset_lag(&mut self) {
         self.lag = LagTracker::default();
     }
 
     /// Gives up the missing writes of each origin for which `may_come` has been false for [`GIVE_UP_MS`]. Returns
-    /// whether there were any.
+    /// whether there were any, so that the replica can record the loss.
+    ///
+    /// `may_come` is true while the origin is reachable, or another daemon may still bring its writes.
     pub(crate) fn give_up_overdue(&mut self, may_come: impl Fn(Incarnation) -> bool, now: Millis) -> bool {
         let mut lost = Vec::new();
         for (origin, missing) in &mut self.missing {

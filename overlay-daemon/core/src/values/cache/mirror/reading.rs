@@ -1,8 +1,19 @@
 //! What applications get from a mirror: single values, lists, and the changes of a watch.
 //!
-//! A key is *loaded* once a daemon has sent all that it has of it. A *hidden* value is one that the mesh has lost:
-//! watches that already have it keep it, and nobody else gets it. A key has a *source* if it is under a prefix of
-//! `values.sources`.
+//! A *mirror* is a client's copy of some keys and prefixes, its *interests*. A daemon keeps the mirror up to date. Each
+//! watch has a `Reader`: the caller opens the reader, calls `read` whenever the reader is *woken* by news, and closes
+//! it at the end. `get` and `list` need no reader.
+//!
+//! Terms:
+//!
+//! - An interest is *loaded* once a daemon has sent all its entries. Before that, it is `Requested` or `Loading`.
+//! - A *hidden* value is one that the mesh has lost: watches that already have it keep it, and nobody else gets it. It
+//!   is *revived* if a daemon sends it after all, for example when a partition ends.
+//! - A key has a *source* if it is under a prefix of `values.sources`. A program writes such keys again after a loss.
+//! - A daemon's *standing* says whether the daemon is current, and which prefixes with a source are complete.
+//! - A *doubt* is a reason why values may be stale. The mirror has its `own_doubt` when it is behind its daemon, or
+//!   disconnected.
+//! - The `State` tells the application how far to trust the values. It combines the standing and the doubt.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +31,11 @@ use crate::values::records::standing::ClientVersion;
 pub struct Reader {
     id: ReaderId,
     keys: Vec<TopicFilter>,
-    /// None until a daemon has begun to send its keys.
+    /// How far the reader has read the mirror. None until a daemon has begun to send its keys.
     cursor: Option<StoreCursor>,
     /// The hidden values that it was not given. It gets them if a daemon sends them after all.
     skipped: Vec<Entry>,
-    /// How often a daemon had sent a hidden value after all, when the reader last looked at `skipped`.
+    /// The mirror's count of revivals when `skipped` was last checked. While that count stays, no check is needed.
     seen_revivals: u64,
     /// The state that it was last given.
     last_state: Option<State>,
@@ -60,12 +71,14 @@ impl Mirror {
         Some(Reader { id, keys, cursor: None, skipped: Vec::new(), seen_revivals: 0, last_state: None })
     }
 
-    /// Ends a reader. Its keys stay for a while, as if they had been read.
+    /// Ends a reader. Its keys stay for a while, as if they had been read, unless the mirror then has too many
+    /// unwatched interests.
     pub fn close(&mut self, reader: &Reader, now: Millis) {
         self.interests.close(reader.id, &reader.keys, now);
         self.evict_surplus();
     }
 
+    /// The readers that have been woken since the last call.
     pub(crate) fn take_woken(&mut self) -> BTreeSet<ReaderId> {
         self.interests.take_woken()
     }
@@ -79,6 +92,8 @@ impl Mirror {
     /// Whether any of a reader's keys has a source. None until a daemon has said so.
     #[must_use]
     pub fn has_source(&self, reader: &Reader) -> Option<bool> {
+        // `self.standing` dates from the last time at which the daemon had nothing more to send, and may be None during
+        // the first load. So keys that are still loading use the latest standing of the session.
         let standing = match self.interests.load_state(&reader.keys) {
             LoadState::Requested => None,
             LoadState::Loading => self.session.standing.as_ref(),
@@ -88,7 +103,8 @@ impl Mirror {
         Some(standing_of_keys.has_source())
     }
 
-    /// The state of a reader's keys. None while they are not loaded, unless the mirror counts as disconnected.
+    /// The state of a reader's keys. None while they are not loaded, unless the mirror is disconnected: the state then
+    /// tells the application that no daemon answers.
     #[must_use]
     pub fn state(&self, reader: &Reader) -> Option<State> {
         let is_loaded = self.interests.load_state(&reader.keys) == LoadState::Loaded;
@@ -100,6 +116,8 @@ impl Mirror {
 
     /// An answer for these loaded keys that has their state, and no values yet.
     fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
+        // `for_client` narrows the standing to these keys. `lost` lists the large values whose object no daemon has any
+        // more, and such a key counts as unknown. `ClientVersion::Current` leaves out no detail.
         let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Current);
         let state = State { doubt: self.doubt(), ..State::from(&standing) };
         Some(Answer { values: Vec::new(), state, has_source: standing.has_source() })
@@ -112,13 +130,16 @@ impl Mirror {
         self.handle_use(time.now);
         let answer = self.empty_answer(keys)?;
         for filter in keys {
+            // `cover` is the loaded interest that contains `filter`: the same key, or a prefix of it. The use is
+            // recorded so that eviction keeps what the application reads.
             let cover = self.interests.loaded_cover(filter)?.clone();
             self.handle_answered(filter, &cover, time.now);
         }
         Some(answer)
     }
 
-    /// The value of a key. None if a daemon has to be asked.
+    /// The value of a key. An answer without values means that the mirror has no value for the key. None if a daemon
+    /// has to be asked, as for a key that is not loaded.
     pub(crate) fn get(&mut self, key: &TopicFilter, time: Time) -> Option<Answer> {
         let mut answer = self.begin_answer(std::slice::from_ref(key), time)?;
         let Some(entry) = self.store().get(key.as_str().as_bytes()) else { return Some(answer) };
@@ -140,6 +161,8 @@ impl Mirror {
         let mut answer = self.begin_answer(keys, time)?;
         let mut cursor = StoreCursor::new(keys, self.store());
         cursor.read(self.store(), |entry| {
+            // A connected daemon decides about expiry, and sends a tombstone. This machine's clock, which may be wrong,
+            // decides only while there is no daemon.
             let has_expired = self.is_disconnected() && entry.has_expired(time.unix_ms);
             if !entry.is_tombstone() && !has_expired && !self.entries.is_hidden(entry) {
                 answer.values.push(entry.clone());
@@ -149,7 +172,8 @@ impl Mirror {
         Some(answer)
     }
 
-    /// Why a reader can't go on.
+    /// Why a reader can't go on, if so: its values don't fit, a new token forbids its keys, or the mirror has purged a
+    /// tombstone that the reader had not read yet.
     #[must_use]
     pub fn error(&self, reader: &Reader) -> Option<ReadError> {
         // A reader that has not begun can't have missed anything.
@@ -176,7 +200,9 @@ impl Mirror {
                 if changes.len() >= max {
                     return false;
                 }
-                // Nobody is told to drop a value because the mesh has lost it.
+                // A hidden value is put aside in case it is revived. A `Forgotten` tombstone says only that the mesh no
+                // longer knows the key, which may still exist at its source. It is not passed on, because the
+                // application would drop its value.
                 if self.entries.is_hidden(entry) {
                     reader.skipped.push(entry.clone());
                 } else if entry.kind() != Kind::Forgotten {
@@ -202,6 +228,8 @@ impl Mirror {
             return revived;
         }
         reader.seen_revivals = self.entries.revivals();
+        // The cursor has passed these entries, and a revival does not move them, so they are delivered here. If an
+        // entry has been replaced meanwhile, the cursor delivers its successor.
         for entry in std::mem::take(&mut reader.skipped) {
             if self.entries.is_hidden(&entry) {
                 reader.skipped.push(entry);

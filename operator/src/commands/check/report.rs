@@ -1,4 +1,7 @@
-//! The findings of a check, and how they are printed.
+//! The findings of `overlay-operator check`, and how they are printed.
+//!
+//! The command first reads *facts* from the cluster. Each check then begins a section of the `Report`, and adds its
+//! findings. The report is printed as text, or its findings as JSON.
 
 use std::fmt;
 
@@ -6,21 +9,25 @@ use serde::Serialize;
 
 use super::request::{Known, Unknown};
 
+/// The severity of a finding. Only `Error` makes the command fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Level {
     Ok,
+    /// The check was not made, for example because the user may not read what it needs.
     Skipped,
     Warning,
     Error,
 }
 
+/// One result of a check. The names of the fields appear in the JSON output.
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
     /// The name of the section.
     pub check: &'static str,
     pub level: Level,
     pub message: String,
+    /// What the user can do about a warning or an error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
@@ -28,6 +35,7 @@ pub(super) struct Finding {
 /// Findings in sections. Every warning and error has a remedy.
 #[derive(Default)]
 pub(super) struct Report {
+    /// The section to which new findings are added.
     section: &'static str,
     findings: Vec<Finding>,
 }
@@ -55,11 +63,12 @@ impl Report {
         self.add(Level::Error, message.as_ref(), Some(remedy.as_ref()));
     }
 
-    /// Returns the fact if it is known. Otherwise reports that `action`, such as "read the Lease", is forbidden or has
-    /// failed.
+    /// Returns the fact if it is known. A `Known` is the result of a request to the cluster. Otherwise reports that
+    /// `action`, such as "read the Lease", is forbidden or has failed.
     pub(super) fn value_or_finding<'a, T>(&mut self, action: &str, fact: &'a Known<T>) -> Option<&'a T> {
         match fact {
             Ok(_) => {}
+            // The user's own lack of permissions says nothing about the installation, so this is no error.
             Err(Unknown::Forbidden) => self.skipped(format!("you may not {action}")),
             Err(error) => self.error(format!("cannot {action}: {error}"), "see whether kubectl can, and try again"),
         }
@@ -70,6 +79,7 @@ impl Report {
         &self.findings
     }
 
+    /// Whether the command exits with success. Warnings and skipped checks don't prevent that.
     pub(super) fn is_ok(&self) -> bool {
         self.count(Level::Error) == 0
     }
@@ -96,6 +106,7 @@ impl fmt::Display for Report {
             };
             writeln!(f, "{level:8} {check:13} {message}")?;
             if let Some(remedy) = remedy {
+                // 22 is the width of the first two columns, so the remedy stands below the message.
                 writeln!(f, "{:22} -> {remedy}", "")?;
             }
         }

@@ -14,6 +14,10 @@
 //! status, so that the same facts always result in the same conditions.
 //!
 //! During a restart or a scale-down, the *gate* delays stopping the next daemon until that is safe for the mesh's data.
+//!
+//! The input is `Facts`, the results of one reconciliation together with the previous status. Its `spec` says whether
+//! the spec was applied, has failed with a `problem`, or was *held* because the mesh is paused or waits for its turn to
+//! get a new image.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -30,7 +34,7 @@ pub(super) const MAX_MESSAGE: usize = 1_024;
 /// The most pods that a message names.
 const MAX_NAMES: usize = 5;
 
-/// All conditions except [`files_applied`].
+/// All conditions except [`files_applied`], which needs the `appliedGeneration` of the new status.
 pub(super) fn of_mesh(facts: &Facts<'_>) -> Vec<Condition> {
     let mut conditions = vec![
         condition(facts, "Ready", ready(facts)),
@@ -43,8 +47,8 @@ pub(super) fn of_mesh(facts: &Facts<'_>) -> Vec<Condition> {
     conditions
 }
 
-/// The reason and message of `Ready` for an event. None if reason and generation are unchanged, or if a new OverlayNode
-/// has nothing to warn about.
+/// The reason and message of `Ready`, if the caller should publish them as a Kubernetes event. None if reason and
+/// generation are unchanged, or if a new OverlayNode has nothing to warn about.
 #[must_use]
 pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
     let Assessment { reason, message, .. } = ready(facts);
@@ -55,9 +59,10 @@ pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
     (!is_same).then_some((reason, message))
 }
 
-/// The troubles of values that the previous status doesn't have.
+/// The troubles of the key-value store that the previous status doesn't have. The caller publishes an event for each.
 #[must_use]
 pub(super) fn new_troubles(facts: &Facts<'_>) -> Vec<Trouble> {
+    // `CONDITION` is `ValuesReady`. Its message lists the troubles, so they are parsed back from there.
     let previous = find(facts.previous, values::CONDITION);
     let reported = previous.map(|condition| Trouble::from_message(&condition.message)).unwrap_or_default();
     let troubles = facts.values.iter().flat_map(|values| &values.troubles);
@@ -100,6 +105,7 @@ pub(super) fn find<'a>(status: Option<&'a OverlayNodeStatus>, kind: &str) -> Opt
     status?.condition(kind)
 }
 
+/// The condition `Ready`. A problem with the spec makes it false even if the daemons of the previous spec are ready.
 fn ready(facts: &Facts<'_>) -> Assessment {
     if let Some(problem) = facts.spec.problem() {
         Assessment::no(problem.reason, problem.message.clone())
@@ -114,6 +120,7 @@ fn ready(facts: &Facts<'_>) -> Assessment {
             return Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0");
         }
         match pending_config(facts) {
+            // Most settings change without a restart, so an updated pod may still run the old configuration.
             Some((reason, message)) => Assessment::no(reason, message),
             None => {
                 let parts = [ready_count(facts), values_note(facts), files_note(facts), upgrade_note(facts)];
@@ -129,6 +136,8 @@ fn ready(facts: &Facts<'_>) -> Assessment {
     }
 }
 
+/// The condition `Reconciling`. A *stall* is a problem that a person has to solve, such as an invalid spec. `Stalled`
+/// reports a stall instead. Any other problem may pass with a retry, so the operator is still at work.
 fn reconciling(facts: &Facts<'_>) -> Assessment {
     match facts.spec.problem() {
         Some(problem) if problem.reason.is_stall() => Assessment::no(problem.reason, ""),
@@ -154,6 +163,7 @@ fn stalled(facts: &Facts<'_>) -> Assessment {
     }
 }
 
+/// The condition `Degraded`. It is true only after a loss of daemons. The other branches just choose the reason.
 fn degraded(facts: &Facts<'_>) -> Assessment {
     if has_lost_daemons(facts) {
         let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
@@ -167,15 +177,18 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
     }
 }
 
-/// The condition `TrustReady`. A problem with the spec makes it false only if that problem is about trust.
+/// The condition `TrustReady`. A problem with the spec makes it false only if that problem is about trust, which means
+/// that the CA or the key that signs tokens is missing or invalid.
 fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
     const KIND: &str = "TrustReady";
     let spec_problem = facts.spec.problem();
     let credential_problem = facts.trust.problem();
     let assessment = match (spec_problem, credential_problem, &facts.spec) {
+        // The guard is tried for the spec's problem first, and then for that of the credentials.
         (Some(problem), ..) | (_, Some(problem), _) if problem.reason.is_about_trust() => {
             Assessment::no(problem.reason, problem.message.clone())
         }
+        // Any other problem with the credentials means that their renewal has failed.
         (_, Some(problem), _) => {
             let message =
                 format!("certificates or tokens are not renewed, and expire within a day: {}", problem.message);
@@ -190,7 +203,7 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
             };
             Assessment::yes(Reason::Issued, message)
         }
-        // Other problems do not affect trust, once there are credentials.
+        // The spec is held, or has failed for another reason. Existing credentials are renewed all the same.
         _ => {
             // A mesh without `status.tls` was never applied, and lacks the condition.
             facts.previous?.tls.as_ref()?;
@@ -214,6 +227,8 @@ fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
 }
 
 /// The condition `FilesApplied`, which does not affect `Ready`. None for a mesh without ConfigMaps and files.
+///
+/// `applied_generation` is the last generation of the spec that was applied.
 pub(super) fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) -> Option<Condition> {
     if facts.files.status == FilesStatus::default() && facts.warnings.invalid_files.is_empty() {
         return None;
@@ -227,6 +242,7 @@ pub(super) fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) 
     let assessment = match problem {
         Some(problem) => Assessment::no(problem.reason, problem.message),
         None if is_paused || applied_generation == facts.generation => Assessment::yes(Reason::FilesApplied, ""),
+        // The files are in order, but they may be those of an earlier spec.
         None => Assessment::no(Reason::FilesPending, "the spec is not in force yet: the condition Ready says why"),
     };
     Some(condition(facts, "FilesApplied", assessment))
@@ -243,7 +259,8 @@ fn files_note(facts: &Facts<'_>) -> String {
     let failed = facts.files.status.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
     let refused = facts.files.status.files.iter().find(|file| file.state == FileState::Refused);
     match (failed, refused) {
-        // `trial` is Some if the failure comes from trying a new version on some pods, and not from writing it.
+        // `trial` is Some if the new version has failed in a rollout to canary pods. Otherwise, the failure comes from
+        // writing the ConfigMap to the mesh.
         (Some(config_map), _) if config_map.trial().is_some() => {
             format!("; ConfigMap {} was rolled back", config_map.name)
         }
@@ -258,7 +275,8 @@ fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;
     // `settled` means that the StatefulSet's controller has seen the latest spec, and no rolling update is under way.
-    // The gate may hold a restart that the counts don't show, such as that for a new CA, which keeps the template.
+    // `gate.waiting` is set while the gate delays a restart. The counts don't show every such restart: one for a new CA
+    // keeps the pod template, so all pods count as updated.
     let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
     are_updated && pods.ready == replicas && pods.existing == replicas
 }
@@ -279,7 +297,8 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
 fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
     // `rollout` counts the daemons that run it. None if nothing was applied, or all are already known to run it.
     let rollout = facts.daemons.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
-    // Files and tokens depend on the oldest release that runs, and the daemons have just reported another one.
+    // The operator writes configuration and tokens in a form that the oldest running daemon can read. The daemons have
+    // just reported another oldest release, so both must be written again.
     if rollout.is_for_other_release {
         return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
     }
@@ -305,6 +324,7 @@ fn upgrade_note(facts: &Facts<'_>) -> String {
     waiting.map(|upgrade| format!("; they get the image {} after other meshes", upgrade.image)).unwrap_or_default()
 }
 
+/// The message while the mesh starts, scales or restarts.
 fn progress_message(facts: &Facts<'_>) -> String {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;

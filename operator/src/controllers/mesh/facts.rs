@@ -2,6 +2,8 @@
 //!
 //! The spec is *applied* if its Kubernetes objects were written. The mesh is *held* if they were left alone on purpose:
 //! it is paused, or waits for its turn to get a new default image.
+//!
+//! Daemons may be running even if the spec is not applied. So the other facts are collected in any case.
 
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ pub(super) struct Facts<'a> {
     pub generation: Option<i64>,
     pub spec: SpecState,
     pub warnings: Warnings,
-    /// The change to a new default image.
+    /// The mesh's place in the queue for a new default image. None if the mesh neither waits for its turn nor has it.
     pub upgrade: Option<Upgrade>,
     pub daemons: DaemonFacts,
     pub trust: TrustFacts,
@@ -39,9 +41,11 @@ pub(super) struct Facts<'a> {
 pub(super) enum SpecState {
     Applied(Box<Applied>),
     Held(Box<Held>),
+    /// A step has failed. The daemons of the previous spec may still be running.
     Failed {
         problem: Problem,
-        /// None if the problem arose before the settings were known.
+        /// The status shows its selector and effective settings despite the failure. None if the problem arose before
+        /// the settings were known.
         built: Option<Box<Built>>,
     },
 }
@@ -63,7 +67,10 @@ impl SpecState {
         }
     }
 
-    /// The new `status.sidecar`. After a failure there is none, and the status keeps its sidecar.
+    /// The new `status.sidecar`, which describes the sidecar that new pods of applications get. After a failure there
+    /// is none, and the status keeps its sidecar.
+    ///
+    /// `follow_up` corrects it, so that new pods don't mount a copy of a ConfigMap that is missing.
     pub(super) fn sidecar_mut(&mut self) -> Option<&mut SidecarStatus> {
         match self {
             Self::Applied(applied) => applied.sidecar.as_mut(),
@@ -101,9 +108,10 @@ pub(super) struct Applied {
 pub(super) struct Built {
     /// The label selector of the pods.
     pub selector: String,
-    /// The hash of the common configuration.
+    /// The hash of the configuration that all daemons share. It becomes `status.configHash` when the spec is applied.
     pub config_hash: String,
-    /// The hash of the common configuration and of each daemon's list of peers.
+    /// The hash of the shared configuration and of each daemon's list of peers. It becomes `status.runningHash` only
+    /// when all daemons run these files.
     pub running_hash: String,
     /// The settings with their defaults filled in.
     pub effective: Effective,
@@ -118,7 +126,7 @@ pub(super) struct Held {
     pub replicas: Option<i32>,
     /// The pods of that StatefulSet.
     pub pods: PodCounts,
-    /// The previous sidecar, with current counts.
+    /// The previous `status.sidecar`, with current counts of the pods that have a sidecar.
     pub sidecar: Option<SidecarStatus>,
 }
 
@@ -127,16 +135,18 @@ pub(super) struct Held {
 pub(super) enum HoldReason {
     /// `spec.paused` is true.
     Paused,
-    /// Applying the spec would restart the daemons before their turn to upgrade.
+    /// Applying the spec would restart the daemons before their turn to upgrade. After `next_check`, the mesh checks
+    /// for its turn again.
     AwaitsUpgrade { next_check: Option<Duration> },
 }
 
 /// Messages for `status.warnings`.
 #[derive(Default)]
 pub(super) struct Warnings {
-    /// Settings that are probably mistakes, and obstacles to evictions.
+    /// Settings that are probably mistakes, and reasons why the disruption budget allows no eviction of a daemon.
     pub general: Vec<String>,
-    /// The items of `files` that are not applied.
+    /// A warning for each invalid item of an application's `files`. Such an item is not applied, but the rest of the
+    /// spec is. These warnings are separate because they also make the condition `FilesApplied` false.
     pub invalid_files: Vec<String>,
 }
 
@@ -146,7 +156,8 @@ pub(super) struct DaemonFacts {
     /// How many daemons should run.
     pub replicas: i32,
     pub pods: PodCounts,
-    /// Why the next daemon is not stopped yet, during a restart or a scale-down.
+    /// The messages of the *gate*, the check whether a daemon can be stopped without losing data or splitting the mesh.
+    /// During a restart or a scale-down, they say why the next daemon is not stopped yet.
     pub gate: Notes,
     /// Why daemons are not ready, if known.
     pub cause: Option<Problem>,
@@ -160,11 +171,13 @@ pub(super) struct DaemonFacts {
 /// The state of certificates and tokens.
 #[derive(Default)]
 pub(super) struct TrustFacts {
+    /// The result of writing the credentials: the keys for which they were issued, and the Secrets in other namespaces.
     /// None if the credentials could not be written.
     pub distributed: Option<Distributed>,
-    /// When the shared certificate expires, if renewal went on without the spec being applied.
+    /// When the certificate that all daemons share expires. Set only after a *separate renewal*, which keeps the
+    /// credentials valid while the spec is held or has failed.
     pub renewed_until: Option<Time>,
-    /// Why such a renewal has failed.
+    /// Why a separate renewal has failed.
     pub renewal_error: Option<Problem>,
 }
 

@@ -3,6 +3,13 @@
 //! Every change of the template restarts the daemons, so these choices depend on the pods that run. For example, a new
 //! version of the operator may build another template from the same spec. Applying it would restart all meshes at once,
 //! although they queue for their [upgrade]. So a mesh keeps its objects until its turn comes, or its spec changes.
+//!
+//! An *upgrade* gives a mesh the operator's new default image. Only a few meshes have their *turn* at a time, so that a
+//! bad image cannot break them all.
+//!
+//! The *source* of certificates is `PodCertificate`, with which each pod requests its own, or `SelfManaged`, with which
+//! all pods share one from a Secret. With `Auto` in the spec, a mesh changes its source only when its pods restart for
+//! another reason.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
@@ -40,15 +47,18 @@ impl<'a> TemplateChoice<'a> {
             let message = format!("cannot find out whether the cluster assigns user ids: {}", describe(&error));
             Problem { reason: Reason::ApplyFailed, message }
         })?;
+        // The queue is stored in `status.upgrade` of each OverlayNode, so the decision needs all of them.
         let all_nodes = || context.reader.caches.nodes.state();
         let limit = context.max_concurrent_upgrades;
         let decision = upgrade::decide(node, existing, &context.daemon_image, limit, Timestamp::now(), all_nodes);
         Ok(Self { context, node, existing, decision, cluster_assigns_user })
     }
 
-    /// Whether the mesh waits for its upgrade, and applying its unchanged spec would restart the pods anyway.
+    /// Whether the mesh waits for its upgrade, and applying its unchanged spec would restart the pods anyway. The
+    /// caller then leaves the mesh's objects alone, unless they need a repair.
     pub(super) fn would_restart_out_of_turn(&self) -> bool {
         let Some(set) = self.existing else { return false };
+        // `wait` is the delay until the next decision. It is set only while the mesh keeps its old image.
         let awaits_turn = self.decision.wait.is_some();
         awaits_turn && self.node.is_spec_applied() && self.restarts_pods(set, tls_source::source_of_set(set))
     }
@@ -60,6 +70,7 @@ impl<'a> TemplateChoice<'a> {
     pub(super) async fn choose_tls_source(&self) -> Result<TlsSource, Problem> {
         let requested = self.node.spec.tls.source;
         let will_restart = |set: &StatefulSet, source| self.restarts_pods(set, source);
+        // `choose` returns None if the mesh would newly use `PodCertificate`, or if `Auto` is free to choose.
         if let Some(source) = tls_source::choose(requested, self.existing, will_restart) {
             return Ok(source);
         }
@@ -80,6 +91,7 @@ impl<'a> TemplateChoice<'a> {
         let template = build::pod_template(node, &config, image, pull_policy, source, self.cluster_assigns_user);
         // If the template cannot be built, nothing is applied.
         let (Ok(desired), Some(spec)) = (template.map(serde_json::to_value), &set.spec) else { return false };
+        // The API server adds defaults to the stored template, so only the fields that the operator sets are compared.
         match (desired, serde_json::to_value(&spec.template)) {
             (Ok(desired), Ok(existing)) => !is_subset(&desired, &existing),
             _ => false,

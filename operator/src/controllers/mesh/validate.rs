@@ -28,27 +28,34 @@ pub(super) struct ValidatedNode {
 /// # Errors
 /// Daemons would reject the configuration.
 pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<ValidatedNode, Problem> {
-    // Daemons of version 0.1 can't read the compact peers files of a large mesh, so they limit its size.
+    // A *peers file* lists the peers of one daemon. A large mesh has these files in a compact format, which daemons of
+    // version 0.1 can't read. So `check_size` refuses a large mesh while they run. `oldest` may only be inferred, and
+    // the current size helps to rule out a wrong inference.
     let set = mesh.stateful_set();
     let oldest = mesh.oldest_release();
     let current_replicas = set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
     earlier_daemons::check_size(oldest, mesh.node, current_replicas)?;
-    // A message crosses only once between daemons of the first release of 0.1 and later ones, so the daemons of each
-    // kind must reach each other directly. While the first release runs, `node` is therefore a copy with the highest
-    // fanout. None means that the spec's fanout applies.
+    // Version 0.1 had two releases. Between daemons of the first release and later ones, a message crosses only once,
+    // so the daemons of each kind must reach each other directly. While the first release runs, `node` is therefore a
+    // copy with the highest fanout, which is the number of peers of a daemon. None means that the spec's fanout
+    // applies.
     let fully_connected = earlier_daemons::fully_connected(oldest, mesh.node);
     let node = fully_connected.as_ref().unwrap_or(mesh.node);
 
-    // The spec can't tell which identity to expect of a peer. After a switch to pod certificates, old pods present the
-    // mesh's shared identity until they are replaced, and peers that expect a pod's own identity would reject them. The
-    // StatefulSet shows whether that rolling update is over, and the ConfigMap whether it was over before.
+    // The spec can't tell which identity to expect of a peer. After a switch from one shared certificate to a
+    // certificate for each pod, old pods present the mesh's shared identity until they are replaced. Peers that expect
+    // a pod's own identity would reject them, while peers that expect the shared identity accept both kinds. The
+    // StatefulSet shows whether that rolling update is over. During a later rolling update, the peers files in the
+    // ConfigMap show that the switch was completed before.
     let pod_identities = uses_pod_identities(mesh.certificate_mode(), set, mesh.existing.config_map.as_deref());
     configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)
 }
 
 /// Builds and checks the configuration of `node`. `pod_identities` says whether peers are configured with the
-/// identities of their pods, rather than with the OverlayNode's. While the mesh grows, `first_newcomer` is the lowest
-/// ordinal of a daemon that has yet to join.
+/// identities of their pods, rather than with the OverlayNode's.
+///
+/// While the mesh grows, `first_newcomer` is the lowest ordinal of a daemon that has yet to join. The peers files name
+/// such daemons, so that running daemons don't take a pending pod for a peer behind a partition.
 fn configure(
     node: &OverlayNode,
     trust_domain: &str,
@@ -59,6 +66,7 @@ fn configure(
     check_sidecar_resources(node)?;
     let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
+    // The identities that daemons accept as clients, and the applications of `spec.sidecar`.
     config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
     config.applications = build::applications(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
 
@@ -76,8 +84,8 @@ fn configure(
     Ok(ValidatedNode { identity, config, peers })
 }
 
-/// The names of the sidecar's resources become keys in the status. The API server refuses the whole status if a key is
-/// too long or unprintable.
+/// Refuses invalid resource names in `spec.sidecar.resources`. These names become keys in the status, and the API
+/// server refuses the whole status if a key is too long or unprintable.
 fn check_sidecar_resources(node: &OverlayNode) -> Result<(), Problem> {
     // A domain, a slash and a name.
     const MAX_NAME: usize = 253 + 1 + 63;

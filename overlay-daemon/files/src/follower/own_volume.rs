@@ -1,6 +1,10 @@
 //! Lets a follower stand in for a ConfigMap volume that the pod has declared itself: the pod's *own volume*.
 //!
-//! Such a volume may select and rename keys with `items`, for example `prod.yml` as `app.yml`. Its files then have a
+//! A *follower* is the container that writes a ConfigMap's files from the mesh to a folder, which the program mounts in
+//! place of its own volume. A *version* is one state of the files. It is named by the hash of their archive, an
+//! `ObjectName`.
+//!
+//! The own volume may select and rename keys with `items`, for example `prod.yml` as `app.yml`. Its files then have a
 //! different hash from the whole ConfigMap in the mesh, and the follower could not compare the two.
 //!
 //! So the kubelet mounts the whole ConfigMap for the follower. Whether a version comes from there or from the mesh, the
@@ -30,15 +34,19 @@ const DATA: &str = "..data";
 /// A temporary folder that holds all keys while the items are selected. No ConfigMap key begins with two dots.
 const ENTRIES: &str = "..entries";
 
-/// Where the kubelet mounts the whole ConfigMap, and the settings of the volume that the pod has declared.
+/// Where the kubelet mounts the whole ConfigMap, and the settings of the volume that the pod has declared. The follower
+/// gets them as JSON in `OVERLAY_TAKEOVERS`, which is set when the sidecar is injected.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnVolume {
     /// The kubelet's volume, with all keys. With a rollout, it mounts the operator's copy of the stable version.
     path: PathBuf,
+    /// The name of the ConfigMap at `path`. The follower notices by this name that the operator's instructions are
+    /// about another ConfigMap than the pod's.
     pub(super) config_map: String,
-    /// Whether an item may be missing.
+    /// The volume's `optional`: the ConfigMap, or the key of an item, may be missing.
     optional: bool,
+    /// The volume's `defaultMode`, for files without an item.
     default_mode: u32,
     /// The volume's `items`. If empty, each key of the ConfigMap becomes a file.
     items: Vec<Item>,
@@ -58,7 +66,9 @@ pub(super) struct LatestVolumes {
     path: PathBuf,
     /// The mount of the ConfigMap with the [`TemplateList`].
     template_list: PathBuf,
-    /// Whether the program also reads a Secret or a ConfigMap that only the kubelet updates.
+    /// Whether the program also reads a Secret or a ConfigMap that only the kubelet updates. Those may arrive later
+    /// than this ConfigMap, so the follower then retries for a while before it reports that the program refuses a
+    /// version.
     pub(super) has_other_inputs: bool,
     /// The hash of the pod's template. A pod starts with the latest version if the list lacks its template.
     #[serde(skip)]
@@ -94,10 +104,12 @@ impl OwnVolume {
         let stable = ObjectName::of(&read_archive(&self.path)?);
         let Some(volumes) = &self.latest else { return Ok(KubeletVolumes::Single(stable)) };
         let latest = ObjectName::of(&read_archive(&volumes.path)?);
+        // A list that is missing or unreadable becomes None below. The pod then prefers the operator's copy.
         let list = fs::read(volumes.template_list.join(TemplateList::FILE)).unwrap_or_default();
         // These volumes are optional, so the kubelet mounts a missing ConfigMap as an empty folder.
         let empty = Snapshot::of_files([])?.content_name()?;
         Ok(KubeletVolumes::WithLatest {
+            // `copy` is the operator's copy of the stable version, which is mounted at `self.path`.
             copy: Mounted { content: stable, may_be_missing: stable == empty },
             // A pod whose own volume is optional has asked for an empty folder in place of a missing ConfigMap.
             latest: Mounted { content: latest, may_be_missing: latest == empty && !self.optional },
@@ -115,22 +127,27 @@ impl OwnVolume {
                 return unpack(Cursor::new(archive), folder, limits);
             }
         }
+        // The caller has the hash from an earlier `read`. `NotReady` makes the follower retry.
         Err(Failure::NotReady("the kubelet has just changed the pod's volume".to_owned()))
     }
 
-    /// Turns a folder with all keys of the ConfigMap into the volume that the program expects. Blocks.
+    /// Turns a folder with all keys of the ConfigMap into the volume that the program expects. The follower calls this
+    /// on each staged version, before the program can see it. Blocks.
     pub(super) fn project(&self, folder: &Path) -> Result<(), Failure> {
         if !self.items.is_empty() {
             self.select_items(folder)?;
         }
         // As with the kubelet, a mount point replaces a file of the same name.
         for mount_point in self.mount_points() {
+            // For the mount point `a/b`, the name `a` must be free for a folder.
             let name: PathBuf = mount_point.iter().take(1).collect();
             disk::remove(&folder.join(name))?;
         }
         Ok(())
     }
 
+    /// Replaces the keys in `folder` with the files that `items` names. `Failure::Refused` means that this version does
+    /// not fit the items, so a retry would not help.
     fn select_items(&self, folder: &Path) -> Result<(), Failure> {
         // Move all keys aside first, since an item's path may be the name of another key.
         let listed = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
@@ -153,6 +170,7 @@ impl OwnVolume {
             disk::create_folders(file.parent().unwrap_or(folder))?;
             // Of two items with one path, the later one counts.
             disk::remove(&file)?;
+            // The caller sets the item's mode afterwards, from `Self::mode`.
             write_file(entry, &file, Mode::Plain)?;
         }
         Ok(disk::remove(&entries)?)
@@ -171,12 +189,15 @@ impl OwnVolume {
     }
 }
 
+/// The folder with a volume's present files. The kubelet writes each update to a new folder, and then switches
+/// `..data`.
 fn data_folder(volume: &Path) -> Result<PathBuf, SyncError> {
     let name = fs::read_link(volume.join(DATA)).map_err(SyncError::reading(volume))?;
     Ok(volume.join(name))
 }
 
-/// Packs a volume into the same archive that the key has for these files. A ConfigMap's 1 MiB fits in memory.
+/// Packs a volume into the same archive that the mesh stores for these files, so that their hashes can be compared. A
+/// ConfigMap's 1 MiB fits in memory.
 fn read_archive(volume: &Path) -> Result<Vec<u8>, SyncError> {
     let version = data_folder(volume)?;
     let archive = Snapshot::scan(&version)?.content()?;

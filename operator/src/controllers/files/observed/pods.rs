@@ -4,6 +4,9 @@
 //! version, because a broken pod sends none. The operator's general cache of pods does not help: it has only metadata,
 //! without the ServiceAccount or the phase. So each application with files has its own watch, which selects pods by the
 //! mesh's label and the ServiceAccount.
+//!
+//! An *application* is the pods of one ServiceAccount. The `Plan` names the mesh, and the ConfigMaps and applications
+//! that the operator looks after there.
 
 use std::convert::Infallible;
 
@@ -28,7 +31,8 @@ const PODS_PER_PAGE: u32 = 50;
 /// The API server refuses a selector with a longer label value.
 const MAX_LABEL_VALUE: usize = 63;
 
-/// Notes each change of the pods in `observed`.
+/// Keeps the application's pods in `observed` up to date, until the future is dropped. The status of files and the
+/// rollouts of ConfigMaps are computed from `observed`.
 pub(crate) async fn keep_listed(
     cluster: &kube::Client,
     plan: &Plan,
@@ -61,10 +65,12 @@ pub(crate) async fn keep_listed(
             }
         }
     }
+    // Never reached, because `retry::watch` never ends. This only satisfies the return type.
     std::future::pending().await
 }
 
-/// Lists the pods at the API server, for decisions that cannot rely on the watch, which may lag unnoticed.
+/// Lists the pods at the API server. A rollout calls this for decisions that cannot rely on the watch, which may lag
+/// unnoticed.
 pub(crate) async fn list(cluster: &kube::Client, plan: &Plan, application: &PlannedApplication) -> kube::Result<Pods> {
     let api = Api::<Pod>::namespaced(cluster.clone(), &application.namespace);
     let watcher::Config { label_selector, field_selector, page_size, .. } = selection(plan, application);
@@ -79,11 +85,14 @@ pub(crate) async fn list(cluster: &kube::Client, plan: &Plan, application: &Plan
     Ok(pods)
 }
 
-/// Selects the application's pods that ask for this mesh and have not succeeded.
+/// Selects the application's pods that ask for this mesh and have not succeeded. Failed pods are included, because a
+/// rollout must notice a canary that has failed.
 fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
+    // A pod asks for a mesh with the label `SIDECAR`, whose value is NAME.NAMESPACE of the OverlayNode.
     let mut label_values = vec![format!("{}.{}", plan.node.name, plan.namespace())];
     // Pods in the namespace of the mesh may name it with or without that namespace.
     if application.namespace == plan.namespace() {
+        // No pod can have a value that is too long, and such a value would make the whole selector invalid.
         label_values.retain(|value| value.len() <= MAX_LABEL_VALUE);
         label_values.push(plan.node.name.clone());
     }
@@ -94,6 +103,7 @@ fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
         .page_size(PODS_PER_PAGE)
 }
 
+/// Adds, replaces or removes `pod` in `pods`. A `ListedPod` keeps only the facts that the operator needs.
 fn update(pods: &mut Pods, pod: &Pod, plan: &Plan, application: &PlannedApplication) {
     // A terminating pod no longer counts, because its program may refuse any version while it stops.
     if is_terminating(pod) {

@@ -3,6 +3,10 @@
 //! The StatefulSet shows that pods are missing, but not why: a rejected pod leads to an event, and a
 //! failed image pull changes the pod. Neither changes the StatefulSet, so no watch reports them.
 //! They are polled, but only while daemons are missing.
+//!
+//! A *diagnosis* reads the pods and events of a mesh, to find the *cause* why daemons are not ready. While daemons are
+//! missing, each reconciliation calls `Schedule::next`. If a diagnosis is due, the caller makes it and passes the
+//! result to `handle_diagnosis`. The caller requeues the OverlayNode after the delay that it gets from either function.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -33,15 +37,18 @@ const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Schedule(Mutex<HashMap<ObjectRef<OverlayNode>, Entry>>);
 
+/// The schedule of one OverlayNode.
 struct Entry {
     /// When the grace period began.
     unready_since: Instant,
+    /// The StatefulSet's counts at the last call of `next`. If they change, the next diagnosis comes sooner.
     pods: PodCounts,
     last_diagnosis: Option<Instant>,
     /// Diagnoses with the same result since the pods last changed.
     same_results: u32,
     /// Whether the pods have changed since the last diagnosis.
     have_pods_changed: bool,
+    /// The result of the last diagnosis. None before the first, or if pods and events show no cause.
     cause: Option<Problem>,
 }
 
@@ -50,12 +57,13 @@ struct Entry {
 pub(super) enum Next {
     /// Diagnose it now.
     Diagnose,
-    /// Use the last result, and diagnose it after this delay.
+    /// Report the cause from the last diagnosis, and ask again after this delay.
     Wait(Option<Problem>, Duration),
 }
 
 impl Schedule {
-    /// Records the `pods` of `node`, and decides whether a diagnosis is due.
+    /// Records the `pods` of `node`, and decides whether a diagnosis is due. `all_nodes` serves only to remove the
+    /// entries of deleted OverlayNodes.
     pub(super) fn next(
         &self,
         node: &OverlayNode,
@@ -69,7 +77,8 @@ impl Schedule {
             entries.retain(|node, _| all_nodes.get(node).is_some());
         }
         let entry = entries.entry(key).or_insert_with(|| {
-            // After a change of leader, the grace period has often passed already.
+            // The schedule is only in memory. After a change of leader, the status shows how much of the grace period
+            // has passed already.
             let passed = unready_for(node.status.as_ref(), Timestamp::now()).min(GRACE);
             let unready_since = now.checked_sub(passed).unwrap_or(now);
             Entry { unready_since, pods, last_diagnosis: None, same_results: 0, have_pods_changed: false, cause: None }
@@ -91,6 +100,7 @@ impl Schedule {
     /// Stores the result of a diagnosis. Returns the delay before the next one.
     pub(super) fn handle_diagnosis(&self, node: &OverlayNode, cause: Option<Problem>, now: Instant) -> Duration {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // `next` has added the entry. It is missing only if it was removed during the diagnosis.
         let Some(entry) = entries.get_mut(&ObjectRef::from_obj(node)) else { return INTERVAL };
         entry.same_results = if entry.cause == cause { entry.same_results.saturating_add(1) } else { 1 };
         entry.last_diagnosis = Some(now);
@@ -99,19 +109,20 @@ impl Schedule {
         interval(entry.same_results)
     }
 
-    /// The result of the last diagnosis.
+    /// The result of the last diagnosis. The caller keeps this cause if a diagnosis fails, and logs only a new cause.
     #[must_use]
     pub(super) fn cause(&self, node: &OverlayNode) -> Option<Problem> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.get(&ObjectRef::from_obj(node))?.cause.clone()
     }
 
-    /// `node` needs no diagnosis any more.
+    /// Forgets `node`, because its daemons are ready or a problem with its spec explains why they are not.
     pub(super) fn remove(&self, node: &OverlayNode) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&ObjectRef::from_obj(node));
     }
 }
 
+/// The delay between diagnoses. It doubles with each equal result beyond `STEADY_DIAGNOSES`, up to `LONGEST_INTERVAL`.
 fn interval(same_results: u32) -> Duration {
     doubled(INTERVAL, same_results.saturating_sub(STEADY_DIAGNOSES), LONGEST_INTERVAL)
 }

@@ -34,7 +34,8 @@ const MAX_LABEL: usize = 63;
 pub(crate) enum ExportMode {
     /// The spec is applied: Secrets are created, renewed and deleted.
     FollowSpec,
-    /// The spec is not being applied: only the Secrets that the status lists are renewed.
+    /// The spec is not being applied, because the mesh is paused, waits for an upgrade or has a problem. Only the
+    /// Secrets that the status lists are renewed.
     RenewOnly,
 }
 
@@ -71,10 +72,13 @@ enum ExportError {
     Manifest(Problem),
 }
 
-/// A warning ends with its remedy. Without this one, `check` would present the end of the API server's error as that.
+/// The advice at the end of a warning about a failed request. `overlay-operator check` shows the text after a warning's
+/// last colon as its remedy. Without this advice, that would be the end of the API server's error.
 const FAILED_REQUEST_REMEDY: &str = "if this lasts, check the operator's permissions and the quotas of that namespace";
 
-/// Brings the Secrets in other namespaces up to date.
+/// Brings the Secrets in other namespaces up to date. Returns the new `status.exportedSecrets`, and the warnings.
+///
+/// `keys` sign the credentials, and `profile` describes the mesh for which they are issued.
 pub(crate) async fn export(
     context: &Context,
     node: &OverlayNode,
@@ -82,6 +86,7 @@ pub(crate) async fn export(
     profile: MeshProfile<'_>,
     mode: ExportMode,
 ) -> Exported {
+    // Start with the list in the status, so that a Secret stays listed if a request about it fails.
     let secrets: BTreeSet<String> = node.status.iter().flat_map(|status| status.exported_secrets.clone()).collect();
     let mut unvisited = secrets.clone();
     let mut exported = Exported { secrets, ..Exported::default() };
@@ -107,7 +112,9 @@ pub(crate) async fn export(
                     ExportError::Request(_) => format!("{warning}: {FAILED_REQUEST_REMEDY}"),
                     _ => warning,
                 });
-                // Sidecars may be using an existing Secret, whose credentials will expire.
+                // Sidecars may be using an existing Secret, whose credentials will expire. So this failure also makes
+                // `TrustReady` false, and a rotation of the keys waits. A Secret in a namespace that the operator does
+                // not manage gets only the warning.
                 if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
                     exported.renewal_failure = Some(failure);
                 }
@@ -163,7 +170,8 @@ async fn check(reader: &Reader, user: SidecarUser<'_>) -> Result<Checked, Export
         return Err(ExportError::LabelTooLong(label_value));
     }
 
-    // An existing Secret must be this mesh's. A new Secret needs the consent of its namespace.
+    // An existing Secret must be this mesh's, and is renewed even while no pod asks for it. A new Secret needs the
+    // consent of its namespace, which is a pod with that label.
     let existing = reader.secret(namespace, &user.secret()).await?;
     match &existing {
         Some(secret) if !is_exported_by(user.node, secret) => return Err(ExportError::NameConflict),
@@ -171,8 +179,9 @@ async fn check(reader: &Reader, user: SidecarUser<'_>) -> Result<Checked, Export
         Some(_) | None => {}
     }
 
-    // The Secret needs an owner, so that Kubernetes deletes it with the application.
-    // Only a listed application can be in another namespace, so `application` is always set here.
+    // The Secret needs an owner, so that Kubernetes deletes it with the application. Without the ServiceAccount,
+    // nothing is written. `application` is None only for the pods that `spec.sidecar.applications` doesn't list. Those
+    // are in the mesh's own namespace, so it is always set here.
     let Some(application) = user.application else { return Ok(Checked::Skip(SecretState::Absent)) };
     match reader.get::<ServiceAccount>(namespace, &application.service_account).await? {
         Some(owner) => Ok(Checked::Write { existing: existing.map(Box::new), owner: Box::new(owner) }),
@@ -204,6 +213,7 @@ fn build_secret(
     DesiredObject::new(ObjectKind::Secret, &secret).map_err(ExportError::Manifest)
 }
 
+/// Writes the Secret, unless `existing` already has all fields of `desired`.
 async fn apply_if_changed(
     context: &Context,
     namespace: &str,
@@ -234,6 +244,7 @@ fn has_asking_pod(reader: &Reader, user: SidecarUser<'_>) -> bool {
     pods.iter().any(|pod| pod.namespace().as_deref() == Some(user.namespace()))
 }
 
+/// Whether `secret` has the label with which `build_secret` marks the Secrets of this mesh.
 fn is_exported_by(node: &OverlayNode, secret: &Secret) -> bool {
     secret.labels().get(labels::NAME) == Some(&names::reference(node, &secret.namespace().unwrap_or_default()))
 }

@@ -2,6 +2,10 @@
 //!
 //! Each side sends `Hello` when its stream opens, and `Compare` with digests of its table. The other side answers with
 //! numbered `Entries`: first those in which the tables differ, and then every change. `Ack` acknowledges them.
+//!
+//! An *entry* is one version of one key. A table divides its entries into *buckets*, and a *digest* is a checksum of
+//! one bucket. The field `unix_ms` of a record is its sender's wall clock, from which the receiver estimates that
+//! clock.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -16,7 +20,7 @@ use crate::values::storage::purge::PurgeAgreement;
 
 /// The first byte of these records. The kinds in [`crate::record`] use other numbers.
 pub const RECORD_KIND: u8 = 32;
-/// The most write counts in one record.
+/// The most items of `Entries::write_counts` in one record.
 pub(crate) const MAX_WRITE_COUNTS: u8 = 64;
 
 const HELLO: u8 = 0;
@@ -24,12 +28,14 @@ const COMPARE: u8 = 1;
 const ENTRIES: u8 = 2;
 const ACK: u8 = 3;
 
+/// A decoded record. Its second byte says which variant it is, and its third byte has flags.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PeerRecord {
     Hello(Hello),
     Compare(Comparison),
     Entries(Entries),
-    /// The sender has handled all `Entries` up to this number.
+    /// The sender has handled all `Entries` up to this number. The sender then counts as a second holder of their
+    /// writes, if its `availability` allows that.
     Ack {
         number: u64,
         availability: Availability,
@@ -40,9 +46,9 @@ pub(crate) enum PeerRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) unix_ms: u64,
-    /// The sender has no entries.
+    /// The sender has no entries. An empty receiver then sends its comparison without waiting for the sender's.
     pub(crate) is_empty: bool,
-    /// The sender understands notes and [`Extension`], as daemons do from version 0.4 on.
+    /// The sender understands `Entries::notes` and [`Extension`], as daemons do from version 0.4 on.
     pub(crate) has_extension: bool,
 }
 
@@ -50,7 +56,8 @@ pub(crate) struct Hello {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Comparison {
     pub(crate) unix_ms: u64,
-    /// The number that the first record of the answer must have.
+    /// The number that the first record of the answer must have. Each comparison chooses a new range, so that a late
+    /// answer to an earlier comparison is recognised.
     pub(crate) first_number: u64,
     /// One digest for each bucket, or none if the sender has no entries.
     pub(crate) digests: Vec<u64>,
@@ -60,14 +67,21 @@ pub(crate) struct Comparison {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Entries {
     pub(crate) unix_ms: u64,
+    /// Counts up from the comparison's `first_number`. After a gap, the receiver sends a new comparison.
     pub(crate) number: u64,
+    /// Asks for an `Ack` at once, for example to confirm a write. Otherwise the receiver acknowledges several records
+    /// together.
     pub(crate) wants_ack: bool,
     /// Present if the sender has no more entries and notes to send.
     pub(crate) progress: Option<ReplicaStatus>,
-    /// The sender's write counts that have changed. They are sent only with a progress.
+    /// The sender's write counts that have changed. They are sent only with a progress. Each daemon process numbers its
+    /// writes, and a *write count* says up to which number the sender has the writes of one process, or has given them
+    /// up as lost.
     pub(crate) write_counts: Vec<Serial>,
+    /// None if the sender or the receiver is of version 0.3.
     pub(crate) extension: Option<Extension>,
-    /// The receiver applies the notes after the entries.
+    /// A *note* records an effect of a write request that its entries don't show: that the request was stored, or that
+    /// it has replaced all keys under a prefix. The receiver applies the notes after the entries.
     pub(crate) notes: Vec<Note>,
     pub(crate) entries: Vec<Entry>,
 }
@@ -77,26 +91,36 @@ pub(crate) struct Entries {
 /// The protocol calls this part of a record the *progress*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaStatus {
-    /// The sender's round of catching up. See `catch_up`.
+    /// The sender's round of catching up. After a start or a partition, a daemon begins a new *round*, and counts
+    /// `hops` from 0 until it has the entries of the whole mesh. See `catch_up`.
     pub(crate) round: u32,
-    /// The last round of the receiver that the sender has heard of.
+    /// The last round of the receiver that the sender has heard of. The receiver uses `hops` only if this is its
+    /// present round, which proves that the status is not from before that round.
     pub(crate) echo: u32,
-    /// The sender has the entries of all daemons within this many hops.
+    /// The sender has the entries of all daemons within this many hops. 255 means the whole mesh.
     pub(crate) hops: u8,
-    /// On while entries are queued at some link of the mesh. No daemon then gives up a write, which may be among them.
+    /// On while entries are queued at some link of the mesh. No daemon then gives up a missing write as lost, since it
+    /// may be among them. A `HopCountdown` is a flag for the whole mesh: a number that falls by one with each hop, and
+    /// is on while it is above 0.
     pub(crate) backlog: HopCountdown,
+    /// How far back the mesh's values can be trusted. With it, a reader can tell a deleted key from a lost one.
     pub(crate) horizon: Horizon,
     pub(crate) availability: Availability,
 }
 
-/// What daemons from version 0.4 on add to each record with entries.
+/// What daemons from version 0.4 on add to each `Entries` record, for *purges*.
 ///
-/// The receiver uses it only if the record has a progress too. The exception is the released fence, which may make room
-/// for the entries of the same record.
+/// In a purge, the daemons remove tombstones early to make room. They first agree on a *fence*, a time up to which they
+/// accept no more writes. Once all daemons have every write up to the fence, the fence is *released*, and the
+/// tombstones up to it are removed.
+///
+/// The receiver uses the extension only if the record has a progress too. The exception is the released fence, which
+/// may make room for the entries of the same record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Extension {
+    /// The sender's fence, its released fence, and how far the agreement has come.
     pub(crate) purge: PurgeAgreement,
-    /// On while the mesh has a daemon of version 0.3.
+    /// On while the mesh has a daemon of version 0.3. Such a daemon takes no part, so no agreement can be reached.
     pub(crate) older_daemon: HopCountdown,
 }
 
@@ -105,10 +129,12 @@ pub(crate) struct Extension {
 pub(crate) struct Availability {
     /// It has dropped entries for lack of memory.
     pub(crate) is_full: bool,
+    /// It is shutting down.
     pub(crate) is_draining: bool,
 }
 
 impl Availability {
+    /// Whether the daemon's `Ack` confirms a write, which means that the daemon counts as its second holder.
     pub(crate) fn can_confirm(self) -> bool {
         !self.is_full && !self.is_draining
     }
@@ -156,6 +182,7 @@ impl Hello {
 
 impl Comparison {
     pub(crate) fn encode(&self) -> Bytes {
+        // Every record has a byte of flags. A comparison defines none.
         let flags = 0;
         let mut bytes = vec![RECORD_KIND, COMPARE, flags];
         bytes.put_u64(self.unix_ms);
@@ -180,8 +207,10 @@ impl Comparison {
 }
 
 impl Entries {
-    /// Encodes the record with the entries of `batch`, which are encoded already. The field `entries` is ignored.
+    /// Encodes the record with the entries of `batch`. The sender encodes entries into a batch until that is full. So
+    /// the field `entries` is ignored here, and only `decode` fills it.
     pub(crate) fn encode(&self, batch: Batch) -> Bytes {
+        // The receiver reads these two flags only if the record has a progress.
         let availability = self.progress.map(|progress| progress.availability).unwrap_or_default();
         let flags = pack([
             availability.is_full,

@@ -1,9 +1,19 @@
-//! The exchange with one peer for one tenant: the greeting, what the peer has said about itself, and which record goes
-//! into which lane of its outbox.
+//! The exchange of values with one peer for one tenant: the greeting, what the peer has said about itself, and which
+//! record goes into which *lane*, one of the queues of the session's outbox.
 //!
-//! After the greeting, each side sends a *comparison* with the digests of its table. The other side answers with the
-//! entries that differ, and then with every change. Whenever it has sent them all, it adds its status, called a
-//! *progress*. Daemons from version 0.4 on also add an *extension*, with their part in the early removal of tombstones.
+//! Each daemon sends on a stream of its own, and both do the same:
+//!
+//! - When its stream opens, a daemon greets with a *Hello*.
+//! - After both Hellos, it sends a *comparison* with the digests of its table.
+//! - It answers the peer's comparison with the entries that differ, and then with every change. Whenever it has sent
+//!   them all, it adds its status, called a *progress*. Daemons from version 0.4 on also add an *extension*, with their
+//!   part in the early removal of tombstones.
+//! - It acknowledges the peer's entries. If a record may be lost, it sends a new comparison.
+//!
+//! A *countdown* tells the whole mesh that a condition holds somewhere. It is `HERE` at the daemon that sees the
+//! condition, and falls by one with each hop, down to `OFF`.
+//!
+//! `Peers::flush` calls the `send_*` functions, and decides when a link may send its first comparison.
 
 use bytes::Bytes;
 
@@ -19,7 +29,8 @@ use crate::values::records::hop_countdown::HopCountdown;
 use crate::values::records::peer_record::{Availability, Comparison, Extension, Hello, encode_ack};
 use crate::values::storage::table::ValueTable;
 
-/// All entries take one lane, so that they stay in order, and that no small message waits behind many of them.
+/// The lane for entries. They all take one lane, so that they stay in order. It is the bulk lane, so that no small
+/// message waits behind many of them.
 const ENTRIES_LANE: TrafficClass = TrafficClass::Bulk;
 
 /// The outbox of one link, during one flush.
@@ -27,7 +38,7 @@ pub(crate) struct Lanes<'a, O> {
     out: &'a mut O,
     link: LinkId,
     tenant: TenantId,
-    /// A lane was too full for a record.
+    /// A lane was too full for a record, so the flush has to be repeated.
     pub(crate) is_blocked: bool,
 }
 
@@ -49,6 +60,7 @@ impl<'a, O: LinkOutboxes> Lanes<'a, O> {
     fn send_entries(&mut self, mut next_record: impl FnMut() -> Option<Bytes>) {
         while self.out.capacity(self.link, self.tenant, ENTRIES_LANE, Source::Local) > 0 {
             let Some(record) = next_record() else { return };
+            // `next_record` counts its record as sent. That is why the capacity is checked first.
             self.out.send(self.link, self.tenant, ENTRIES_LANE, Source::Local, record);
         }
         self.is_blocked = true;
@@ -60,10 +72,13 @@ impl<'a, O: LinkOutboxes> Lanes<'a, O> {
 enum OwnStream {
     #[default]
     Closed,
+    /// The peer has accepted the stream, and this daemon's Hello is not sent yet.
     OwesHello,
+    /// This daemon's Hello is sent.
     Greeted,
 }
 
+/// The state of the exchange with one peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerLink {
     stream: OwnStream,
@@ -71,9 +86,13 @@ pub(crate) struct PeerLink {
     hello: Option<Hello>,
     /// The extension that came with the peer's last progress.
     pub(crate) extension: Option<Extension>,
+    /// Whether the peer is full or draining, from its last progress or acknowledgement.
     pub(crate) availability: Availability,
+    /// What the timestamps in the peer's records show about its clock.
     pub(crate) clock: PeerClock,
+    /// The receiving half: this daemon's comparisons, and the peer's answers to them.
     pub(crate) inbound: Inbound,
+    /// The sending half: the peer's comparison, and this daemon's answer to it.
     pub(crate) outbound: Outbound,
 }
 
@@ -90,16 +109,19 @@ impl PeerLink {
         self.stream == OwnStream::Greeted && self.has_peer_greeted()
     }
 
+    /// Whether the peer is of version 0.4 or later.
     fn knows_extension(&self) -> bool {
         self.hello.is_some_and(|hello| hello.has_extension)
     }
 
-    /// Whether the peer is still answering this daemon's first comparison.
+    /// Whether the peer is still answering this daemon's first comparison: both sides have sent a comparison, and no
+    /// progress has come yet. The peer's own comparison is required because the peer sends no entries before it.
     pub(crate) fn is_loading(&self) -> bool {
         self.inbound.has_compared() && self.outbound.has_comparison() && self.inbound.progress().is_none()
     }
 
-    /// The countdown that is on while entries are queued at this link, or at one behind its peer.
+    /// The countdown that is on while the peer's entries are queued on their way here, or while the peer reports such a
+    /// queue elsewhere in the mesh.
     pub(crate) fn backlog(&self, now: Millis) -> HopCountdown {
         if self.inbound.has_backlog(now) {
             return HopCountdown::HERE;
@@ -117,6 +139,8 @@ impl PeerLink {
 
     /// Handles the opening of this daemon's stream. If it had one before, records on that one may be lost.
     pub(crate) fn handle_stream_up(&mut self) {
+        // This daemon's comparison or acknowledgements may be lost, so it compares again. Its entries may be lost too,
+        // so it stops sending until the peer answers the new Hello with a new comparison.
         if self.is_open() {
             self.inbound.compare_again();
             self.outbound.stop();
@@ -124,6 +148,7 @@ impl PeerLink {
         self.stream = OwnStream::OwesHello;
     }
 
+    /// Handles the opening of the peer's stream. The peer's earlier records may be lost, so a comparison is due.
     pub(crate) fn handle_hello(&mut self, hello: Hello) {
         self.hello = Some(hello);
         self.inbound.compare_again();
@@ -142,14 +167,15 @@ impl PeerLink {
 
     /// Whether this daemon may send its first comparison to the peer.
     ///
-    /// A daemon sends entries only after it has sent its own comparison. An empty daemon loads from one peer at a time,
-    /// so it does not choose a peer with entries before that peer's comparison has come.
+    /// An empty daemon loads from one peer at a time, so it should choose a peer that will answer. A peer sends entries
+    /// only after it has sent its own comparison, so an empty daemon waits for that comparison. It does not wait for an
+    /// empty peer, since two empty daemons would wait for each other.
     pub(crate) fn is_ready_for_first_comparison(&self, own_table: &ValueTable) -> bool {
         let is_peer_empty = self.hello.is_some_and(|hello| hello.is_empty);
         !own_table.is_empty() || is_peer_empty || self.outbound.has_comparison()
     }
 
-    /// Returns whether the lane has taken the comparison.
+    /// Asks the peer for the entries that differ. Returns whether the lane has taken the comparison.
     pub(crate) fn send_comparison(
         &mut self,
         outgoing: Outgoing<'_>,
@@ -168,6 +194,8 @@ impl PeerLink {
         is_sent
     }
 
+    /// Acknowledges the peer's entries, if that is due. `availability` is this daemon's own: the acknowledgement of a
+    /// full or draining daemon confirms no write.
     pub(crate) fn send_ack(&mut self, availability: Availability, lanes: &mut Lanes<'_, impl LinkOutboxes>) {
         let Some(number) = self.inbound.due_ack() else { return };
         let is_sent = lanes.send_control(encode_ack(number, availability));
@@ -176,12 +204,16 @@ impl PeerLink {
         }
     }
 
+    /// Continues the answer to the peer's comparison, but only after this daemon has sent a comparison of its own.
     pub(crate) fn send_entries(&mut self, mut outgoing: Outgoing<'_>, lanes: &mut Lanes<'_, impl LinkOutboxes>) {
         if !self.inbound.has_compared() {
             return;
         }
+        // A peer that catches up after a start or a partition begins a new *round*. The echo of its number proves to
+        // the peer that this progress was sent after that round began.
         outgoing.status.progress.echo = self.inbound.progress().map_or(0, |progress| progress.round);
         if !self.knows_extension() {
+            // A peer of version 0.3 does not know the extension.
             outgoing.status.extension = None;
         }
         lanes.send_entries(|| self.outbound.poll(outgoing));

@@ -1,5 +1,13 @@
 //! All links of one tenant. Gossip knows which links work, and each link knows what its peer has said. This combines
 //! the two into answers such as "has any peer confirmed this write?".
+//!
+//! A *link* is the session with one peer. On each link, both daemons send a Hello, and then a *comparison* with the
+//! digests of their tables. Each answers the other's comparison with the entries that differ, and then with every
+//! change. Whenever a daemon has sent all its entries, it adds its status, called a *progress*. A write is *confirmed*
+//! once a peer has acknowledged it, and so holds a second copy.
+//!
+//! Some conditions concern the whole mesh. Daemons pass each on as a *countdown*, which falls by one with each hop and
+//! is *on* while it is above 0. Unlike a flag, a countdown cannot keep itself set in a cycle of links.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +24,12 @@ use crate::values::storage::purge::PurgeAgreement;
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     links: BTreeMap<LinkId, PeerLink>,
-    /// The mesh as gossip saw it at the last flush.
+    /// The mesh as gossip saw it at the last flush. This file uses these fields:
+    ///
+    /// - `working`: the links that carry the tenant in both directions, and are not silent.
+    /// - `confirming`: the links whose peers may hold a second copy.
+    /// - `has_peers`: whether any peer is configured.
+    /// - `has_all_peers`: whether each configured peer has a working link, or does not carry the tenant.
     pub(crate) situation: Situation,
 }
 
@@ -49,34 +62,37 @@ impl Peers {
         self.working().filter(|link| !link.availability.is_full)
     }
 
-    /// Whether there are working links, and all their peers are full.
+    /// Whether there are working links, and all their peers are full. This daemon may then lack entries that its peers
+    /// have dropped.
     pub(crate) fn are_all_full(&self) -> bool {
         self.working().next().is_some() && self.with_room().next().is_none()
     }
 
     /// The links whose peers may hold the second copy of a write.
     ///
-    /// Only a peer that may confirm a message qualifies. Gossip decides whether the daemon is current by looking at
-    /// such pairs of peers, so it would not notice that a write with any other second holder is out of reach.
+    /// The rule is the same as for gossip's messages: the placement may exclude a peer on this daemon's own node.
+    /// Gossip decides whether a daemon is current by looking only at the pairs of daemons that this rule allows. With
+    /// any other second holder, gossip would not notice that both copies of a write are out of reach.
     fn holders(&self) -> impl Iterator<Item = &PeerLink> {
         let may_hold =
             |id: LinkId, link: &PeerLink| self.is_working(id, link) && self.situation.confirming.contains(id);
         self.links.iter().filter(move |(id, link)| may_hold(**id, link)).map(|(_, link)| link)
     }
 
-    /// Whether a new write could be confirmed. A daemon without configured peers needs no second copy.
+    /// Whether a new write could be confirmed, which needs a holder that is neither full nor draining. A daemon without
+    /// configured peers needs no second copy.
     pub(crate) fn can_confirm(&self) -> bool {
         !self.situation.has_peers || self.holders().any(|link| link.availability.can_confirm())
     }
 
     /// Whether the writes up to `position` have their second copy, or need none. `position` is a
-    /// [`total_position`](super::feed::total_position).
+    /// [`total_position`](super::feed::total_position), a number that grows with each change at this daemon.
     pub(crate) fn have_confirmed(&self, position: u64) -> bool {
         !self.situation.has_peers || self.holders().any(|link| link.outbound.confirmed_position() >= position)
     }
 
     /// Whether every working peer has sent all its entries once. Without a working peer, that holds only if none is
-    /// configured.
+    /// configured. A daemon that starts waits for this before it counts its values as loaded.
     pub(crate) fn have_sent_their_entries(&self) -> bool {
         if self.working().next().is_none() {
             return !self.situation.has_peers;
@@ -84,35 +100,42 @@ impl Peers {
         self.working().all(|link| link.inbound.progress().is_some())
     }
 
-    /// The clocks of the peers on the working links.
+    /// The clocks of the peers on the working links. The daemon takes the median of these and its own clock as the time
+    /// of the mesh.
     ///
-    /// `answering` is a link whose peer has just answered a comparison. Its clock is included even if gossip has not
-    /// yet reported that link as working.
+    /// `answering` is a link whose peer has just answered a comparison. That round trip has measured the peer's clock,
+    /// which is included even if gossip has not yet reported the link as working.
     pub(crate) fn clocks(&self, answering: Option<LinkId>) -> impl Iterator<Item = PeerClock> {
         let is_included = move |id: LinkId, link: &PeerLink| answering == Some(id) || self.is_working(id, link);
         self.links.iter().filter(move |(id, link)| is_included(**id, link)).map(|(_, link)| link.clock)
     }
 
-    /// The countdown that is on while entries are queued at any link of the mesh.
+    /// The countdown that is on while entries are queued at any link of the mesh. A missing write may be among them, so
+    /// no daemon then gives up a write as lost.
     pub(crate) fn backlog(&self, now: Millis) -> HopCountdown {
         self.working().map(|link| link.backlog(now)).max().unwrap_or(HopCountdown::OFF)
     }
 
-    /// The countdown that is on while the mesh has a daemon of version 0.3.
+    /// The countdown that is on while the mesh has a daemon of version 0.3. Such a daemon takes no part in a purge.
     pub(crate) fn older_daemon(&self) -> HopCountdown {
         self.working().map(PeerLink::older_daemon).max().unwrap_or(HopCountdown::OFF)
     }
 
-    /// What each peer last said about a purge. None unless every configured peer is connected, has room, and is of
-    /// version 0.4 or later.
+    /// What each peer last said about a *purge*, the early removal of tombstones on which all daemons must agree. None
+    /// unless every configured peer is connected, has room, and is of version 0.4 or later.
     pub(crate) fn purge_agreements(&self) -> Option<Vec<PurgeAgreement>> {
+        // The *extension* is the part of a record that only daemons from version 0.4 on send.
         let extensions = self.with_room().filter_map(|link| link.extension);
         let agreements: Vec<PurgeAgreement> = extensions.map(|extension| extension.purge).collect();
         let all_take_part = self.situation.has_all_peers && agreements.len() == self.situation.working.len();
         all_take_part.then_some(agreements)
     }
 
-    /// Sends each peer what it is owed. Returns false if a lane was too full for something.
+    /// Sends each peer the records that are due: Hello, comparison, acknowledgement and entries. `outgoing` has this
+    /// daemon's table and status.
+    ///
+    /// Returns false if a *lane*, one of the queues of a link's outbox, was too full for a record. The engine then
+    /// flushes again when a session has sent something.
     pub(crate) fn flush(
         &mut self,
         tenant: TenantId,
@@ -124,18 +147,21 @@ impl Peers {
         // A daemon that starts loads everything from one peer, and asks the others afterwards for what it still lacks.
         let mut is_loading = self.working().any(PeerLink::is_loading);
         for (id, link) in &mut self.links {
+            // Nothing can be sent until the peer has accepted this daemon's stream for the tenant.
             if !link.is_open() || !out.has_stream(*id, tenant) {
                 continue;
             }
             let mut lanes = Lanes::new(out, *id, tenant);
             link.send_hello(outgoing, &mut lanes);
             if link.have_both_greeted() {
-                // Only the first comparison on a link has to wait for its turn.
+                // The first comparison on a link waits while another link is loading, or while an empty daemon could
+                // not yet load from this peer. Later comparisons, such as that after a lost record, never wait.
                 let is_first_comparison = !link.inbound.has_compared();
                 let may_send_first = !is_loading && link.is_ready_for_first_comparison(outgoing.table);
                 let must_wait = is_first_comparison && !may_send_first;
                 if link.inbound.owes_comparison() && !must_wait {
                     let is_sent = link.send_comparison(outgoing, &mut lanes, now);
+                    // This link now loads, so the remaining links of this loop must wait.
                     if is_sent && link.is_loading() {
                         is_loading = true;
                     }

@@ -1,6 +1,13 @@
-//! All watchers of one tenant. Most changes concern few of them: a thousand followers of a key write a thousand reports,
-//! which only the status watches. So a flush asks only the watchers that are *due*, which means that they may lack
-//! something.
+//! All watchers of one tenant, and the *flush* that sends them their updates.
+//!
+//! A *watcher* is the daemon's side of a client's stream of values. The stream is a *watch*, which names its keys once,
+//! or a *copy*, which adds and removes keys while it runs. A watcher has no queue. It has a position in the table's
+//! entries, and one in the table's *notes*. A note can have a *cutoff*, which deletes all older keys under a prefix.
+//! The table's *heads* are the positions of its latest entry and its latest note.
+//!
+//! Most changes concern few watchers. For example, a thousand pods that follow a file write a thousand reports, and
+//! only those who compute the file's status watch them. So a flush asks only the watchers that are *due*, which means
+//! that they may lack something.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +25,7 @@ use crate::values::records::standing::{ClientVersion, Standing};
 use crate::values::storage::notes::Note;
 use crate::values::storage::table::ValueTable;
 
+/// Ends a watcher if a tombstone may have been removed from the table before the watcher has read it.
 const TOO_SLOW: Rejection = Rejection::unavailable("the watcher has read too slowly, and may have missed a deletion");
 
 /// How the engine reaches peers and clients.
@@ -32,6 +40,7 @@ pub trait Outboxes: LinkOutboxes {
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     by_stream: BTreeMap<StreamId, Watcher>,
+    /// Finds the watchers that a changed key may concern.
     index: WatchIndex,
     /// The watchers that may lack something. All others have everything that concerns them up to `flushed`.
     due: BTreeSet<StreamId>,
@@ -39,12 +48,13 @@ pub(crate) struct Watchers {
     flushed: Heads,
     /// The daemon's *standing* at the last flush, which tells readers how far they can trust it. None before the first.
     standing: Option<Standing>,
-    /// The table's count of changes to the keys whose object is lost, at the last flush. A watch learns of such keys
-    /// through its standing, so a change of this count is treated as a new standing.
+    /// The table's count of changes to the keys whose object is lost, at the last flush. A large value is stored as an
+    /// object, which the mesh can lose while the key remains. A watch learns of such keys through its standing, so a
+    /// change of this count is treated as a new standing.
     lost_changes: u64,
     /// It grows whenever `standing` or `lost_changes` changes, so that a watcher can skip comparing its standing.
     generation: u64,
-    /// The memory for the names of the keys of all copies.
+    /// The memory for the names of the keys of all copies. The engine limits its sum over all tenants.
     name_bytes: u64,
 }
 
@@ -61,6 +71,7 @@ impl Watchers {
         self.name_bytes
     }
 
+    /// Adds a watch of `keys`. `client` says which parts of an update the client's version understands.
     pub(crate) fn add_watch(
         &mut self,
         stream: StreamId,
@@ -71,7 +82,8 @@ impl Watchers {
         self.add(stream, Watcher::watch(keys, client, table));
     }
 
-    /// Adds a copy without keys.
+    /// Adds a copy without keys. `grant` has the permissions of its token, against which keys are checked when the
+    /// client adds them.
     pub(crate) fn add_copy(&mut self, stream: StreamId, grant: Grant, table: &ValueTable) {
         self.add(stream, Watcher::copy(grant, table));
     }
@@ -87,6 +99,8 @@ impl Watchers {
         self.by_stream.get(&stream)?.grant_of_copy()
     }
 
+    /// Whether the client was told that it has everything, while the last flush had no room to send it more. The daemon
+    /// then delays its answer to the client's ping, which the client would take as proof that it is current.
     pub(crate) fn may_withhold_update(&self, stream: StreamId) -> bool {
         self.by_stream.get(&stream).is_some_and(Watcher::may_withhold_update)
     }
@@ -99,6 +113,7 @@ impl Watchers {
         spare_bytes: u64,
         table: &ValueTable,
     ) -> Result<(), Rejection> {
+        // This comes first, because `make_due` skips changes that are only known not to concern the old keys.
         self.make_due(stream);
         let Some(watcher) = self.by_stream.get_mut(&stream) else { return Ok(()) };
         self.name_bytes -= watcher.name_bytes();
@@ -115,7 +130,7 @@ impl Watchers {
         }
     }
 
-    /// Removes all watchers, and returns their streams.
+    /// Removes all watchers when the daemon drains. Returns their streams, which the caller ends.
     pub(crate) fn take_streams(&mut self) -> impl Iterator<Item = StreamId> {
         self.name_bytes = 0;
         self.index = WatchIndex::default();
@@ -132,6 +147,7 @@ impl Watchers {
         commands: &mut Vec<Command>,
         out: &mut impl Outboxes,
     ) -> bool {
+        // A new standing may concern every watcher. `flushed` moves only after `make_due`, which needs its old value.
         let has_new_standing = self.note_standing(table, &standing);
         let concerned = if has_new_standing { self.all_streams() } else { self.concerned_by_changes(table) };
         for stream in concerned {
@@ -146,6 +162,7 @@ impl Watchers {
                 self.remove(stream);
                 continue;
             }
+            // For `may_withhold_update`.
             watcher.is_blocked = !out.has_room(stream);
             let next_update = || watcher.poll(table, &standing, self.generation);
             let is_served = send_updates(stream, next_update, out);
@@ -156,7 +173,7 @@ impl Watchers {
         self.due.is_empty()
     }
 
-    /// Returns whether the standing has changed since the last flush.
+    /// Stores the standing, and returns whether it has changed since the last flush.
     fn note_standing(&mut self, table: &ValueTable, standing: &Standing) -> bool {
         let lost_changes = table.stats().lost_changes;
         if self.standing.as_ref() == Some(standing) && self.lost_changes == lost_changes {
@@ -178,7 +195,9 @@ impl Watchers {
         if are_all_due || self.flushed == Heads::of(table) {
             return Vec::new();
         }
-        // Nobody knows the key of an entry that has come and gone. Cutoffs are too rare to be worth a search.
+        // Two kinds of change can't be looked up in the index, and make all watchers due. An entry that was added and
+        // removed since the last flush has left no key. A note about a prefix may have a cutoff, and such notes are too
+        // rare to be worth a search.
         let has_unseen_removal = table.store().last_removed_position() > self.flushed.entries;
         let may_have_cutoff = table.notes().after(self.flushed.notes).any(|(_, note)| matches!(note, Note::Prefix(..)));
         if has_unseen_removal || may_have_cutoff {
@@ -188,6 +207,9 @@ impl Watchers {
         self.index.concerned_by(changed_keys)
     }
 
+    /// Marks a watcher as due. A watcher that was not due has not been polled, so its positions may be far behind. No
+    /// change up to `flushed` concerns it, so it skips them. Otherwise, a tombstone of another key that was removed in
+    /// the meantime could end it as too slow.
     fn make_due(&mut self, stream: StreamId) {
         let Some(watcher) = self.by_stream.get_mut(&stream) else { return };
         let was_up_to_date = self.due.insert(stream);

@@ -20,13 +20,13 @@ use crate::controllers::events::{Events, Notice};
 use crate::controllers::files::FilesStatus;
 use crate::k8s::time::whole_seconds;
 
-/// The status names at most so many invalid items of `files`.
+/// The most warnings in the status about invalid items of an application's `files`.
 const MAX_NAMED_FILES: usize = 16;
 
 /// Writes the status if it differs from the stored one, and then publishes the events.
 ///
 /// `cached` is everything that the new status is computed from. Its `previous` status comes from the cached `node`.
-/// `answers` is the last poll of the daemons' values.
+/// `answers` is what the daemons last said about their key-value store.
 ///
 /// # Errors
 /// The OverlayNode cannot be read, or its status cannot be written.
@@ -41,19 +41,22 @@ pub(super) async fn write_status(
     }
 
     let live = context.reader.get::<OverlayNode>(names::namespace(node), names::name(node)).await?;
+    // An OverlayNode that was deleted meanwhile needs no status.
     let Some(live) = live else { return Ok(()) };
     // A newer spec, or a new OverlayNode with this name, triggers its own reconciliation.
     if live.metadata.uid != node.metadata.uid || live.metadata.generation != node.metadata.generation {
         return Ok(());
     }
     let facts = Facts {
-        // The placeholder is the CRD's default, and stands for no status.
+        // The API server gives a new OverlayNode the CRD's default status. That placeholder stands for no status.
         previous: live.status.as_ref().filter(|status| !status.is_placeholder()),
-        // A loss of values is found by comparison with the previous status, so this is derived again too.
+        // `values::state` detects that the mesh has lost its values by comparison with the previous status. So it must
+        // run again, with the live status.
         values: values::state(node, stored_values(&live), &answers.reports, cached.now),
         ..cached
     };
     let status = status(&facts);
+    // Only the cache was behind: the live status is already the right one.
     if live.status.as_ref() == Some(&status) {
         return Ok(());
     }
@@ -72,12 +75,14 @@ async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, st
             events.publish(&object, notice(EventType::Warning, "DoubtfulSpec", warning)).await;
         }
     }
+    // A `Trouble` is a problem of the key-value store.
     for trouble in new_troubles(facts) {
         events.publish(&object, notice(EventType::Warning, trouble.reason(), &trouble.to_string())).await;
     }
     for event in facts.files.status.events_since(&FilesStatus::of(facts.previous)) {
         events.publish(&object, notice(event.type_, event.reason, &event.note)).await;
     }
+    // `Ready` counts as changed if it has another reason, or is about another generation of the spec.
     if let Some((reason, message)) = transition(facts) {
         let type_ = if reason.is_warning() { EventType::Warning } else { EventType::Normal };
         events.publish(&object, notice(type_, reason.as_str(), &message)).await;
@@ -88,7 +93,10 @@ fn notice<'a>(type_: EventType, reason: &'a str, note: &'a str) -> Notice<'a> {
     Notice { type_, action: "Reconcile", reason, note }
 }
 
-/// The warnings about the spec as the user has stored it, together with those `about_pods`.
+/// Collects the messages for `status.warnings`.
+///
+/// `stored` is the spec as the user wrote it, including the invalid items of `files` that the other steps don't see.
+/// `about_pods` says why a node drain cannot evict the daemons' pods.
 pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warnings {
     let mut general = build::warnings(stored);
     general.extend(about_pods);
@@ -97,6 +105,9 @@ pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warning
 }
 
 /// Completes `status.upgrade` with the time since which the mesh's restart is blocked.
+///
+/// Meshes take turns to restart with the operator's new default image. The *gate* blocks a restart while stopping a
+/// daemon would lose data or split the mesh. `heldSince` lets the other meshes pass such a mesh in the queue.
 pub(super) fn upgrade_status(node: &OverlayNode, upgrade: Upgrade, daemons: &DaemonFacts, now: Timestamp) -> Upgrade {
     let held_since = upgrade::held_since(node, &daemons.gate, daemons.pods, whole_seconds(now));
     Upgrade { held_since, ..upgrade }

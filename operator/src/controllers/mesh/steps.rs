@@ -3,6 +3,10 @@
 //! [`apply_spec`] takes the first four steps, and stops at the first problem. The last two steps run even then, because
 //! the daemons of the previous spec are still running. For example, a configuration that is too large for its ConfigMap
 //! is never applied. But certificates must still be renewed, and the status must still say how many daemons are ready.
+//!
+//! To *dereference* is to read everything that the spec refers to or depends on. The *gate* is the check whether a
+//! daemon can be stopped without losing data or splitting the mesh. *Values* are the data of the mesh's key-value
+//! store.
 
 use std::time::Duration;
 
@@ -42,15 +46,16 @@ pub(super) enum Outcome {
 /// # Errors
 /// The status cannot be written. Other problems are in the outcome and in the status.
 pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result<Outcome, kube::Error> {
-    // An invalid item of `files` must not block the rest of the spec. So all steps use `node`, which has only valid
-    // items. Only the warnings use `stored`.
+    // An invalid item of an application's `files` must not block the rest of the spec. So all steps use `node`, in
+    // which such an application has its last valid files. Only the warnings use `stored`.
     let node = &*build::with_last_valid_files(stored);
 
     let mut partial = PartialResults::new(context, node);
     let mut spec = match apply_spec(context, node, &mut partial).await {
         Ok(spec) => spec,
         Err(problem) => {
-            // Kubernetes deletes the objects of a deleted namespace in any order, and creates none there.
+            // Kubernetes deletes the objects of a deleted namespace in any order, and creates none there. Failures are
+            // then expected, and the OverlayNode is about to go too, so nothing is reported.
             if scope::is_deleted(&context.reader.client, names::namespace(node)).await {
                 return Ok(Outcome::Done { requeue_after: None });
             }
@@ -62,7 +67,9 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     // Follow up: look after the daemons that run, whatever has become of the spec.
     let daemons = follow_up::check_daemons(context, node, &spec, &partial.pods).await;
     let trust = follow_up::keep_credentials_valid(context, node, &spec, partial.distributed).await;
-    // This may change the sidecar in `spec`, so that new pods don't mount a copy of a ConfigMap that is missing.
+    // Tells the files controller which ConfigMaps to deliver, and gets their state. This may change the sidecar in
+    // `spec`: new pods normally mount the operator's copy of a ConfigMap's stable version, and could not start while
+    // that copy is missing.
     let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
 
     // Report.
@@ -89,6 +96,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut PartialResults) -> Result<SpecState, Problem> {
     // Dereference: read the mesh as it is.
     let reader = &context.reader;
+    // The daemons are asked about their values first, because the status needs the answers of a held mesh too.
     partial.values = context.values.answers(reader, node, partial.pods.counts).await?;
     let existing = reader.existing(node).await?;
     let set = existing.stateful_set.as_deref();
@@ -97,8 +105,10 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         return Ok(hold(context, node, set, HoldReason::Paused));
     }
 
-    // Meshes take turns to upgrade to a new default image. If applying its unchanged spec would restart the pods of a
-    // waiting mesh, it is held. The exception is a mesh that needs a repair, for example because a Service is missing.
+    // Meshes take turns to upgrade to a new default image. `template.decision` has the image to apply for now, and
+    // `wait`, the delay until a waiting mesh checks for its turn again. If applying its unchanged spec would restart
+    // the pods of a waiting mesh, the mesh is held. The exception is a mesh that needs a repair, for example because a
+    // Service is missing.
     let template = TemplateChoice::new(context, node, set).await?;
     partial.upgrade = template.decision.upgrade.clone();
     if template.would_restart_out_of_turn() && reader.is_intact(node, &existing).await? {
@@ -107,7 +117,9 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
 
     // Settle what the spec leaves open: certificates, keys, and the size of the mesh in this step of a scale-down.
     let tls_source = template.choose_tls_source().await?;
+    // The operator's signing keys, which all meshes share.
     let keys = context.installation.keys().await?;
+    // A scale-down goes in steps that each pass the gate. The notes tell the status why the next step has to wait.
     let (interim, scaling_notes) = scale::step(reader, node, set).await?;
     partial.pods.gate = scaling_notes;
     // `interim` is a copy of `node` with the number of replicas to apply for now.
@@ -119,12 +131,14 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         image: &template.decision.image,
         tls_source,
         cluster_assigns_user: template.cluster_assigns_user,
+        // While the mesh grows, this is the lowest ordinal of the added daemons that have yet to join.
         first_newcomer: growth::first_newcomer(reader, scaled, set, &template.decision.image).await?,
     };
 
     // Validate and build, without any request.
     let valid = validate(&mesh, &context.trust_domain)?;
     let desired = DesiredMesh::new(context, &mesh, &valid)?;
+    // The hashes that daemons report once they run this configuration. The follow-up checks for them.
     let target = desired.target_config()?;
     let built = desired.summary(&target);
     partial.built = Some(built.clone());
@@ -132,7 +146,9 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
 
     // Apply: first the mesh's own objects, then the credentials and the sidecar of its applications.
     apply_objects(context, &mesh, objects, &partial.values, &mut partial.pods).await?;
+    // With `FollowSpec`, Secrets in other namespaces are created and deleted as the spec says, and not only renewed.
     partial.distributed = Some(distribute(context, mesh.node, &keys, desired.profile(), ExportMode::FollowSpec).await?);
+    // This writes nothing. It describes the sidecar for `status.sidecar`.
     let sidecar = sidecars::for_new_pods(reader, &desired.inputs(), &valid.identity, partial.pods.counts)?;
 
     let next_check = earliest([Some(desired.renew_after), template.decision.wait]);
@@ -147,6 +163,7 @@ struct PartialResults {
     upgrade: Option<Upgrade>,
     /// The settings that were built from the spec.
     built: Option<Built>,
+    /// The counts of the daemons' pods, and why the gate or an eviction is blocked.
     pods: PodReport,
     /// The credentials that were written.
     distributed: Option<Distributed>,
@@ -175,11 +192,14 @@ fn hold(context: &Context, node: &OverlayNode, set: Option<&StatefulSet>, reason
     }))
 }
 
+/// Decides whether the reconciliation has failed, and otherwise when the next one is due.
 fn outcome(facts: &Facts<'_>, values: &Answers) -> Outcome {
     if let Some(problem) = facts.spec.problem().or(facts.trust.renewal_error.as_ref()) {
         return Outcome::Blocked(problem.clone());
     }
+    // A Secret in another namespace that could not be written or deleted does not block the mesh, but is retried.
     let export_retry = facts.trust.distributed.as_ref().and_then(Distributed::retry_after);
+    // In this order: a renewal or the turn to upgrade, a check of the daemons, that retry, and a poll of the values.
     let delays = [facts.spec.next_check(), facts.daemons.next_check, export_retry, values.next];
     Outcome::Done { requeue_after: earliest(delays) }
 }
@@ -189,7 +209,8 @@ fn earliest(delays: impl IntoIterator<Item = Option<Duration>>) -> Option<Durati
 }
 
 fn log_problem(node: &OverlayNode, Problem { reason, message }: &Problem) {
-    // The other problems pass by themselves, as when a newer spec has overtaken this reconciliation.
+    // A problem that is no warning is part of normal operation, and is not logged. For example, a newer spec has
+    // overtaken this reconciliation.
     if reason.is_warning() {
         let namespace = names::namespace(node);
         let name = names::name(node);

@@ -1,12 +1,17 @@
 //! Connects streams to the value engine, [`crate::values`].
 //!
-//! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
-//! its START alone, the frame that opens a stream. On two kinds of streams, the client sends further frames:
+//! The node applies quotas and the memory budget, and the engine produces the answers. A stream is identified by its
+//! session and its `corr_id`. A read or a watch consists of its START alone, the frame that opens a stream. On two
+//! kinds of streams, the client sends further frames:
 //!
 //! - A *write* sends batches of entries, and then a closing frame. It has two forms. After `Request::Commit`, all
 //!   batches are stored together, at the closing frame. After the older `Request::Write`, which clients of version
 //!   0.3 send, each batch is stored when it arrives.
 //! - A *copy* keeps values up to date in the client's memory. Each frame adds keys to the copy or removes keys.
+//!
+//! A request is *pending* from its admission until its last answer. Its `Turn` says whether the client has more to
+//! send, or waits for the daemon. A write that waits long for its client gives up its slot among the requests in
+//! flight.
 
 use super::Node;
 use super::admission;
@@ -25,7 +30,8 @@ use crate::values::{BatchContents, Caller, ClientVersion, KeyChange, Request};
 const NO_KEY_CHANGE: Rejection =
     Rejection::new(Status::BadRequest, "a frame of a copy has a position, and up to 250 lines with +KEY or -KEY");
 
-/// Resuming a copy may scan the whole table, so it counts as this many [useless frames](crate::flood).
+/// Resuming a copy may scan the whole table, so it counts as this many [useless frames](crate::flood). A session that
+/// exceeds its rate of such frames is paused, and finally closed.
 const RESUME_FRAMES: u32 = 20;
 
 impl Node {
@@ -43,10 +49,12 @@ impl Node {
             admission::admit_answer(&self.cx, id)?;
         }
         let is_write = matches!(request, Request::Write { .. } | Request::Commit { .. });
+        // The size of the request and the number of watched keys give an estimate of the stream's memory.
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
         let kind = admission::admit_stream(&self.cx, kind)?;
-        // `BeforeCommits` is a client of version 0.3, to which the engine sends only what that version understands.
+        // `records` is the version of the protocol that the client speaks. `BeforeCommits` is a client of version 0.3
+        // or older, to which the engine sends only what that version understands.
         let version = match self.cx.sessions.get(id).and_then(|state| state.records.as_ref()) {
             Some(ClientRecords::Current) => ClientVersion::Current,
             _ => ClientVersion::BeforeCommits,
@@ -76,20 +84,22 @@ impl Node {
 
     /// Admits the next frame of a write, and passes it to the engine.
     fn continue_write(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
-        // A client of version 0.3 ends a write with an empty frame. Its entries are stored by then, so it is too late
-        // to refuse the write.
+        // A daemon that is shutting down accepts no further batch or commit. The exception is the empty frame with
+        // which a client of version 0.3 ends a write: its entries are stored by then, so it is too late to refuse.
         if self.cx.is_draining && !frame.payload.is_empty() {
             return Err(STOPPING);
         }
 
         // The rules for admission depend on the batch: for example, deletions are allowed while memory is short.
+        // `contents` is None if the frame is no batch.
         let contents = BatchContents::of(&frame.payload);
-        // A START names no keys, so a write may still be unclassified. Its next frame then completes the admission,
-        // even if that frame is no batch.
+        // A START names no keys, so a write is *unclassified* at first, and was admitted under the mildest rules. Its
+        // next frame completes the admission, even if that frame is no batch.
         let is_unclassified = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
         if contents.is_some() || is_unclassified {
             let kind = match contents {
-                // In a report, a follower of files says which version it has applied.
+                // In a report, a follower of files says which version it has applied. Reports are exempt from the
+                // limits on requests in flight.
                 Some(BatchContents::Reports) => RequestKind::Report,
                 Some(BatchContents::Deletions) => RequestKind::ValueDelete,
                 Some(BatchContents::Values) | None => RequestKind::ValueWrite,
@@ -103,10 +113,11 @@ impl Node {
         Ok(())
     }
 
-    /// Adds keys to a copy or removes keys. Only additions count as a request.
+    /// Adds keys to a copy or removes keys. Only additions count as a request, since they read values.
     fn change_copied_keys(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
         let change = KeyChange::decode(&frame.payload).ok_or(NO_KEY_CHANGE)?;
-        // Charge the session's flood limit. A change with a position in `after` resumes an earlier copy.
+        // Every change counts as a useless frame, which limits the rate of changes. A change with a position in `after`
+        // resumes an earlier copy: the client wants only what has changed since that position.
         self.cx.sessions.count_useless(id, if change.after.is_some() { RESUME_FRAMES } else { 1 });
         if change.adds_keys() {
             let request = admission::begin_request(&mut self.cx, id, RequestKind::KeyLoad, 0, arrival)?;
@@ -115,13 +126,15 @@ impl Node {
         self.cx.values.handle_key_change(stream_id(id, frame.corr_id), frame.tenant, &change)
     }
 
-    /// Lets the engine queue its pending output for peers and clients.
+    /// Lets the engine queue its pending output for peers and clients. The engine collects that output, so that it
+    /// leaves in few frames. The node calls this before it sends frames, and before a pong that must follow updates.
     pub(super) fn flush_values(&mut self, now: Millis) {
         self.cx.values.flush(&mut self.cx.gossip, now, &mut self.cx.sessions);
         self.carry_out_value_commands();
     }
 
-    /// Treats the object of every large value as lost. The simulator needs this, because it runs no object engine.
+    /// Treats the object of every large value as lost. A large value's entry only names an object, which has the
+    /// content. The simulator needs this, because it runs no object engine.
     #[cfg(test)]
     pub(crate) fn lose_all_contents(&mut self, time: Time) {
         let values: Vec<_> = self.cx.values.large_values().map(|(tenant, entry)| (tenant, entry.clone())).collect();

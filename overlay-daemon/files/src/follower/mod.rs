@@ -13,6 +13,9 @@
 //! | revision | a version together with its key version |
 //! | fallback | the saved version that a rollback restores |
 //! | target | the operator's statement of which version a pod should have. See [`crate::target`] |
+//! | report | the value in the mesh in which a follower says which version it has applied |
+//! | kubelet's volume | the pod's own ConfigMap volume, which is a second source of versions beside the mesh |
+//! | group | followers that install their files together, and notify the program once. Most groups have one member |
 //!
 //! Three futures run side by side: the *tracker* watches the mesh and the kubelet, the *driver* changes the files, and
 //! the *reporter* writes the result to the mesh.
@@ -96,7 +99,7 @@ impl Follower {
         Self::run_all(std::slice::from_ref(self), report, stop).await
     }
 
-    /// Runs followers that switch their files together.
+    /// Runs one group until `stop` is cancelled or a member fails.
     async fn run_group<'a>(
         group: &[&'a Self],
         mut driver: Driver<'a>,
@@ -111,12 +114,14 @@ impl Follower {
             members.push((follower, channels, reporter));
         }
 
-        // Each member has its own tracker and reporter. All members share the driver.
+        // Each member has its own tracker and reporter. All members share the driver. `tracked` carries what the
+        // tracker knows to the driver and the reporter. `outcomes` carries the driver's results to the reporter.
         let mut connections = Vec::new();
         for (follower, Channels { tracked, outcomes }, reporter) in &mut members {
             let tracker = Tracker::new(&follower.values, &follower.options, &follower.log, driver.began());
             connections.push(async move {
                 tokio::select! {
+                    // A tracker ends only if the mesh refuses its watch. A reporter never ends.
                     refused = tracker.run(Some(report), tracked) => refused,
                     never = reporter.run(outcomes.clone(), tracked.subscribe()) => match never {},
                 }
@@ -139,8 +144,9 @@ impl Follower {
 
     /// Runs several followers until `stop` is ready or a follower fails. All followers then remove their reports.
     ///
-    /// Followers with the same [`Reload`] change their files one at a time, or together if their rollouts have
-    /// `newTemplates: Latest`.
+    /// Followers with the same [`Reload`] notify the same program, which reloads all its files at once. So they change
+    /// their files one at a time, and a refusal is blamed on the right files. Followers of one group change their files
+    /// together: see `groups`.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -149,6 +155,7 @@ impl Follower {
         report: &ReportOptions,
         stop: impl Future<Output = ()>,
     ) -> Result<(), FollowError> {
+        // `stop` cancels this token, and so does the first group that ends. The other groups then end in good order.
         let stopping = &CancellationToken::new();
         let groups = Self::groups(followers);
         let all_turns: Vec<Turns> = groups.iter().map(|_| Turns::new()).collect();
@@ -157,6 +164,7 @@ impl Follower {
         let mut runs = Vec::new();
         for (index, group) in groups.iter().enumerate() {
             // Groups that notify the same program share one lock: the `Turns` of the first such group.
+            // A group holds that lock from its installation until the program has answered.
             let first_of_program = groups.iter().position(|other| other[0].notifies_same_program(group[0]));
             let turns = &all_turns[first_of_program.unwrap_or(index)];
             let driver = Driver::new(turns, acceptances.clone(), Until::Stopped);
@@ -175,6 +183,10 @@ impl Follower {
     }
 
     /// Groups the followers that switch their files together. No group is empty.
+    ///
+    /// Followers form a group if their rollouts have the operator's setting `newTemplates: Latest`, and they have the
+    /// same `Reload`. One commit may change two ConfigMaps, and the program may refuse either change without the other.
+    /// A reload command forms no group, because its environment names a single key and path.
     fn groups(followers: &[Self]) -> Vec<Vec<&Self>> {
         let mut groups: Vec<Vec<&Self>> = Vec::new();
         for follower in followers {
@@ -199,7 +211,8 @@ impl Follower {
         self.run_without_report(Until::FirstVersion).await
     }
 
-    /// Like [`Self::once`], but also succeeds without files if a current daemon has no value for the key.
+    /// Like [`Self::once`], but also succeeds without files if a current daemon has no value for the key. A daemon is
+    /// *current* if it is sure that it has missed no write.
     ///
     /// # Errors
     /// As [`Self::once`].
@@ -207,12 +220,14 @@ impl Follower {
         self.run_without_report(Until::FirstVersionIfSet).await
     }
 
+    /// Runs this follower as a group of one, until the condition `until` holds.
     async fn run_without_report(&self, until: Until) -> Result<(), FollowError> {
         let turns = Turns::new();
         let mut driver = Driver::new(&turns, Acceptances::new(), until);
         let Channels { tracked, .. } = driver.add(&self.values, &self.options, &self.log).await?;
         let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began());
         tokio::select! {
+            // Without `ReportOptions`, the tracker lacks the follower's name and token, and so watches no target.
             Err(error) = tracker.run(None, &tracked) => Err(error.into()),
             ended = driver.run() => ended,
         }

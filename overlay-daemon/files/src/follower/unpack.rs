@@ -1,5 +1,8 @@
 //! Writes a file or an archive from a stream to the disk.
 //!
+//! The value of a followed key is a single file, or a tar archive of a folder. Failures are of two kinds:
+//! `Failure::Refused` says that the version is bad, and `Failure::Volume` is an error of the disk, which is retried.
+//!
 //! An archive is untrusted, since anybody who may write the key chooses it. It could contain `../../etc/passwd`, or a
 //! link that leads there. So only files and folders are created, never links. Each name must be relative and free of
 //! `..`, and the destination is a new folder. [`Limits`] bound the use of the disk.
@@ -18,7 +21,8 @@ use crate::content::Mode;
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 /// The most bytes of a path in an archive, which also bounds its depth.
 const MAX_PATH_BYTES: usize = 1_024;
-/// A download gives one piece for each read, so a larger buffer would only be zeroed.
+/// The size of the buffer for copying. A read from a download returns at most one *piece*, a 64 KiB part of the value,
+/// so a larger buffer would stay unused.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The size limits of one version.
@@ -30,6 +34,7 @@ pub struct Limits {
     pub files: u64,
 }
 
+/// The refusal of a version that exceeds `limits.bytes`. The follower also uses it before it downloads a value.
 pub(super) fn too_large(limits: Limits) -> Failure {
     Failure::Refused(format!("it has more than {} bytes: raise maxSize or --max-size", limits.bytes))
 }
@@ -38,7 +43,7 @@ fn invalid(cause: impl std::fmt::Display) -> Failure {
     Failure::Refused(format!("the archive is not valid: {cause}"))
 }
 
-/// Writes one file, and returns its size.
+/// Writes one file, and returns its size. `mode` says whether the file is executable. No limit is checked here.
 pub(super) fn write_file(content: impl Read, path: &Path, mode: Mode) -> Result<u64, Failure> {
     copy(content, disk::create_file(path, mode)?, &mut vec![0; BUFFER_BYTES])
 }
@@ -58,7 +63,8 @@ fn copy(mut content: impl Read, mut file: impl Write, buffer: &mut [u8]) -> Resu
 
 /// Unpacks an archive into an empty folder, and returns the bytes of its files.
 pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Result<u64, Failure> {
-    // The budget alternates between the limit for headers and the size of the file that is being read.
+    // The budget is the number of bytes that the `tar` crate may still read. It keeps a huge header from filling the
+    // memory, and alternates between the limit for headers and the size of the file that is being read.
     let budget = Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Budgeted { content, budget: &budget, has_ended: false });
     let mut writer = TreeWriter { folder, limits, bytes: 0, files: 0, buffer: vec![0; BUFFER_BYTES] };
@@ -70,7 +76,7 @@ pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Resul
             return Err(invalid(format_args!("{:?} is a sparse file: {advice}", name.file_name().unwrap_or_default())));
         }
         match entry.header().entry_type() {
-            // The oldest format has no type for folders.
+            // The oldest tar format has no type for folders, and ends their names with a slash.
             EntryType::Regular if entry.path_bytes().ends_with(b"/") => writer.add_folder(&name)?,
             EntryType::Regular => {
                 let mode = Mode::of_bits(entry.header().mode().map_err(invalid)?);
@@ -79,14 +85,15 @@ pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Resul
                 writer.add_file(&name, mode, size, entry)?;
             }
             EntryType::Directory => writer.add_folder(&name)?,
-            // `git archive` begins with a global header.
+            // A global header is only metadata, and creates no file. `git archive` begins with one.
             EntryType::XGlobalHeader => {}
             _ => return Err(invalid(format_args!("{name:?} is neither a file nor a folder"))),
         }
         budget.set(MAX_HEADER_BYTES);
     }
     let rest = archive.into_inner();
-    // The `tar` crate stops at a block of zeros, but also accepts an input that ends between two entries.
+    // The `tar` crate stops at a block of zeros, but also accepts an input that ends between two entries. Only in the
+    // second case has a read reached the end of the input.
     if rest.has_ended {
         return Err(invalid("it is empty or cut short, since it lacks the zeros that end an archive"));
     }
@@ -94,8 +101,9 @@ pub(super) fn unpack(content: impl Read, folder: &Path, limits: Limits) -> Resul
     Ok(writer.bytes)
 }
 
-/// In the PAX formats, a sparse file looks like a regular one, but its content lacks the holes and may begin with their
-/// map.
+/// Whether an entry is a sparse file, which is refused. The GNU format has a type for such files. In the PAX formats, a
+/// sparse file looks like a regular one, but its content lacks the holes and may begin with their map. Unpacking that
+/// content would silently give a wrong file.
 fn is_sparse(entry: &mut Entry<'_, impl Read>) -> io::Result<bool> {
     let has_sparse_type = entry.header().entry_type().is_gnu_sparse();
     let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
@@ -126,7 +134,8 @@ struct TreeWriter<'a> {
 }
 
 impl TreeWriter<'_> {
-    /// The path for an entry. Names that begin with `..` lead outside, or are reserved like `..data`.
+    /// The path for an entry. No part of the name may begin with `..`: such a part leads outside, or is reserved for
+    /// the follower's own names, such as the link `..data` to the installed version.
     fn resolve(&self, name: &Path) -> Result<PathBuf, Failure> {
         if name.as_os_str().len() > MAX_PATH_BYTES {
             return Err(invalid(format_args!("a name has more than {MAX_PATH_BYTES} bytes")));
@@ -142,6 +151,7 @@ impl TreeWriter<'_> {
         Ok(path)
     }
 
+    /// Counts one file or folder against the limit.
     fn count_file(&mut self) -> Result<(), Failure> {
         self.files += 1;
         if self.files > self.limits.files {
@@ -151,6 +161,8 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
+    /// Creates `path` and its missing parents. Each new folder counts, even if the archive has no entry for it. `name`
+    /// is the entry's name, for error messages.
     fn create_folders(&mut self, path: &Path, name: &Path) -> Result<(), Failure> {
         if path == self.folder || path.is_dir() {
             return Ok(());
@@ -165,6 +177,7 @@ impl TreeWriter<'_> {
         self.create_folders(&self.resolve(name)?, name)
     }
 
+    /// Creates a file. `size` comes from the entry's header, so the limit is checked before anything is written.
     fn add_file(&mut self, name: &Path, mode: Mode, size: u64, content: impl Read) -> Result<(), Failure> {
         let path = self.resolve(name)?;
         self.count_file()?;
@@ -203,6 +216,7 @@ impl<R: Read> Read for Budgeted<'_, R> {
         let count = self.content.read(buffer)?;
         self.has_ended |= count == 0 && !buffer.is_empty();
         let rest = self.budget.get().checked_sub(count as u64);
+        // Only headers can exceed the budget: the `tar` crate never reads a file beyond its size.
         self.budget.set(rest.ok_or_else(|| io::Error::other("a header has more than 64 KiB"))?);
         Ok(count)
     }

@@ -1,7 +1,11 @@
 //! Turns the watched pods and their reports into the facts for a rollout's decision. Performs no I/O.
 //!
 //! A rollout moves pods from the *stable* version, the last one that was rolled out successfully, to the *latest*
-//! version, which is in the user's ConfigMap. Each pod's follower writes a *report* about the version that it has.
+//! version, which is in the user's ConfigMap. Each pod's *follower*, the injected container that writes the files,
+//! writes a *report* about the version that it has. A version is identified by its hash, an `ObjectName`.
+//!
+//! An *application* is the pods of one ServiceAccount. The items of its `files` name the keys that its pods follow. A
+//! *workload* is the pods of one Deployment or other controller.
 //!
 //! A new pod normally starts with the stable version. With the setting `newTemplates: Latest`, the pod of a changed pod
 //! template starts with the latest version, so that a program and its files can change together. Its report then has
@@ -24,10 +28,13 @@ use crate::controllers::files::plan::{Plan, PlannedApplication, PlannedConfigMap
 
 /// The inputs from which the facts about pods are computed.
 pub(super) struct RolloutEvidence<'a> {
+    /// All ConfigMaps and applications of the mesh.
     pub(super) plan: &'a Plan,
+    /// The ConfigMap that is rolled out. Its `destination` is the key in the mesh that pods follow.
     pub(super) config_map: &'a PlannedConfigMap,
     pub(super) latest: ObjectName,
-    /// The pods' reports, compared with the latest version.
+    /// The pods' reports, compared with the latest version: each `state` says whether the pod has applied or refused
+    /// that version. Empty while that comparison is not available.
     pub(super) about_latest: &'a [FollowerStatus],
     /// The same reports, compared with the stable version.
     pub(super) about_stable: &'a [FollowerStatus],
@@ -38,7 +45,7 @@ pub(super) struct RolloutEvidence<'a> {
 struct ReportingPod<'a> {
     name: &'a str,
     pod: &'a ListedPod,
-    /// None until the mesh has the latest version.
+    /// None if the pod has no report, and until the mesh has the latest version.
     latest_report: Option<&'a FollowerStatus>,
     stable_report: Option<&'a FollowerStatus>,
     /// Whether its workload has pods of a later pod template.
@@ -51,11 +58,14 @@ enum Delivery {
     ByFollower,
     /// The program mounts the ConfigMap only with `subPath`, which is never updated, and has started with that version.
     AtStart,
+    /// The program won't see that version, so the pod says nothing about it and is left out of the rollout.
     Never,
 }
 
 impl RolloutEvidence<'_> {
     /// Describes the pods whose programs would get a change. None until the pods of all applications are listed.
+    ///
+    /// `listed` has the pods of each application, by the application's name.
     pub(super) fn pods(&self, listed: &BTreeMap<String, Pods>) -> Option<Vec<Pod>> {
         let mut pods = Vec::new();
         for application in self.plan.applications_with(&self.config_map.destination) {
@@ -68,13 +78,15 @@ impl RolloutEvidence<'_> {
     fn pods_of(&self, application: &PlannedApplication, listed: &Pods) -> Vec<Pod> {
         let about_latest = reports_by_name(self.about_latest, &application.name);
         let about_stable = reports_by_name(self.about_stable, &application.name);
-        // A revision is one pod template of a workload. Here a later revision counts even if its update is stuck.
+        // A revision is one pod template of a workload, and is superseded once the workload has pods of a later one.
+        // The closure says that no revision is stuck: a later revision counts even if its pods never start.
         let live = listed.values().filter(|pod| !pod.has_failed);
         let superseded = superseded(live.map(|pod| (&pod.revision, pod.created)), |_| false);
 
         let mut pods = Vec::new();
         // Pods that are meant to end, such as those of a Job, take no part in a rollout.
         for (name, pod) in listed.iter().filter(|(_, pod)| !pod.runs_to_completion) {
+            // A follower reports under its pod's name, shortened to fit into a key.
             let follower = follower_name(name);
             let reporting = ReportingPod {
                 name,
@@ -86,7 +98,8 @@ impl RolloutEvidence<'_> {
             let facts = self.describe(application, &reporting);
             match self.delivery(pod, reporting.latest_report) {
                 Delivery::ByFollower => pods.push(facts),
-                // The program keeps the latest version, and never sees the one that the follower has `applied`.
+                // The program keeps the latest version, whatever the follower applies. So the pod counts as having
+                // applied that version, and as pinned to it.
                 Delivery::AtStart => {
                     pods.push(Pod { report: PodReport::Applied, applied: None, pinned: Some(self.latest), ..facts });
                 }
@@ -99,6 +112,7 @@ impl RolloutEvidence<'_> {
     /// Describes a pod on the assumption that its program reads the follower's files.
     fn describe(&self, application: &PlannedApplication, reporting: &ReportingPod<'_>) -> Pod {
         let ReportingPod { name, pod, latest_report, stable_report, is_being_replaced } = *reporting;
+        // Prefixes a name with the application's namespace, unless that is the mesh's own namespace.
         let qualified = |name: &str| names::application(self.plan.namespace(), &application.namespace, name);
         let time_since = |time| Duration::try_from(self.now.duration_since(time)).unwrap_or_default();
         let revision = &pod.revision;
@@ -122,12 +136,16 @@ impl RolloutEvidence<'_> {
             restarts: pod.vitals.restarts,
             probe_time: pod.vitals.probe_time.unsigned_abs(),
             report: PodReport::of(latest_report),
+            // These two fields don't depend on the comparison, and `stable_report` exists even while
+            // `latest_report` does not.
             applied: stable_report.and_then(|report| report.content),
             pinned: stable_report.and_then(|report| report.selection.pinned),
         }
     }
 
+    /// Finds out from a pod's mounts whether its program can get the latest version.
     fn delivery(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Delivery {
+        // `uses` says how the containers mount the files of each key that was injected into the pod.
         let Some(volume) = pod.uses.get(&self.config_map.destination) else {
             // The pod is older than the present item for this key in the application's `files`. If it reports, it
             // follows the key through an earlier item.
@@ -143,14 +161,17 @@ impl RolloutEvidence<'_> {
         if volume.has_sub_path && started_with_latest { Delivery::AtStart } else { Delivery::Never }
     }
 
-    /// Whether the pod was created with `newTemplates: Latest`. Only such pods mount the operator's list of templates.
+    /// Whether the pod was created with `newTemplates: Latest`. Only such pods mount the *list of templates*:
+    /// the operator's ConfigMap that says which pod templates start with the stable version.
     fn mounts_latest(&self, pod: &ListedPod) -> bool {
         pod.rollout_volumes.contains(&self.plan.template_list(self.config_map))
     }
 }
 
-/// The pod's phase for the decision. A pod whose init container keeps crashing on the stable version counts as running,
-/// so that it can get the corrected version.
+/// The pod's phase for the decision.
+///
+/// Kubernetes calls a pod `Pending` while an init container keeps crashing, perhaps on the stable version. Here a pod
+/// with a `last_crash` counts as running, so that it can get the corrected version.
 fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     if pod.availability.has_lost_node {
         // The pod's node is unreachable or shuts down.

@@ -1,13 +1,16 @@
-//! Why pods are missing or not ready, according to pods and events. Performs no I/O.
+//! Finds out why a mesh's pods are missing or not ready, from pods and events. Performs no I/O.
 //!
-//! Events exist for an hour, so old ones may no longer be true. A rejected pod counts only while pods
-//! are missing and none was created since. An event about a pod counts only while the pod is in the
-//! state that the event describes.
+//! The result, a *cause*, gives a reason and a message for the status of the OverlayNode.
+//!
+//! Events exist for an hour, so old ones may no longer be true. An event about a pod that the API server has rejected
+//! counts only while pods are missing and none was created since. An event about an existing pod counts only while the
+//! pod is in the state that the event describes.
 //!
 //! Messages contain no text that changes between two diagnoses of the same problem, such as the
 //! kubelet's backoff: each change would be a write of the status.
 //!
-//! No cause sets the condition `Stalled`: each may disappear without a change of the OverlayNode.
+//! No cause sets the condition `Stalled`, which says that retries are useless until a person changes something. Each
+//! cause may disappear without a change of the OverlayNode.
 
 use std::cmp::Reverse;
 
@@ -19,18 +22,20 @@ use crate::k8s::pods::{condition, is_ready, is_terminating};
 
 /// The most pods that a message names.
 const MAX_NAMES: usize = 3;
-/// How long a mount event counts. The kubelet retries every two minutes. But after 25 events about a pod, it sends only
-/// one in five minutes, and that may be about something else.
+/// How long an event about a failed mount, attachment or sandbox counts. The kubelet retries a mount every two minutes.
+/// But after 25 events about a pod, it sends only one in five minutes, and that may be about something else. So a
+/// failure that persists can go without a new event for a long time.
 const MOUNT_EVENT_AGE: SignedDuration = SignedDuration::from_mins(20);
 /// How long a healthy new pod may wait for its certificate, its volumes, and its peers behind a DNS cache of 30 s.
 const START_TIME: SignedDuration = SignedDuration::from_secs(45);
 /// How long a crashed container counts as crashing, while its pod is not ready.
 const CRASH_AGE: SignedDuration = SignedDuration::from_mins(5);
 
-/// The most important cause, if there is any.
+/// The most important cause, if there is any. The checks run in the order of importance. `not_ready` is last, because
+/// it only describes the symptom.
 ///
 /// `pods` are those of the StatefulSet, sorted by name. `events` are about the StatefulSet and its
-/// pods, in any order.
+/// pods, in any order. `replicas` is the number of pods that should exist.
 #[must_use]
 pub(super) fn cause(pods: &[Pod], events: &[Event], replicas: i32, now: Timestamp) -> Option<Problem> {
     let mut newest_first: Vec<&Event> = events.iter().collect();
@@ -75,6 +80,7 @@ impl<'a> Observed<'a> {
         self.pods.iter().filter(|pod| is_unready(pod))
     }
 
+    /// Whether the pod is so new that being unready is normal.
     fn is_starting(&self, pod: &Pod) -> bool {
         pod.metadata.creation_timestamp.as_ref().is_some_and(|at| self.now.duration_since(at.0) < START_TIME)
     }
@@ -100,6 +106,7 @@ impl<'a> Observed<'a> {
         Some(Problem { reason, message })
     }
 
+    /// A container's image cannot be pulled.
     fn failed_pull(&self) -> Option<Problem> {
         self.pod_problem(Reason::ImagePullFailed, |pod| {
             let (status, reason, message) = waiting_because(pod, |reason| {
@@ -113,6 +120,7 @@ impl<'a> Observed<'a> {
         })
     }
 
+    /// A container keeps crashing. The message has its exit code, and its termination message if there is one.
     fn crash(&self) -> Option<Problem> {
         self.pod_problem(Reason::CrashLooping, |pod| {
             let backing_off = waiting_because(pod, |reason| reason == "CrashLoopBackOff").map(|(status, ..)| status);
@@ -131,6 +139,7 @@ impl<'a> Observed<'a> {
         })
     }
 
+    /// Whether an unready container has ended with an error within `CRASH_AGE`.
     fn has_crashed(&self, status: &ContainerStatus) -> bool {
         let is_recent_failure = |ended: &ContainerStateTerminated| {
             let at = ended.finished_at.as_ref().map(|t| t.0);
@@ -146,13 +155,16 @@ impl<'a> Observed<'a> {
             return None;
         }
         let event = self.events.iter().find(|event| is_create(event, "FailedCreate"))?;
-        // Both times are in whole seconds. If they are equal, the rejection may be the later one.
+        // If a pod was created after the rejection, the rejection is out of date. Both times are in whole seconds. If
+        // they are equal, the rejection may be the later one, so it still counts.
         if last_seen(event).as_second() < self.last_created().map_or(i64::MIN, Timestamp::as_second) {
             return None;
         }
         let text = event.message.as_deref().unwrap_or_default();
         // The StatefulSet's controller puts its own words before the error of the API server.
         let text = text.split_once(" failed error: ").map_or(text, |(_, cause)| cause);
+        // The event's reason is the same for all rejections, so only its text tells them apart. A quota's message also
+        // says "is forbidden", so quotas are tested first.
         let reason = if text.contains("exceeded quota") || text.contains("failed quota") {
             Reason::QuotaExceeded
         } else if text.contains(" is forbidden: ") || text.contains("admission webhook") || text.contains("denied") {
@@ -167,7 +179,7 @@ impl<'a> Observed<'a> {
         Some(Problem { reason, message: format!("{missing} cannot be created: {}", quote(text)) })
     }
 
-    /// When the last pod of the StatefulSet was created.
+    /// When the last pod of the StatefulSet was created. The events also cover pods that were deleted since.
     fn last_created(&self) -> Option<Timestamp> {
         let pods = self.pods.iter().filter_map(|pod| pod.metadata.creation_timestamp.as_ref().map(|t| t.0));
         let events =
@@ -175,6 +187,7 @@ impl<'a> Observed<'a> {
         pods.chain(events).max()
     }
 
+    /// The kubelet cannot create or start a container, for example because a Secret for its environment is missing.
     fn failed_container(&self) -> Option<Problem> {
         self.pod_problem(Reason::ContainerNotCreated, |pod| {
             let (status, reason, message) = waiting_because(pod, |reason| {
@@ -185,11 +198,14 @@ impl<'a> Observed<'a> {
         })
     }
 
+    /// A pod's volumes or its sandbox cannot be set up.
+    ///
     /// The kubelet mounts a pod's volumes and then creates its sandbox. It reports failures of both only as events.
     fn failed_preparation(&self) -> Option<Problem> {
         let reported = |(event_reason, reason)| {
             self.pod_problem(reason, |pod| {
                 // If a container has run, volumes and sandbox were set up, and such an event is out of date.
+                // A new pod may still be waiting for its certificate or its volumes, which is no problem yet.
                 let has_run = statuses(pod).any(|status| started(status).is_some() || ended(status).is_some());
                 if has_run || self.is_starting(pod) {
                     return None;
@@ -199,6 +215,7 @@ impl<'a> Observed<'a> {
                 Some(quote(event.message.as_deref().unwrap_or(event_reason)))
             })
         };
+        // The latest stage comes first: a pod that fails at its sandbox has overcome any earlier failure of a mount.
         let failures = [
             ("FailedCreatePodSandBox", Reason::ContainerNotCreated),
             ("FailedMount", Reason::VolumeNotMounted),
@@ -207,6 +224,7 @@ impl<'a> Observed<'a> {
         failures.into_iter().find_map(reported)
     }
 
+    /// The scheduler finds no node for a pod.
     fn unschedulable(&self) -> Option<Problem> {
         self.pod_problem(Reason::Unschedulable, |pod| {
             let scheduled = condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False")?;

@@ -1,13 +1,15 @@
 //! The gate, which decides whether daemons may be stopped now. This module performs no I/O.
 //!
-//! Stopping a daemon is safe if it doesn't have the only copy of an object, and if the mesh stays connected without it.
-//! The rules for values are in `value_gate`.
+//! Restarts and scale-downs ask the gate before each step. Stopping a daemon is safe if it doesn't have the only copy
+//! of an object, and if the mesh stays connected without it. An *object* is a blob that the mesh normally stores at two
+//! daemons. The rules for values are in `value_gate`.
 //!
 //! For example, let `m-0` have sessions with `m-1` and `m-2`, which have none with each other. All three may be ready,
 //! but stopping `m-0` would split the mesh. The gate notices that `m-1` has only one of its two sessions, and waits.
 //!
-//! A *member* is one ordinal of the StatefulSet, with its pod and the report of its daemon. *Static peers* are daemons
-//! outside the StatefulSet, which the spec lists by address.
+//! A *member* is one ordinal of the StatefulSet, with its pod and the *report* of its daemon. The report has counts
+//! from the daemon's metrics, and is None if the daemon did not answer. *Static peers* are daemons outside the
+//! StatefulSet, which the spec lists by address.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -17,7 +19,7 @@ use overlay_core::topology;
 use super::survey::Member;
 use super::value_gate::Risk;
 
-/// Why a daemon may not be stopped yet.
+/// Why a daemon may not be stopped yet. The gate's callers make the checks that result in `Pod` and `Values`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Wait {
     #[error("{0} is stopping, or is not ready yet")]
@@ -34,12 +36,17 @@ pub(super) enum Wait {
 
 /// Checks the objects and sessions of a mesh.
 pub(super) struct Gate<'a> {
+    /// Indexed by ordinal.
     members: &'a [Member],
     /// For each member, the ordinals of the peers in its peers file.
     topology: Vec<BTreeSet<u32>>,
 }
 
 impl<'a> Gate<'a> {
+    /// Computes each member's peers in the same way as the daemons' peers files were computed.
+    ///
+    /// `fanout` is the usual limit for the peers of a daemon. `first_newcomer` is set while the mesh grows: it is the
+    /// lowest ordinal of the added daemons that have yet to join.
     pub(super) fn new(members: &'a [Member], fanout: u32, first_newcomer: Option<u32>) -> Self {
         let size = u32::try_from(members.len()).unwrap_or(u32::MAX);
         // While a mesh grows, its daemons keep their earlier peers until those from `first_newcomer` on have joined.
@@ -51,7 +58,7 @@ impl<'a> Gate<'a> {
         self.check_objects(stopping).or_else(|| self.check_sessions(stopping))
     }
 
-    /// Checks that no stopping daemon has the only copy of an object.
+    /// Checks that no stopping daemon has the only copy of an object. A live daemon that doesn't answer may have one.
     fn check_objects(&self, stopping: &Range<usize>) -> Option<Wait> {
         for member in stopping.clone().filter_map(|ordinal| self.live_member(ordinal)) {
             let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
@@ -66,6 +73,7 @@ impl<'a> Gate<'a> {
     fn check_sessions(&self, stopping: &Range<usize>) -> Option<Wait> {
         let mut remaining_peers = BTreeSet::new();
         for ordinal in stopping.clone() {
+            // A daemon that doesn't run connects nobody.
             let Some(member) = self.live_member(ordinal) else { continue };
             // A daemon without any session connects nobody, and replacing it may be what repairs the mesh.
             if member.sessions() == Some(0) {
@@ -80,7 +88,8 @@ impl<'a> Gate<'a> {
     /// Checks that a daemon which stays has a session with each live peer that stays.
     ///
     /// A daemon reports only how many sessions it has, and not with whom. If a stopping peer has all of its sessions,
-    /// then one of this daemon's sessions is with that peer, so this daemon needs one more.
+    /// then one of this daemon's sessions is with that peer, so this daemon needs one more. Any other stopping peer may
+    /// have no session with this daemon, so none is required.
     fn check_remaining_daemon(&self, ordinal: usize, stopping: &Range<usize>, static_peers: usize) -> Option<Wait> {
         let member = self.members.get(ordinal)?;
         let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
@@ -103,12 +112,14 @@ impl<'a> Gate<'a> {
     ///
     /// The operator can't ask static peers. It infers their number from the sessions that the mesh doesn't explain.
     fn live_static_peers(&self) -> usize {
+        // Each daemon gives a lower bound, so the highest one counts.
         let mut most = 0;
         for (ordinal, member) in self.members.iter().enumerate() {
             let Some(report) = member.report else { continue };
             let Some(sessions) = report.sessions else { continue };
             let Some(mesh_peers) = self.topology.get(ordinal) else { continue };
             let unexplained_sessions = sessions.saturating_sub(self.live_peers(ordinal).count());
+            // A daemon can't have sessions with more static peers than its configuration lists.
             let configured_static_peers = report.configured_peers.saturating_sub(mesh_peers.len());
             most = most.max(unexplained_sessions.min(configured_static_peers));
         }

@@ -7,7 +7,16 @@
 //! | --- | --- | --- | --- | --- | --- | --- |
 //! | 24 bytes | 1 | 1 | 1 | | | the rest |
 //!
-//! A *draft* is an entry as a writer sends it. It has no version yet, and its stamp has only its lifetime.
+//! | Term | Meaning |
+//! | --- | --- |
+//! | tombstone | an entry which says that the key has no value. It keeps older values from coming back |
+//! | stamp | an entry's version, and the time at which it expires or became a tombstone |
+//! | draft | an entry as a writer sends it. It has no version yet, and its stamp has only its lifetime |
+//! | object | a blob that the mesh stores outside the table. The entry of a *large value* only names its object |
+//! | source | a program that has the authoritative data of a prefix, and writes it again after the mesh has lost it |
+//! | mark | an entry whose key is a prefix with its `*`. It says that the source has written all keys of that prefix |
+//! | replace | a write that sets all keys under a prefix, and deletes the rest |
+//! | cutoff | the clock of a replace. Older entries under the prefix count as deleted, whenever they arrive |
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,7 +33,7 @@ use crate::object::ObjectName;
 pub const MAX_CONTENT_BYTES: usize = CHUNK_BYTES;
 /// The most bytes of a content type.
 pub const MAX_CONTENT_TYPE_BYTES: usize = 255;
-/// The time of a value that never ends.
+/// The expiry time, `Stamp::at_ms`, of a value that never expires.
 pub const NEVER: u64 = u64::MAX;
 
 /// The bytes of a [`Stamp`], with which an entry begins.
@@ -35,6 +44,7 @@ const TYPE_LENGTH_INDEX: usize = STAMP_BYTES + 2;
 /// The bytes before the key.
 const HEAD_BYTES: usize = STAMP_BYTES + 3;
 /// A bit in the byte of the kind. It says that the writer has chosen no lifetime, so that `values.maxLifetime` applies.
+/// If such a value has a source, its expiry makes it `Kind::Forgotten`: the source never meant it to end.
 const DEFAULT_LIFETIME: u8 = 0x80;
 /// The bytes of an object's name and size.
 const OBJECT_BYTES: usize = 40;
@@ -67,7 +77,7 @@ impl Version {
         clock >> COUNTER_BITS
     }
 
-    /// The 32 hexadecimal digits of its text, without an allocation.
+    /// The 32 hexadecimal digits of its text, without an allocation. It is public for the sidecar's JSON output.
     #[doc(hidden)]
     #[must_use]
     pub fn digits(self) -> [u8; 32] {
@@ -147,11 +157,13 @@ pub enum Kind {
     Deleted,
     /// The lifetime of the value has ended.
     Expired,
-    /// The mesh no longer knows what the source says. The key may still exist there.
+    /// The mesh has lost the key's value, although no writer has deleted it. For example, the value's object is lost,
+    /// or a source's value has reached the default lifetime. The key may still exist at its source.
     Forgotten,
 }
 
 impl Kind {
+    /// All kinds in the order of their declaration, so that the index is the kind's byte in an entry.
     pub(crate) const ALL: [Self; 5] = [Self::Bytes, Self::Object, Self::Deleted, Self::Expired, Self::Forgotten];
 }
 
@@ -174,11 +186,13 @@ impl Entry {
         [&name.0[..], &size.to_be_bytes()].concat()
     }
 
+    /// Validates and copies an encoded entry. The accessors rely on these checks when they index the bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let ([.., kind, key_bytes, type_bytes], rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
         let (key, rest) = rest.split_at_checked((*key_bytes).into())?;
         let (content_type, content) = rest.split_at_checked((*type_bytes).into())?;
         let key = str::from_utf8(key).ok()?;
+        // Only the last character may be `*`, as in the key of a mark or a cutoff.
         let stem = key.strip_suffix('*').unwrap_or(key);
         let is_key_valid =
             (1..=MAX_TOPIC_BYTES).contains(&key.len()) && !stem.contains(|c: char| c.is_control() || c == '*');
@@ -210,6 +224,7 @@ impl Entry {
     pub(crate) fn written(&self, version: Version, start_ms: u64, max_ttl_ms: u64) -> Self {
         let mut kind = self.kind() as u8;
         let mut ttl_ms = self.draft_ttl_ms();
+        // A tombstone has no lifetime: its `at_ms` is the time at which it began.
         if self.is_tombstone() {
             ttl_ms = 0;
         } else if ttl_ms == 0 {
@@ -220,12 +235,14 @@ impl Entry {
         Self([&stamp.encode()[..], &[kind], &self.0[KEY_LENGTH_INDEX..]].concat().into())
     }
 
+    /// A tombstone for this entry's key. The remark takes the place of the content type, and must fit in 255 bytes.
     fn tombstone(&self, kind: Kind, stamp: Stamp, remark: &str) -> Self {
         let head = [kind as u8, self.0[KEY_LENGTH_INDEX], u8::try_from(remark.len()).unwrap_or(0)];
         Self([&stamp.encode()[..], &head, self.key_bytes(), remark.as_bytes()].concat().into())
     }
 
-    /// A tombstone with the version of this entry.
+    /// A tombstone with the version of this entry, as when a value expires. At the same version a tombstone wins, so it
+    /// replaces this value and no later one.
     pub(crate) fn ended(&self, kind: Kind, at_ms: u64) -> Self {
         self.tombstone(kind, Stamp { at_ms, ..self.stamp() }, "")
     }
@@ -245,7 +262,8 @@ impl Entry {
         self.lost_until_ms().is_some()
     }
 
-    /// For the tombstone of a lost content, the time at which the value would have expired.
+    /// For the tombstone of a large value whose object is lost, the time at which the value would have expired. The
+    /// tombstone is kept until then, so that readers see the key as unknown and not as absent.
     pub(crate) fn lost_until_ms(&self) -> Option<u64> {
         if self.kind() != Kind::Forgotten {
             return None;
@@ -254,6 +272,8 @@ impl Entry {
     }
 
     /// A tombstone that supersedes this entry, and has at least this clock.
+    ///
+    /// Unlike in `ended`, the tag is raised. So the result wins even if this entry is itself a tombstone.
     pub(crate) fn superseding_tombstone(&self, kind: Kind, clock: u64, at_ms: u64) -> Self {
         let own = self.version();
         let version = Version { clock: clock.max(own.clock), tag: own.tag.saturating_add(1) };
@@ -261,7 +281,7 @@ impl Entry {
     }
 
     /// The tombstone that a replace with the clock `cutoff` leaves of this entry. None if the replace does not delete
-    /// it.
+    /// the entry, because the entry is not older, is already deleted or expired, or is a mark.
     ///
     /// The tombstone's clock is just below the cutoff, so that it loses to the replace's own value for the key.
     pub(crate) fn cut_off(&self, cutoff: u64, at_ms: u64) -> Option<Self> {
@@ -269,8 +289,10 @@ impl Entry {
         is_deleted.then(|| self.superseding_tombstone(Kind::Deleted, cutoff - 1, at_ms))
     }
 
-    /// Like [`Self::cut_off`], for a cutoff in the form of [`Self::of_cutoff`]. None if this entry is outside its
-    /// prefix, or is a target that it spares.
+    /// Like [`Self::cut_off`], for a client, which has cutoffs in the form of [`Self::of_cutoff`].
+    ///
+    /// None if this entry is outside the cutoff's prefix, or is spared. A replace of a wider prefix spares *targets*:
+    /// the keys under `.overlay/targets/`, in which the operator tells pods which files to have.
     pub(crate) fn cut_off_by(&self, cutoff: &Self) -> Option<Self> {
         let prefix = cutoff.key_bytes().strip_suffix(b"*")?;
         if !self.key_bytes().starts_with(prefix) || is_spared(self.key_bytes(), cutoff.key()) {
@@ -279,8 +301,8 @@ impl Entry {
         self.cut_off(cutoff.version().clock, cutoff.stamp().at_ms)
     }
 
-    /// Whether readers may have a value for this key. That includes a forgotten key, since they are not told to drop
-    /// it.
+    /// Whether readers may have a value for this key. That includes a forgotten key, since watchers get no event for it
+    /// and keep their last value.
     pub(crate) fn may_have_value(&self) -> bool {
         !matches!(self.kind(), Kind::Deleted | Kind::Expired)
     }
@@ -331,12 +353,13 @@ impl Entry {
         self.0[KIND_INDEX] & DEFAULT_LIFETIME != 0
     }
 
-    /// Whether its key is a prefix. In a table that is a mark or its tombstone, and in an update for a client a cutoff.
+    /// Whether its key is a prefix. In a daemon's table, such an entry is a mark or a mark's tombstone. In an update
+    /// for a client, it is a cutoff.
     pub(crate) fn is_mark(&self) -> bool {
         self.key_bytes().ends_with(b"*")
     }
 
-    /// Whether a filter asks for it. No filter asks for a mark.
+    /// Whether a filter, which is a key or a prefix, selects this entry. No filter selects a mark, which is no value.
     #[must_use]
     pub fn matches(&self, filter: &TopicFilter) -> bool {
         match filter.prefix() {

@@ -1,8 +1,15 @@
 //! The requests of clients about values, and the updates with which a daemon answers readers. The answers to writers
 //! are in `write_record`. `docs/client-protocol.md` has the bytes.
 //!
-//! A *source* is a program that has the authoritative data of a prefix, and writes all its keys at once. A write's
-//! *clock* is the timestamp in its version. A daemon's *standing* tells a reader how far it can trust that daemon.
+//! A client opens a stream with a START frame, which holds a `Request`. A reader then gets `Update`s. A writer sends
+//! batches of entries and then a *commit*, the frame that has the clock for all of them.
+//!
+//! A write's *clock* is the timestamp in its version. A daemon's *standing* tells a reader how far it can trust that
+//! daemon. A *position* numbers the changes of a daemon's table in the order of their arrival.
+//!
+//! A *source* is a program that has the authoritative data of a prefix, and writes all its keys at once. The prefix is
+//! then *complete*. Before that, and after the mesh has lost writes, the prefix is *unknown*: a key without a value may
+//! still exist at the source.
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
@@ -13,7 +20,7 @@ use crate::values::model::entry::Entry;
 use crate::values::model::targets::is_spared;
 use crate::values::model::wire::{Batch, pack, unpack};
 
-/// The operation of a START in protocol 5.
+/// The operation of a START in protocol 5, the protocol of values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Request {
@@ -27,33 +34,38 @@ pub enum Request {
         /// From 1 to 64 keys or prefixes.
         keys: Vec<TopicFilter>,
     },
-    /// Watch keys that later [`KeyChange`]s add and remove. The answers are [`Update`]s.
+    /// Watch keys that later [`KeyChange`]s add and remove. The answers are [`Update`]s. A client uses this to keep a
+    /// *copy* of the values that it reads in its memory.
     Copy,
     /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the
     /// [`Stamp`](crate::values::Stamp)s of the entries.
     Write {
         /// A random number, which stays the same if the request is repeated.
         id: u64,
-        /// A prefix with a source, of which these are all the keys.
+        /// Set by a source whose write has all keys of this prefix. It has the effect of `Scope::Complete`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         complete: Option<TopicFilter>,
     },
-    /// Write the [`Batch`]es that follow, all or none, with the clock of a commit.
+    /// Write the [`Batch`]es that follow, all or none, with the clock of the commit that follows them.
     Commit {
         /// A random number, which stays the same if the request is repeated.
         id: u64,
         /// What the write does to the keys that it does not list.
         #[serde(default, skip_serializing_if = "Scope::is_keys")]
         scope: Scope,
-        /// Whether the request may be repeated by somebody who does not know its clock.
+        /// Whether daemons keep a *receipt*, by which they recognise a repetition of this request and store nothing.
+        /// That is needed if the request may be repeated by somebody who does not know its clock, such as an
+        /// application that retries with an `Idempotency-Key`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         receipt: bool,
     },
-    /// Give a source the clock for a replace, before it reads its data.
+    /// Give a source the clock for a `Scope::Replace`. The source asks before it reads its data, so that its values
+    /// lose to whatever is written during that reading.
     Begin {
         /// The prefix that the source is going to replace.
         prefix: TopicFilter,
-        /// The clock is at least this one, unless that is far ahead.
+        /// The lowest clock that the client wants, given what it has written or seen. The daemon ignores a clock that
+        /// is far ahead, so that a client can't lock the prefix.
         #[serde(default)]
         at_least: u64,
     },
@@ -62,11 +74,11 @@ pub enum Request {
 /// The most keys and prefixes in one [`KeyChange`]. With the longest ones, it has about 64 KiB.
 pub(crate) const MAX_CHANGED_KEYS: usize = 250;
 
-/// What a client changes of the keys and prefixes of a [`Request::Copy`].
+/// A frame that adds keys and prefixes to a [`Request::Copy`], or removes them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KeyChange {
     /// Set if the client has the entries of the added keys up to this position, from an earlier stream at the same
-    /// daemon.
+    /// daemon. The daemon then sends only later changes.
     pub after: Option<u64>,
     pub(crate) added: Vec<TopicFilter>,
     pub(crate) removed: Vec<TopicFilter>,
@@ -79,7 +91,7 @@ impl KeyChange {
         !self.added.is_empty()
     }
 
-    /// The payload of its frame.
+    /// The payload of its frame: the position, or 0 for none, and then a line `-KEY` or `+KEY` for each key.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::new();
@@ -119,10 +131,11 @@ pub enum Scope {
     /// The write leaves them alone.
     #[default]
     Keys,
-    /// A *fill*: it marks this prefix, which has a source, as complete. If the prefix was unknown, the unlisted keys
-    /// from before that are deleted.
+    /// A *fill*: the write has all keys of this prefix, which has a source, and marks the prefix as complete. If the
+    /// prefix was unknown, the unlisted keys from before it became unknown are deleted.
     Complete(TopicFilter),
-    /// A *replace*: it deletes the older keys under this prefix, and marks the sources within the prefix as complete.
+    /// A *replace*: the write deletes the unlisted keys under this prefix that have a lower clock. Each source's prefix
+    /// within this prefix becomes complete.
     Replace(TopicFilter),
     /// The write lists no keys, and deletes the older keys under this prefix.
     Delete(TopicFilter),
@@ -131,8 +144,9 @@ pub enum Scope {
 impl Scope {
     /// Whether a draft, which is an entry that a client has sent, is accepted but not stored.
     ///
-    /// That applies to the operator's keys under `.overlay/targets/`, which a replace of a wider prefix leaves alone. A
-    /// saved list of `*` contains such keys, and restoring it must not fail because of them.
+    /// That applies to *targets*: the keys under `.overlay/targets/`, in which the operator tells pods which files to
+    /// have. A replace of a wider prefix leaves targets alone. A backup of all keys (`*`) contains targets, and
+    /// restoring that backup must not fail because of them.
     pub(crate) fn ignores(&self, draft: &Entry) -> bool {
         matches!(self, Self::Replace(prefix) if is_spared(draft.key_bytes(), prefix.as_str()))
     }
@@ -163,7 +177,8 @@ impl Scope {
 pub struct Update {
     /// The daemon has nothing more to send for now.
     pub is_drained: bool,
-    /// It comes with the first update, and again if it has changed when the daemon has nothing more to send.
+    /// The daemon's standing. The first update has it. A changed standing waits until all entries are sent, because it
+    /// may say that the client is current with those entries.
     pub standing: Option<Standing>,
     pub(crate) progress: CopyProgress,
     pub(crate) entries: Vec<Entry>,
@@ -172,9 +187,10 @@ pub struct Update {
 /// The fields that only the updates of a [`Request::Copy`] have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CopyProgress {
-    /// The update is the first one after a [`KeyChange`].
+    /// The update is the first one after a [`KeyChange`]. The entries of the added keys begin here.
     pub(crate) follows_change: bool,
     /// The position in the daemon's table up to which it has sent all changes. Present if it has nothing more to send.
+    /// The client can resume from here with `KeyChange::after`.
     pub(crate) position: Option<u64>,
 }
 

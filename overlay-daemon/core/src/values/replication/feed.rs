@@ -1,12 +1,21 @@
 //! Answers one comparison of a peer: first with the entries in which the two tables differ, and then with every change.
 //!
-//! A queue for each peer would grow without bound behind a slow link. So a feed only has a position in each of three
-//! sequences: the entries, the notes and the write counts. It sends them in that order. A peer that gets a note or a
-//! count therefore has all entries that came before it.
+//! The exchange goes as follows:
 //!
-//! A *comparison* is a peer's request with the digests of its table. *Notes* record effects of requests that their
-//! entries don't show, and a *write count* says up to which number this daemon has the writes of one daemon process. A
-//! record that leaves no entries or notes to send also has a *progress*, which is this daemon's status.
+//! 1. The peer sends a *comparison*, which has a digest for each *bucket* of its table. A hash in an entry's version
+//!    selects its bucket. `outbound` compares the digests with this daemon's, and starts a feed.
+//! 2. The feed sends numbered records: the entries of the buckets that differ, and then every change.
+//! 3. The peer acknowledges records by number. At most `WINDOW` records may be unacknowledged.
+//! 4. If the peer misses a number, it sends another comparison, and a new feed replaces this one. A feed never resends.
+//!
+//! A queue for each peer would grow without bound behind a slow link. So a feed only has a position in each of three
+//! sequences: the entries, the notes and the write counts. Each change gets the next position of its sequence, and the
+//! last position is the *head*. The feed sends the sequences in that order. A peer that gets a note or a count
+//! therefore has all entries that came before it.
+//!
+//! *Notes* record effects of requests that their entries don't show, such as the replace of a prefix. A *write count*
+//! says up to which number this daemon has the writes of one daemon process. A record that leaves no entries or notes
+//! to send also has a *progress*, which is this daemon's status.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -44,9 +53,10 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) table: &'a ValueTable,
     pub(crate) write_counts: &'a WriteCounts,
     pub(crate) status: OwnStatus,
-    /// The peer is asked for an acknowledgement once it has been sent everything up to this [`total_position`].
+    /// The [`total_position`] for which this daemon awaits acknowledgements, to confirm a client's write or to end a
+    /// drain. The peer is asked for one once it has been sent everything.
     pub(crate) awaited_position: u64,
-    /// This daemon's own clock.
+    /// This daemon's own clock. Each record carries it, so that daemons can compare their clocks.
     pub(crate) unix_ms: u64,
 }
 
@@ -54,11 +64,13 @@ pub(crate) struct Outgoing<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OwnStatus {
     pub(crate) progress: ReplicaStatus,
-    /// None for a peer of version 0.3, which gets no notes either.
+    /// The part of the status that version 0.4 has added, such as the agreement on a purge of tombstones. None for a
+    /// peer of version 0.3, which gets no notes either.
     pub(crate) extension: Option<Extension>,
 }
 
-/// A moment at which the feed had sent everything.
+/// A moment at which the feed had sent everything. Once the peer acknowledges record `number`, it has everything up to
+/// these positions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Checkpoint {
     /// The number of the last record until then.
@@ -77,33 +89,39 @@ pub(crate) struct Difference {
 }
 
 impl Difference {
-    /// Whether the peer may lack the entry at this position.
+    /// Whether the peer may lack the entry at this position: the entry is newer than the comparison, or its bucket
+    /// differed.
     fn includes(&self, position: u64, entry: &Entry) -> bool {
         position > self.head || self.buckets[bucket(entry)]
     }
 }
 
+/// The state of the answer to one comparison.
 #[derive(Debug)]
 pub(crate) struct Feed {
     /// The position in each sequence up to which the peer has, or has been sent, everything.
     entries_position: u64,
     notes_position: u64,
     counts_position: u64,
-    /// None if the tables were equal, and after the first checkpoint.
+    /// Selects the entries to send. None if the tables were equal, and after the first checkpoint: every further entry
+    /// is then a change, and is sent.
     difference: Option<Difference>,
+    /// The number of the next record.
     next_number: u64,
     first_unacknowledged: u64,
     /// The checkpoints that are not acknowledged yet. [`WINDOW`] bounds them.
     checkpoints: VecDeque<Checkpoint>,
-    /// The status in the last record, if that had a progress.
+    /// The status in the last record, if that had a progress. While it is None, a record is due even without news.
     reported: Option<OwnStatus>,
     /// The highest [`total_position`] for which the peer was asked for an acknowledgement.
     ack_requested_position: u64,
 }
 
 impl Feed {
+    /// Starts a feed. The peer has chosen `first_number`, so that it can tell these records from an earlier feed's.
+    ///
     /// `acknowledged` is the peer's last checkpoint in an earlier feed. Notes are not compared, so they go on from
-    /// there.
+    /// there. Write counts are not compared either, and are all sent again.
     pub(crate) fn new(
         first_number: u64,
         difference: Option<Difference>,
@@ -111,6 +129,7 @@ impl Feed {
         store: &Store,
     ) -> Self {
         Self {
+            // If the tables differ, the whole store is scanned for the buckets that differ.
             entries_position: if difference.is_some() { 0 } else { store.head() },
             notes_position: acknowledged.notes_position,
             counts_position: 0,
@@ -125,6 +144,7 @@ impl Feed {
 
     /// Handles the acknowledgement of all records up to `number`. Returns the last checkpoint among them.
     pub(crate) fn handle_ack(&mut self, number: u64) -> Option<Checkpoint> {
+        // The number was acknowledged before, or belongs to no record of this feed.
         if !(self.first_unacknowledged..self.next_number).contains(&number) {
             return None;
         }
@@ -136,7 +156,10 @@ impl Feed {
         reached
     }
 
-    /// Skips positions that the peer's own records have filled, unless something before them is still to be sent.
+    /// Avoids sending back to the peer what has just come from it. `filled` goes from the sequence's head before the
+    /// peer's record was merged to the head after that.
+    ///
+    /// A position can't have gaps. So nothing is skipped if something before `filled` is still to be sent.
     pub(crate) fn skip(&mut self, sequence: Sequence, filled: Range<u64>) {
         let position = match sequence {
             Sequence::Entries => &mut self.entries_position,
@@ -148,7 +171,8 @@ impl Feed {
         }
     }
 
-    /// Makes the feed report the status again, even if that has not changed.
+    /// Makes the feed report the status again, even if that has not changed. The replica calls this after its clock has
+    /// jumped, so that the peer gets a record with the new time.
     pub(crate) fn repeat_status(&mut self) {
         self.reported = None;
     }
@@ -164,6 +188,8 @@ impl Feed {
         let has_sent_entries = self.entries_position == table.store().head();
 
         let mut notes = Vec::new();
+        // A peer of version 0.3 doesn't understand notes, so they count as sent. For other peers, notes get the space
+        // that the entries have left in the record.
         if status.extension.is_none() {
             self.notes_position = table.notes().head();
         } else if has_sent_entries {
@@ -174,6 +200,7 @@ impl Feed {
         let counts = if has_sent_table { self.take_counts(write_counts) } else { Vec::new() };
         let has_sent_all = has_sent_table && self.counts_position == write_counts.head();
 
+        // Only the acknowledgement of a checkpoint confirms anything, so the request waits until everything is sent.
         let wants_ack = has_sent_all && self.ack_requested_position < awaited_position;
         let has_content = !batch.is_empty() || !notes.is_empty() || !counts.is_empty();
         if !has_content && !wants_ack && self.reported == Some(status) {
@@ -199,6 +226,7 @@ impl Feed {
             write_counts: counts,
             extension: status.extension,
             notes,
+            // `encode` takes the entries from `batch`, which has them in encoded form.
             entries: Vec::new(),
         };
         Some(record.encode(batch))
@@ -214,6 +242,7 @@ impl Feed {
             }
             let fits = batch.push(entry);
             if !fits {
+                // The next record begins with this entry.
                 self.entries_position = position - 1;
                 return batch;
             }

@@ -1,7 +1,11 @@
 //! Names and verifies the subfolder that holds one version of a followed folder.
 //!
-//! The follower's saved state, its *record*, may be missing, for example after somebody has copied the folder. So the
-//! subfolder's name says enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`.
+//! A *follower* keeps a folder equal to a key of the mesh. As in a ConfigMap volume, each version has a subfolder, and
+//! the link `..data` leads to the installed one.
+//!
+//! The follower's saved state, its *record*, says which version is installed, and whether the program has accepted that
+//! version. The record may be missing, for example after somebody has copied the folder. So the subfolder's name says
+//! enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`.
 //!
 //! | Part | Meaning |
 //! | --- | --- |
@@ -10,7 +14,9 @@
 //! | `RANDOM` | keeps two installations of one version apart |
 //! | `r` | the follower kept a record. Release 0.4 does not write this part, and ignores it |
 //!
-//! Files without the `r` predate records, and may count as accepted by the program. Files whose record was lost do not.
+//! The `r` matters when `recovery` finds files but no record. Without the `r`, the files predate records, and may count
+//! as accepted by the program. With the `r`, the program's answer was lost with the record, so the files don't count as
+//! accepted.
 
 use std::fs::File;
 use std::path::Path;
@@ -23,6 +29,7 @@ use super::inventory::Inventory;
 use super::layout::FileSet;
 use crate::source::Snapshot;
 
+/// The start of the name of each version's subfolder.
 pub(super) const PREFIX: &str = "..v1_";
 
 /// The parsed name of a subfolder: the version's hash, and the total size of its files.
@@ -42,6 +49,8 @@ pub(super) fn new_name(files: &FileSet) -> String {
 }
 
 impl VersionName {
+    /// Parses a subfolder's name. Returns None for any other name. Callers read the name from a link or a file, and
+    /// join it to the followed folder, so a name with `/` could lead elsewhere.
     pub(super) fn parse(name: &str) -> Option<Self> {
         if name.contains('/') {
             return None;
@@ -63,7 +72,9 @@ impl VersionName {
     /// `installed_at` is the modification time of `..data`, the link to this subfolder. Somebody else has edited, added
     /// or copied any file that is newer.
     pub(super) fn verify(&self, folder: &Path, installed_at: SystemTime) -> Option<FileSet> {
-        // If the files from before the installation add up to the right size, no hashing is needed.
+        // If the files from before the installation add up to the right size, none was edited or deleted, and no
+        // hashing is needed. Newer files, such as a program's cache, are no damage and stay out of the inventory.
+        // A missing folder scans as empty, and must not pass for a version of 0 bytes.
         let all = Inventory::scan(folder);
         let unchanged = all.unmodified_since(installed_at);
         if folder.is_dir() && self.bytes == unchanged.bytes() {
@@ -74,13 +85,15 @@ impl VersionName {
         is_intact.then_some(FileSet { content: self.content, inventory: all })
     }
 
-    /// Whether the files have this version's hash. The value was either a single file or an archive of the folder.
+    /// Whether the files have this version's hash. That is the hash of the key's value, which was either a single file
+    /// or an archive of the folder. The name doesn't say which, so both are tried.
     fn matches_hash(&self, folder: &Path, inventory: &Inventory) -> bool {
         let hash_file = |name| File::open(folder.join(name)).and_then(|file| hash(&file)).ok();
         let first_file_hash = inventory.names().next().and_then(hash_file);
         if first_file_hash == Some(self.content) {
             return true;
         }
+        // `Snapshot` is the sender's code, so this is the hash of the archive that a source would make of these files.
         let archive_hash = Snapshot::scan(folder).and_then(|files| files.content_name()).ok();
         archive_hash == Some(self.content)
     }

@@ -5,6 +5,10 @@
 //! no cache. Anyone in a namespace can create pods and events, so their lists are bounded.
 //!
 //! `node` is always an OverlayNode, which describes one mesh of daemons. NAME stands for its name.
+//!
+//! A `Problem` is an error with a reason and a message for the OverlayNode's conditions. A *token* is a signed JWT with
+//! permissions in the mesh. A mesh's *clients* are the sidecars and other programs to which the operator gives
+//! credentials in a Secret.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -31,8 +35,8 @@ use crate::trust;
 
 /// Pods per page: a pod may be as large as a megabyte.
 const PODS_PER_PAGE: u32 = 20;
-/// The most pages of pods that are read. Anyone can give pods our labels, and so push the daemons' pods beyond this
-/// limit. That harms only a mesh in their own namespace.
+/// The most pages of pods that are read, which leaves room for as many foreign pods as `MAX_PODS`. Anyone can give pods
+/// our labels, and so push the daemons' pods beyond this limit. That harms only a mesh in their own namespace.
 const MAX_POD_PAGES: usize = 2 * MAX_PODS / PODS_PER_PAGE as usize;
 /// Pods that are kept; more than any OverlayNode has.
 const MAX_PODS: usize = overlay_core::topology::MAX_MEMBERS as usize + 100;
@@ -45,7 +49,8 @@ const MAX_EVENT_PAGES: usize = 10;
 /// Bytes of an event's message that are kept: the API server does not limit them.
 const MAX_EVENT_MESSAGE: usize = 2_048;
 
-/// A part of the message with which the chart's admission policy refuses the objects of others.
+/// A part of the message with which the admission policy in the operator's Helm chart refuses the operator's requests
+/// for the objects of others. `Reader::secret` looks for it.
 const NOT_OWNED: &str = "belongs to no OverlayNode";
 
 /// Reads from caches and API server.
@@ -63,7 +68,7 @@ pub(crate) struct Reader {
 pub(crate) struct Existing {
     /// The StatefulSet NAME, if it belongs to the OverlayNode.
     pub stateful_set: Option<Arc<StatefulSet>>,
-    /// The ConfigMap NAME-config.
+    /// The ConfigMap NAME-config, which has the daemons' configuration file `overlay.toml`.
     pub config_map: Option<Arc<ConfigMap>>,
     /// The Secrets.
     pub secrets: ExistingSecrets,
@@ -72,6 +77,8 @@ pub(crate) struct Existing {
 impl Existing {
     /// A field in `[overlay]` of the stored `overlay.toml`. The rest of that file need not be valid: another version may
     /// have written it.
+    ///
+    /// Callers learn from it what was last applied, such as the tenants or clients, which may differ from the spec.
     #[must_use]
     pub(crate) fn stored_setting<T: DeserializeOwned>(&self, field: &str) -> Option<T> {
         let file: toml::Table = self.config_map.as_ref()?.data.as_ref()?.get(names::CONFIG_FILE)?.parse().ok()?;
@@ -98,20 +105,24 @@ impl ExistingSecrets {
         own.find(|secret| secret.metadata.name.as_deref() == Some(name)).or_else(|| self.clients.get(name))
     }
 
-    /// The format version of the stored peer token.
+    /// The format version of the stored peer token, which a daemon presents to other daemons.
     ///
     /// Until a daemon has reported its release, this hints at it: format 1 was written for daemons of release 0.1.
+    /// Renewed tokens also keep the format, because running daemons may depend on it.
     #[must_use]
     pub(crate) fn token_version(&self) -> Option<u16> {
         self.stored_token(build::PEER_TOKEN).map(trust::token_version)
     }
 
     /// Whether the token for the daemons' sockets has permissions for the object store, which version 0.1 doesn't know.
+    ///
+    /// This too hints at the release of daemons that have not reported one, by showing which operator wrote the token.
     #[must_use]
     pub(crate) fn token_allows_objects(&self) -> bool {
         self.stored_token(build::LOCAL_TOKEN).is_some_and(trust::allows_objects)
     }
 
+    /// The token under this key of the Secret NAME-token.
     fn stored_token(&self, key: &str) -> Option<&str> {
         let bytes = self.token.as_ref()?.data.as_ref()?.get(key)?;
         std::str::from_utf8(&bytes.0).ok()
@@ -149,18 +160,23 @@ impl Reader {
     }
 
     /// Whether the StatefulSet of `node` asks for the spec's number of replicas, and the objects exist without which
-    /// daemons cannot start or be reached. A mesh that waits for its turn to upgrade is left alone only if this holds.
+    /// daemons cannot start or be reached.
+    ///
+    /// Meshes take turns to upgrade to a new default image. If applying the spec would restart the pods of a waiting
+    /// mesh, the caller applies nothing. It makes an exception for a mesh that is not intact, and so needs a repair.
     ///
     /// # Errors
     /// A request fails.
     pub(crate) async fn is_intact(&self, node: &OverlayNode, existing: &Existing) -> Result<bool, Problem> {
         let namespace = names::namespace(node);
         let name = names::name(node);
+        // The Service NAME leads to any ready daemon. The Service NAME-peers resolves to the address of each pod.
         let peers = names::peers_service(node);
         for (kind, name) in
             [(ObjectKind::ServiceAccount, name), (ObjectKind::Service, name), (ObjectKind::Service, peers.as_str())]
         {
             let failed = |error| Problem::request_failed(kind.as_str(), name, &error);
+            // A live read confirms a cache miss.
             if self.caches.object(kind, namespace, name).is_none()
                 && self.object(kind, namespace, name).await.map_err(failed)?.is_none()
             {
@@ -183,7 +199,7 @@ impl Reader {
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
-        // Only a successful apply sets `status.tls`.
+        // Only a successful apply sets `status.tls`. Before that, a miss is expected, and not worth a request.
         let was_applied = node.status.as_ref().is_some_and(|status| status.tls.is_some());
         if cached.is_some() || !was_applied {
             return Ok(cached);
@@ -192,7 +208,8 @@ impl Reader {
         live.map(|object| object.map(Arc::new)).map_err(|error| Problem::request_failed(&K::kind(&()), name, &error))
     }
 
-    /// Confirms with a live read that `node` has the latest spec. An outdated cache must not undo a change.
+    /// Confirms with a live read that `node` has the latest spec. An outdated cache must not undo a change, so
+    /// the apply step calls this before it writes.
     ///
     /// # Errors
     /// It has changed or is gone, or the request fails.
@@ -214,7 +231,7 @@ impl Reader {
         set.map(|set| PodCounts::new(node, &set)).unwrap_or_default()
     }
 
-    /// Somebody else's PodDisruptionBudget that has the name of `node`, or covers pods with `pod_labels`. The mesh
+    /// The name of somebody else's PodDisruptionBudget that is called NAME, or covers pods with `pod_labels`. The mesh
     /// then gets none of its own: Kubernetes evicts no pod that has two.
     ///
     /// # Errors
@@ -232,6 +249,7 @@ impl Reader {
         let budgets = api.list(&others.limit(MAX_BUDGETS)).await;
         let budgets = budgets.map_err(|error| Problem::request_failed(kind.as_str(), name, &error))?;
         let is_in_the_way = |budget: &PodDisruptionBudget| budget.name_any() == name || covers(budget, pod_labels);
+        // The mesh's own budget is in the list too if somebody has removed its label.
         let mut foreign = budgets.into_iter().filter(|budget| !owners::is_controlled_by(budget, node));
         Ok(foreign.find(is_in_the_way).map(|budget| budget.name_any()))
     }
@@ -267,7 +285,7 @@ impl Reader {
         }
     }
 
-    /// Reads an owned object as JSON. None if it does not exist.
+    /// Reads an object of a kind that the operator creates, as JSON, whoever owns it. None if it does not exist.
     ///
     /// # Errors
     /// The request fails.
@@ -302,7 +320,7 @@ impl Reader {
         Ok(pods)
     }
 
-    /// Reads the events about the objects with these UIDs.
+    /// Reads the events about the objects with these UIDs. The caller searches them for why daemons are not ready.
     ///
     /// # Errors
     /// A request fails.
@@ -349,12 +367,14 @@ fn trim_pod(mut pod: Pod) -> Pod {
     pod.spec = None;
     pod.metadata.managed_fields = None;
     if let Some(annotations) = &mut pod.metadata.annotations {
-        // The first shows whether the pod's volumes were refreshed, the second with which settings it started.
+        // The operator sets `CONFIG_HASH` to make the kubelet refresh the pod's volumes, so it names the configuration
+        // last written for the pod. `RESTART_HASH` covers the settings that the daemon reads only at its start.
         annotations.retain(|key, _| key == labels::CONFIG_HASH || key == labels::RESTART_HASH);
     }
     pod
 }
 
+/// Shortens the message and drops the other large fields.
 fn trim_event(mut event: Event) -> Event {
     event.message = event.message.map(|message| truncate(message, MAX_EVENT_MESSAGE));
     event.metadata.managed_fields = None;
@@ -374,7 +394,8 @@ pub(crate) struct PodCounts {
     /// Whether the StatefulSet's controller has seen the latest spec and no rolling update is in
     /// progress.
     pub settled: bool,
-    /// Whether a pod of the latest revision is known to be ready.
+    /// Whether a pod of the latest revision is known to be ready. That proves a new image, which is given to the
+    /// applications' sidecars only then.
     pub has_ready_update: bool,
 }
 

@@ -1,4 +1,10 @@
 //! Publishes events about objects, for `kubectl describe` and `kubectl events`.
+//!
+//! Events are best effort. One is dropped silently if it exceeds a rate limit, or if `publish_once` finds that it is a
+//! repetition. Both checks use an in-memory list of the events of the last ten minutes.
+//!
+//! A *budget* is a set of events that share the limit for one object: either the object's normal events, or its
+//! warnings with one reason. A hash identifies the budget.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -58,8 +64,8 @@ impl Events {
         Self { client, reporter, metrics, normal: Mutex::default(), warnings: Mutex::default() }
     }
 
-    /// Publishes an event about `object`, unless the same one was published within [`WINDOW`]: for causes that
-    /// every retry finds again. A failure is only logged.
+    /// Publishes an event about `object`, unless one with the same reason and note was published within [`WINDOW`].
+    /// Use this for a lasting condition, which every reconciliation finds again. A failure is only logged.
     pub(crate) async fn publish_once(&self, object: &ObjectReference, notice: Notice<'_>) {
         let dedup_key = blake3::hash(format!("{}/{}", notice.reason, notice.note).as_bytes());
         self.publish_within_limits(object, notice, Some(dedup_key)).await;
@@ -70,6 +76,8 @@ impl Events {
         self.publish_within_limits(object, notice, None).await;
     }
 
+    /// Publishes the event unless its budget or the overall limit is used up, or its budget has an event with the same
+    /// `dedup_key`. Without that key, the event may be repeated.
     async fn publish_within_limits(
         &self,
         object: &ObjectReference,
@@ -81,6 +89,7 @@ impl Events {
             EventType::Normal => (&self.normal, blake3::hash(uid.as_bytes())),
             EventType::Warning => (&self.warnings, blake3::hash(format!("{uid}/{}", notice.reason).as_bytes())),
         };
+        // The event is recorded before the request, so that the checks of concurrent callers count it.
         let is_allowed =
             recent.lock().unwrap_or_else(PoisonError::into_inner).try_record(budget, dedup_key, Instant::now());
         if !is_allowed {
@@ -90,12 +99,14 @@ impl Events {
         let event = Event {
             type_,
             reason: reason.to_owned(),
+            // `clean` replaces unprintable characters.
             note: Some(truncate(clean(note), MAX_NOTE)),
             action: action.to_owned(),
             secondary: None,
         };
         self.metrics.count_write(WriteKind::Event);
-        // A new recorder each time: its cache ignores notes, and would repeat the old one.
+        // A new recorder each time. A `Recorder` merges similar events into a series, and ignores their notes when it
+        // compares them. A shared one would therefore repeat the old note.
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         if let Err(error) = recorder.publish(&event, object).await {
             // A deleted namespace accepts no events, which is not worth a warning.
@@ -140,7 +151,8 @@ impl Recent {
         is_allowed
     }
 
-    /// An event could not be published: the next attempt is no repetition.
+    /// Forgets the `dedup_key` of an event that could not be published, so that the next attempt is no repetition. The
+    /// failed event still counts against the limits.
     fn allow_again(&mut self, budget: blake3::Hash, dedup_key: Option<blake3::Hash>) {
         let failed = self.0.iter_mut().filter(|event| event.budget == budget && event.dedup_key == dedup_key);
         for event in failed {

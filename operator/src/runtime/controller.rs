@@ -1,7 +1,13 @@
 //! Wires up the three control loops of a leading operator: meshes, files and the signer.
 //!
-//! The loops share the caches and the keys that sign certificates and tokens. Only the mesh loop writes the status of
-//! an OverlayNode, so news about files and keys reaches it through channels.
+//! - The *mesh loop* reconciles each OverlayNode into a StatefulSet of daemons and its other objects.
+//! - The *files controller* writes users' ConfigMaps into the meshes, and tracks which pods have applied them. It has a
+//!   task, called a *link*, for each mesh with ConfigMaps or files.
+//! - The *signer* issues a pod's certificate when its kubelet requests one.
+//!
+//! The loops share the caches and the `Installation`, which has the two keys that sign certificates and tokens for all
+//! meshes. Only the mesh loop writes the status of an OverlayNode, so news about files and keys reaches it through
+//! channels.
 
 use std::sync::Arc;
 
@@ -25,6 +31,7 @@ use crate::telemetry::metrics::Metrics;
 
 /// The controller's clients of the API server. Each has its own connections.
 pub(super) struct Clients {
+    /// Carries all other requests, and the watches that fill the caches.
     pub general: Client,
     /// Carries users' ConfigMaps, up to 1 MiB each, so that these delay no other request.
     pub contents: Client,
@@ -41,13 +48,16 @@ pub(super) async fn run(
 ) {
     let client = clients.general;
     let scope = Scope::new(&args.watch_namespaces);
+    // The watches fill the caches, but only once they are polled. The mesh loop does that.
     let (watches, caches) = watch::start(&client, &scope, &health, &metrics);
     let nodes = caches.nodes.clone();
+    // The metrics about OverlayNodes are read from this cache.
     metrics.observe(nodes.clone());
     let reader = Reader { client: client.clone(), scope, caches };
     let events = Arc::new(Events::new(client.clone(), args.pod_name, metrics.clone()));
     let writer = Writer::new(client.clone(), metrics.clone(), events);
     let namespace = args.namespace;
+    // The time in which a changed Secret reaches every pod. A new key is trusted for this long before it signs.
     let propagation = args.trust_propagation;
     let installation = Arc::new(Installation::new(reader.clone(), writer.clone(), namespace.clone(), propagation));
 
@@ -59,7 +69,8 @@ pub(super) async fn run(
         metrics: metrics.clone(),
     };
 
-    // A *link* is the files controller's task for one mesh with ConfigMaps or files. The mesh loop starts the links.
+    // The files controller has no `run` to call: the mesh loop starts a link when it reconciles a mesh. A link sends
+    // its OverlayNode through this channel to have it reconciled, which copies the link's result into the status.
     let (files_changed, file_changes) = mpsc::channel(0);
     let links =
         Arc::new(Links::new(client.clone(), clients.contents, &writer, args.trust_domain.clone(), files_changed));
@@ -75,16 +86,20 @@ pub(super) async fn run(
         writer,
         installation: installation.clone(),
         capabilities: CapabilityCache::new(client),
+        // These three keep results between reconciliations: why daemons are unready, which daemons run the
+        // configuration that was written for them, and what they have reported about their key-value store.
         diagnoses: Diagnoses::default(),
         rollouts: RolloutChecks::new(),
         values: ValuePolls::default(),
         links: links.clone(),
         metrics: metrics.clone(),
     };
+    // A message on this channel reconciles every mesh, because all meshes depend on the signing keys.
     let (keys_changed, key_changes) = mpsc::channel(0);
     let triggers = Triggers { watches, key_changes, file_changes };
 
-    // Following the keys and removing the links of deleted meshes never end by themselves: they end with the mesh loop.
+    // `follow` advances the rotations of the signing keys, and `sweep` ends the links of deleted meshes. Neither ever
+    // returns, so both are dropped when the mesh loop ends. The signer watches `stop` itself, and is awaited.
     let meshes_and_files = async {
         tokio::select! {
             () = mesh::run(context, triggers, stop.clone()) => {}

@@ -1,7 +1,13 @@
 //! The facts that `check` has read from a cluster.
 //!
+//! `overlay-operator check` diagnoses an installation. `gather.rs` reads the cluster into `Facts`, and the checks then
+//! judge those facts. An OverlayNode (`node`) describes one *mesh* of daemons. An *application* is a user's pod whose
+//! label asks for a sidecar of a mesh.
+//!
 //! A field of the type [`Known`] has either a fact or the reason why it could not be read. Pods are reduced to the few
 //! fields that the checks need, and no private key is kept.
+//!
+//! `Known` is a `Result`, so `iter().flatten()` on a known list yields its items, and nothing if it is unknown.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::LeaseSpec;
@@ -18,6 +24,7 @@ use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 use crate::daemon_admin::values::ValueReport;
 use crate::k8s::pods;
 
+/// Everything that one run of `check` has read.
 pub(super) struct Facts {
     // The cluster.
     pub now: Timestamp,
@@ -25,7 +32,7 @@ pub(super) struct Facts {
     pub kubernetes: String,
     /// The schema of OverlayNode that the API server serves.
     pub schema: Known<Value>,
-    /// Whether the policy that adds sidecars exists, and has a binding.
+    /// Whether the admission policy that adds sidecars to pods exists, and has a binding.
     pub has_injection_policy: Known<bool>,
 
     // The operator.
@@ -33,21 +40,23 @@ pub(super) struct Facts {
     pub namespace: String,
     /// Whether `--operator-namespace` limited the search for operators to one namespace.
     pub ignores_other_installations: bool,
+    /// The operators that were found, by the labels of the Helm chart.
     pub operators: Known<Vec<Operator>>,
+    /// The Lease of the leader election.
     pub lease: Known<LeaseSpec>,
     /// The permissions that the operator lacks. None if its ServiceAccount is not known.
     pub missing_permissions: Option<Known<Vec<String>>>,
     /// The namespaces that the operator is to manage, but that do not exist.
     pub deleted_namespaces: Vec<String>,
 
-    // The signing keys.
+    // The signing keys. `Known` says whether the Secret could be read, and the inner result whether its key is valid.
     /// When the CA expires, or why it cannot be used.
     pub ca: Known<Result<Timestamp, String>>,
     /// Whether the key that signs tokens can be used, and if not, why.
     pub token_root: Known<Result<(), String>>,
 
     // The meshes.
-    /// None if only the installation is checked.
+    /// None if only the installation is checked. That is the case with `--as-operator`, which `helm test` uses.
     pub workloads: Option<Workloads>,
     /// The meshes, if `workloads` is None. They only show which keys and features are in use, and are not checked.
     pub unchecked_meshes: Known<Vec<OverlayNode>>,
@@ -65,6 +74,7 @@ impl Facts {
 pub(super) struct Operator {
     pub namespace: String,
     pub name: String,
+    /// Its ServiceAccount.
     pub account: String,
     pub replicas: i32,
     pub ready: i32,
@@ -75,10 +85,12 @@ pub(super) struct Operator {
 }
 
 impl Operator {
+    /// Reads the operator's settings from its Deployment. None if that has no container with the operator's name.
     pub(super) fn new(deployment: Deployment) -> Option<Self> {
         let spec = deployment.spec?;
         let pod = spec.template.spec?;
         let container = pod.containers.iter().find(|container| container.name == labels::OPERATOR)?;
+        // A missing option has the default of `overlay-operator run`: all namespaces, this Lease, and leader election.
         let managed = option(container, "watch-namespaces").unwrap_or_default();
         let lease = option(container, "lease-name").unwrap_or(labels::OPERATOR);
         Some(Self {
@@ -120,13 +132,14 @@ pub(super) struct Workloads {
     /// The pod templates with that label, of Deployments and other controllers. They show mistakes for which the
     /// admission policy refuses every pod.
     pub templates: Known<Vec<PodFacts>>,
-    /// Empty if no pod asks for a sidecar.
+    /// The autoscalers, whose view of a pod a sidecar can change. Empty if no pod asks for a sidecar.
     pub autoscalers: Known<Vec<Autoscaler>>,
     /// Namespace and name of the Secrets of meshes.
     pub secrets: Known<Vec<(String, String)>>,
 }
 
 impl Workloads {
+    /// The OverlayNodes that could be listed and parsed.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
         self.meshes.iter().flatten().flatten()
     }
@@ -162,7 +175,7 @@ pub(super) struct PodFacts {
 
 impl PodFacts {
     /// Returns None for a pod that has ended or is terminating. `label` is the key of the label that names the mesh,
-    /// and `container` is the name of the daemon's or sidecar's container.
+    /// and `container` is the name of the daemon's or sidecar's container. `gather.rs` fills in `metrics` later.
     pub(super) fn new(pod: &Pod, label: &str, container: &str) -> Option<Self> {
         let has_ended = matches!(pods::phase(pod)?, "Succeeded" | "Failed");
         if has_ended || pods::is_terminating(pod) {
@@ -170,6 +183,7 @@ impl PodFacts {
         }
         let status = pod.status.as_ref()?;
         let spec = pod.spec.as_ref()?;
+        // A native sidecar is an init container, so both lists are searched.
         let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let resources = containers.find(|other| other.name == container).and_then(|found| found.resources.as_ref());
         let limit = |resources: &ResourceRequirements| Some(resources.limits.as_ref()?.get("memory")?.0.clone());
@@ -193,11 +207,12 @@ impl PodFacts {
         format!("{}/{}", self.namespace, self.name)
     }
 
+    /// Whether the pod's label names this mesh. A name without a namespace means the pod's own namespace.
     pub(super) fn belongs_to(&self, node: &OverlayNode) -> bool {
         names::resolve(&self.mesh, &self.namespace) == (names::name(node), names::namespace(node))
     }
 
-    /// Whether the daemon's metrics show that it has no session with some of its peers.
+    /// Whether the daemon's metrics show that it has no session with some of its peers. False without metrics.
     pub(super) fn lacks_peers(&self) -> bool {
         let Some(connected) = self.gauge("overlay_peers_connected") else { return false };
         let Some(configured) = self.gauge("overlay_peers_configured") else { return false };
@@ -207,17 +222,21 @@ impl PodFacts {
         // Daemons of version 0.2 go on counting removed peers as configured. So confirm with `overlay_inflight`, which
         // has a series for each current peer, and one more for all other sessions.
         let current_peers = self.read_metrics().series("overlay_inflight").checked_sub(1);
+        // Without any such series, the two gauges decide alone.
         current_peers.is_none_or(|peers| usize::try_from(connected).is_ok_and(|connected| connected < peers))
     }
 
+    /// The value of one of the daemon's metrics. None if the daemon has not answered, or lacks that metric.
     pub(super) fn gauge(&self, name: &str) -> Option<i64> {
         self.read_metrics().value(name)?.try_into().ok()
     }
 
+    /// The daemon's release, from its metrics.
     pub(super) fn version(&self) -> Option<&str> {
         self.read_metrics().version()
     }
 
+    /// What the daemon's metrics say about its key-value store.
     pub(super) fn values(&self) -> Option<ValueReport> {
         ValueReport::parse(self.read_metrics())
     }
@@ -227,6 +246,7 @@ impl PodFacts {
     }
 }
 
+/// Whether the container's latest termination was an OOM kill. After a restart, that is in `last_state`.
 fn was_out_of_memory(container: &ContainerStatus) -> bool {
     let ended = container.state.iter().chain(&container.last_state).find_map(|state| state.terminated.as_ref());
     ended.is_some_and(|ended| ended.reason.as_deref() == Some("OOMKilled"))

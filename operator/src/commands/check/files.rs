@@ -3,7 +3,11 @@
 //! A change takes two steps. The operator writes the ConfigMap into the mesh (`status.configMaps`), and then the pods
 //! apply it (`status.files`). A step that is under way is at most a warning. A failure that needs a person is an error.
 //!
-//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back.
+//! With a *rollout*, a few pods, the *canaries*, try a new version before the others get it. The *stable* version is
+//! the last one that was rolled out successfully. A ConfigMap's *trial* is its rollout while a new version waits
+//! (`Waiting`), is on canaries (`Observing`), or was rolled back (`RolledBack`).
+//!
+//! `report.warning` and `report.error` take the problem first, and then the remedy that is shown to the user.
 
 use super::facts::{Workloads, mesh_id};
 use super::report::Report;
@@ -11,11 +15,14 @@ use super::status_warning::StatusWarning;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
 use crate::build;
 
+/// Adds the findings about the ConfigMaps and files of every mesh to `report`.
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
+        // The operator has not reported on this mesh yet, so there is nothing to judge.
         let Some(status) = &node.status else { continue };
         let mesh = mesh_id(node);
         // An application with an invalid entry keeps its previous files, so `status.files` may look healthy.
+        // The entry is an item of its `files` in the spec. The operator does not apply the spec of a paused mesh.
         if !node.spec.paused && build::invalid_files(node).next().is_some() {
             report.error(format!("{mesh}: an entry of files is invalid"), "correct it as the mesh's warning says");
         }
@@ -31,6 +38,8 @@ pub(super) fn files(workloads: &Workloads, report: &mut Report) {
 
 /// Reports whether the pods have applied one key. `source` is the ConfigMap that is written to this key, if any.
 fn judge_file(mesh: &str, file: &FileStatus, source: Option<&ConfigMapStatus>, report: &mut Report) {
+    // These say that a change may not reach a program, for example because its pod reads the ConfigMap into
+    // environment variables. They do not affect `file.state`.
     for warning in &file.warnings {
         let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
         report.warning(format!("{mesh}: {}: {problem}", file.key), remedy.unwrap_or("restart its pods after a change"));
@@ -40,13 +49,18 @@ fn judge_file(mesh: &str, file: &FileStatus, source: Option<&ConfigMapStatus>, r
     let is_observed = source.and_then(ConfigMapStatus::trial_state) == Some(RolloutState::Observing);
     match file.state {
         FileState::Pending if is_observed && !has_lasting_failure(file) => report.ok(summary),
+        // `notify` is the request that asks a program to load a version, and that the program can refuse. `unasked`
+        // counts the pods that have applied the version without it.
         FileState::Applied if file.unasked > 0 => {
             report.ok(format!("{summary}; without notify, {} of them could not have refused it", file.unasked));
         }
         FileState::Applied => report.ok(summary),
+        // The change may just be on its way. The summary names only the first pod that is behind.
         FileState::Pending if !has_lasting_failure(file) => {
             report.warning(summary, "if that lasts, status.files of the OverlayNode names more pods")
         }
+        // A pod has refused the version, or has failed on it. Unhealthy pods have no state of their own, and leave the
+        // key pending.
         FileState::Pending | FileState::Refused => {
             report.error(summary, "correct or revert the content, since new pods start with it")
         }
@@ -58,7 +72,9 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
     let ConfigMapStatus { name, target, .. } = config_map;
     let problem = format!("{mesh}: {}", config_map.problem());
     match (config_map.trial_state(), config_map.state) {
+        // `ways_on` lists the user's options: revert or correct the ConfigMap, retry the rollout, or skip it.
         (Some(RolloutState::RolledBack), _) => report.error(problem, ways_on()),
+        // The rollout cannot go on yet, and `problem` says why. The annotation makes the version stable at once.
         (Some(RolloutState::Waiting), _) => {
             report
                 .warning(problem, format!("if that lasts, mend it, or give the annotation {SKIP_ROLLOUT} a new value"));
@@ -75,6 +91,7 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
                 None => report.ok(format!("{mesh}: ConfigMap {name} is written to {target}")),
             }
         }
+        // The operator writes as a client of the mesh, so it needs a session with a daemon.
         (None, ConfigMapState::Pending) => report.warning(
             problem,
             "if that lasts while the mesh is ready, let the operator's pods reach the daemons' port for sessions",
@@ -87,9 +104,11 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
 
 /// Whether a pending key is unlikely to recover.
 ///
-/// `unhealthy` leaves out the pods that a rolling update is replacing. `has_failures` includes those, and even deleted
-/// pods, so it is not enough: their successors may yet apply the version. But with a `message`, the key is not just
-/// waiting for such pods. For example, the application may have none left.
+/// `unhealthy` counts the pods that have crashed or turned unready since the change, except those that a rolling update
+/// is replacing. `has_failures` says that any pod has failed on this version, even one that is being replaced or is
+/// deleted. That alone is not enough, because its successor may yet apply the version. A `message` gives a cause other
+/// than the present pods, for example that the application has none left. Then the key is not just waiting for a
+/// successor.
 fn has_lasting_failure(file: &FileStatus) -> bool {
     file.unhealthy > 0 || (file.has_failures() && file.message.is_some())
 }

@@ -3,7 +3,8 @@
 //!
 //! The operator may stop at any moment. If canaries got a new version before that was saved, for example, the next
 //! leader would not know which pods to judge. So the director saves each decision first, and only then publishes it in
-//! [`Observed`], from where it reaches the mesh.
+//! [`Observed`], the state that this mesh's tasks share. Other tasks pass the decision on from there, to the pods
+//! through the mesh, and to the OverlayNode's status.
 //!
 //! There are three nested loops. `run` retries after errors, `direct` reads the ConfigMaps again after each change, and
 //! `keep_deciding` decides while they stay the same.
@@ -12,9 +13,15 @@
 //!
 //! Terms:
 //!
+//! - `desired` describes the user's ConfigMap, with the hash of its files. It is None if that ConfigMap is missing.
+//! - The `State` is the rollout's progress: the stable version, the new version, its canaries, and whether it has
+//!   failed. The stable copy holds the state beside the files.
+//! - `copy.stored` is the stable copy as it was last read or written. It is None if the copy is missing.
+//! - A *report* is a value in the mesh in which a pod says which version it has applied.
 //! - A *step* gives the new version to more pods, the canaries, and passes if they stay healthy for some time.
 //! - With the setting `newTemplates: Latest`, pods of a changed pod template start with the user's ConfigMap. The *list
 //!   of templates* is a ConfigMap that names the other pod templates, which start with the stable copy.
+//!   `starts_with_latest` tests for that setting.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -40,7 +47,7 @@ use crate::controllers::files::timing::{
 };
 use crate::controllers::problem::quote;
 
-/// Why the director reads the ConfigMaps.
+/// Why the director reads the ConfigMaps. After `Timer`, it may skip the list of templates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadCause {
     /// The director starts, or a ConfigMap has changed.
@@ -50,6 +57,8 @@ enum ReadCause {
 }
 
 /// The subscriptions that wake the director.
+///
+/// `other_than` waits until a ConfigMap's `resourceVersion` differs from the given one. None means a missing ConfigMap.
 struct Watches {
     /// The changes of the user's ConfigMap.
     edits: ConfigMapChanges,
@@ -58,10 +67,14 @@ struct Watches {
     pods_and_reports: watch::Receiver<Observed>,
 }
 
+/// The task that runs one ConfigMap's rollout.
 pub(crate) struct Director<'a> {
+    /// The clients, the shared state, and the spec's settings for the user's ConfigMap.
     context: RolloutContext<'a>,
+    /// Reads and writes the stable copy.
     copy: OwnedConfigMap,
     list: TemplateListWriter,
+    /// Remembers enough to restore the stable copy if somebody deletes or edits it.
     recovery: Recovery,
     decider: Decider,
     /// The number of errors since the last successful decision.
@@ -82,10 +95,12 @@ impl<'a> Director<'a> {
         }
     }
 
+    /// Runs until the future is dropped. A ConfigMap without `rollout` has a director too, since a copy may be left.
     pub(crate) async fn run(mut self) -> Infallible {
         // The future is boxed so that its memory is freed if there is no rollout, as for most ConfigMaps.
         while let Err(error) = Box::pin(self.direct()).await {
-            // An edit between two reads is no failure. Start over at once with the edited ConfigMap.
+            // The director keeps only the hash of the user's files, and reads them again to copy them. An edit between
+            // the two reads is no failure. Start over at once with the edited ConfigMap.
             if matches!(error, RolloutError::Edited) {
                 continue;
             }
@@ -112,6 +127,7 @@ impl<'a> Director<'a> {
         if self.copy.is_read {
             self.publish_whether_copy_exists();
         }
+        // This also withdraws the published decision.
         self.publish(ObservedRollout { failure: Some(quote(&error.to_string())), ..ObservedRollout::default() });
     }
 
@@ -155,12 +171,14 @@ impl<'a> Director<'a> {
     /// Creates or restores the stable copy if needed, reads the list of templates, and returns the saved state.
     async fn prepare(&mut self, desired: Option<&Desired>, cause: ReadCause) -> Result<State, RolloutError> {
         // The OverlayNode and the user's ConfigMap own the copy. Either has a new UID if it was created again.
+        // `plan_owners` only notes the owners. A new copy is created with them, and `correct_owners` mends an old one.
         self.copy.plan_owners(&self.context, desired);
         let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
         self.publish_whether_copy_exists();
         self.copy.correct_owners(&self.context).await?;
 
         // A list that is neither wanted nor present needs no polling: the watch reports it if it appears.
+        // After a failed write, the list must be read, because the next write is conditional on its `resourceVersion`.
         let has_list = self.context.starts_with_latest() || self.list.resource_version().is_some();
         if has_list || self.list.failure().is_some() || cause == ReadCause::Change {
             self.list.read(&self.context, desired).await?;
@@ -196,6 +214,7 @@ impl<'a> Director<'a> {
             let depends_on_time = is_in_step || (starts_with_latest && has_new_version) || must_retry_list;
             let depends_on_pods = starts_with_latest || has_new_version;
             let next_decision = async {
+                // This pause also limits the rate of decisions while pods or reports keep changing.
                 sleep(if is_in_step { DECISION_INTERVAL } else { IDLE_INTERVAL }).await;
                 if !depends_on_time {
                     watches.pods_and_reports.changed().await.ok();
@@ -205,6 +224,7 @@ impl<'a> Director<'a> {
                 () = watches.edits.other_than(resource_version) => return Ok(ReadCause::Change),
                 () = watches.copy.other_than(self.copy.resource_version()) => return Ok(ReadCause::Change),
                 () = watches.list.other_than(self.list.resource_version()) => return Ok(ReadCause::Change),
+                // Without a new version or `newTemplates: Latest`, there is usually nothing to decide until an edit.
                 () = next_decision, if depends_on_time || depends_on_pods => {}
             }
         }
@@ -212,6 +232,7 @@ impl<'a> Director<'a> {
 
     /// Makes one decision, saves it, and publishes it. Returns the saved state.
     async fn advance(&mut self, state: &State, desired: Option<&Desired>) -> Result<State, RolloutError> {
+        // Before a step passes, the decider confirms it with live reads, since a lagging watch could hide a crash.
         let decision = self.decider.decide_and_confirm(&self.context, state, desired).await?;
 
         let next = decision.state.clone();
@@ -226,6 +247,7 @@ impl<'a> Director<'a> {
         let list = next.template_list();
         let awaits_list = self.context.starts_with_latest() && list.is_none();
         if !awaits_list {
+            // Without `newTemplates: Latest`, `list` is None, which empties a list that is left over.
             self.list.update(&self.context, list).await;
         }
 
@@ -233,7 +255,10 @@ impl<'a> Director<'a> {
             decision: Some(decision),
             resource_version: desired.map(|desired| desired.resource_version.clone()),
             failure: desired.is_none().then(|| MISSING.to_owned()),
+            // Set if the stable version was lost, and the user's ConfigMap has become stable without canaries.
             warning: self.recovery.warning,
+            // While this is set, the pods are not told the decision. Without the list, pods of new templates would go
+            // back to the stable version.
             awaits_list,
             list_failure: self.list.failure(),
         });
@@ -241,6 +266,7 @@ impl<'a> Director<'a> {
         Ok(next)
     }
 
+    /// Sets this rollout's item in `Observed`. Only a change wakes the watchers, which include the director itself.
     fn publish(&self, rollout: ObservedRollout) {
         let key = self.context.key().clone();
         self.context.observed.send_if_modified(|observed| {

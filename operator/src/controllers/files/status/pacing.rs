@@ -1,14 +1,20 @@
 //! Decides when a new [`FilesStatus`] is published. Performs no I/O.
 //!
+//! `FilesStatus` is the part of an OverlayNode's status about ConfigMaps and files. Its `config_maps` say whether the
+//! operator has written each ConfigMap to the mesh. Its `files` say for each key whether the pods have applied the
+//! key's version, whose hash is `content`. The caller computes the status after each change, and offers it to
+//! `try_publish`.
+//!
 //! A thousand pods report one change within seconds, and each report changes a count. That must not cause a thousand
-//! writes. Pipelines wait only for a *verdict*: a ConfigMap is written or has failed, all pods have applied it, or a
-//! pod has failed on it. So a verdict is published at once, and mere counts after a delay that doubles while they keep
-//! changing.
+//! writes to the API server. Deployment pipelines wait only for a *verdict*: a ConfigMap is written or has failed, all
+//! pods have applied it, or a pod has failed on it. So a verdict is published at once, and mere counts after a delay
+//! that doubles while they keep changing, from 2 s up to 30 s.
 //!
 //! When the same files are written again, as by a new leader, the pods are pending until they have seen that write.
-//! Such a *relapse* holds back the whole status for a moment, so that the condition doesn't flap and the status stays
-//! consistent.
+//! Such a *relapse* holds back the whole status for up to 3 s, the *grace*, so that the OverlayNode's condition doesn't
+//! flap and the status stays consistent.
 //!
+//! A *rollout* tries a new version in *steps*, each of which gives it to more pods, the *canaries*, and observes them.
 //! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back. The trial's
 //! *stage* is its state, its step and the ConfigMap's `resourceVersion`.
 
@@ -21,6 +27,8 @@ use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState};
 use crate::controllers::files::timing::{FIRST_DELAY, LONGEST_DELAY, RELAPSE_GRACE};
 
 /// The last published status, and the timers for the next.
+///
+/// A `Pacing` lasts only as long as the mesh's list of ConfigMaps and keys. So two statuses are compared item by item.
 pub(crate) struct Pacing {
     published: FilesStatus,
     published_at: Instant,
@@ -33,12 +41,14 @@ pub(crate) struct Pacing {
 }
 
 impl Pacing {
+    /// `published` is the status that the OverlayNode is known to have.
     pub(crate) fn new(published: FilesStatus, now: Instant) -> Self {
         Self { published, published_at: now, delay: FIRST_DELAY, due: None, grace_ends_at: None }
     }
 
     /// When to call [`Self::try_publish`] again, even if nothing changes.
     pub(crate) fn due(&self) -> Option<Instant> {
+        // The later time counts, because a grace holds back even a status that is due. None is less than any time.
         self.due.max(self.grace_ends_at)
     }
 
@@ -50,6 +60,7 @@ impl Pacing {
         } else if self.grace_ends_at.is_none() {
             self.grace_ends_at = Some(now + RELAPSE_GRACE);
         }
+        // Any delayed change has undone itself, so nothing is due.
         if *status == self.published {
             self.due = None;
             return false;
@@ -59,7 +70,9 @@ impl Pacing {
         if now >= self.published_at + 2 * self.delay {
             self.delay = FIRST_DELAY;
         }
+        // The first unpublished change sets the time, so that later changes cannot postpone the status for ever.
         let due = *self.due.get_or_insert(now + self.delay);
+        // A verdict skips the delay, but not the grace.
         let is_in_grace = self.grace_ends_at.is_some_and(|until| now < until);
         let can_wait = now < due && !self.has_new_verdict(status);
         if is_in_grace || can_wait {
@@ -92,13 +105,15 @@ impl Pacing {
     fn has_new_verdict(&self, status: &FilesStatus) -> bool {
         // Unhealthy pods crash or are unready since the change. They leave the key pending, but are a failure.
         let mut decided = status.files.iter().filter(|file| file.state != FileState::Pending || file.unhealthy > 0);
-        // `has_same_verdict` compares the version and outcome of a key, and whether it has pods, but no exact counts.
+        // A key that was refused and is pending now is not among `decided`, so it needs a check of its own.
         let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
+        // `has_same_verdict` compares the version and outcome of a key, and whether it has pods, but no exact counts.
         self.has_new_config_map(status)
             || decided.any(|file| !self.published.has_same_verdict(file))
             || refused_before.any(|file| !status.has_same_verdict(file))
     }
 
+    /// Whether a key has another version than in the published status, or a ConfigMap has a new verdict.
     fn has_new_version(&self, status: &FilesStatus) -> bool {
         let mut files = status.files.iter().zip(&self.published.files);
         self.has_new_config_map(status) || files.any(|(current, before)| current.content != before.content)
@@ -121,6 +136,7 @@ fn is_new_stage(current: &ConfigMapStatus, before: &ConfigMapStatus) -> bool {
     let stage = |status: &ConfigMapStatus| {
         status.trial().map(|trial| (trial.state, trial.step, trial.resource_version.clone()))
     };
+    // Leaving a rollback counts even if the next stage only waits, so that the status does not keep the old failure.
     let was_rolled_back = before.trial_state() == Some(RolloutState::RolledBack);
     // A trial that is not waiting either observes canaries or was rolled back.
     let is_verdict = current.trial_state().is_some_and(|state| state != RolloutState::Waiting);

@@ -5,11 +5,18 @@
 //! the update.
 //!
 //! So the pod's health, its report and its mounts can each raise an [`Objection`]. The worst objection decides, and a
-//! pod without any has applied the version.
+//! pod without any has applied the version. From best to worst, the states are `Applied`, `Pending`, `Unhealthy` and
+//! `Refused`. The last two are *failures*, which are blamed on the version.
 //!
-//! A *revision* is one pod template of one workload. A report's `selection` has the versions with which the pod has
-//! started. With a *rollout*, the key has the *stable* version, the last one that was rolled out successfully, while a
-//! few pods, the *canaries*, try a new version.
+//! A *revision* is one pod template of one workload. With a *rollout*, the key has the *stable* version, the last one
+//! that was rolled out successfully, while a few pods, the *canaries*, try a new version. Versions are named by their
+//! hash, `content`.
+//!
+//! A report's `selection` has the versions with which the pod has started:
+//!
+//! - `initial` was in the kubelet's own ConfigMap volume at the pod's start. A mount with `subPath` still has it.
+//! - `first` is the one that the follower gave to the init containers, if that was not `initial`.
+//! - `pinned` is one that the pod keeps instead of the stable version, because its template is new.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,6 +40,7 @@ pub(super) struct CountedPod {
     pub(super) state: PodFileState,
     /// Whether its workload already has pods of a later template.
     pub(super) is_being_replaced: bool,
+    /// The health of a Job's pod is not judged, so its state can't show that a version has stopped causing crashes.
     pub(super) is_job: bool,
     /// Whether the program is notified of a version, and so can refuse it.
     pub(super) can_refuse: bool,
@@ -42,9 +50,12 @@ pub(super) struct CountedPod {
 
 /// The inputs for judging one item of one application's `files`.
 pub(super) struct Evidence<'a> {
+    /// The mesh's ConfigMaps and applications, from its spec.
     pub(super) plan: &'a Plan,
     pub(super) application: &'a PlannedApplication,
+    /// The item of `files`, which names the key.
     pub(super) entry: &'a FileEntry,
+    /// The application's pods, by name.
     pub(super) pods: &'a Pods,
     /// The reports about the key, from all applications.
     pub(super) reports: &'a [FollowerStatus],
@@ -67,9 +78,11 @@ impl Evidence<'_> {
             change: self.change,
             now: self.now,
         };
+        // A pod's trouble may have another cause than the version, so each pod is compared with its healthy replicas.
         let healthy = health.healthy_revisions();
 
         let mut counted = Vec::new();
+        // `has_failed` is the phase `Failed`: the pod has ended for good. A long pod name is shortened in its report.
         for (name, pod) in self.pods.iter().filter(|(_, pod)| !pod.has_failed) {
             let report = reports.get(follower_name(name).as_str()).copied();
             let objections =
@@ -78,6 +91,7 @@ impl Evidence<'_> {
             let worst = objections.into_iter().flatten().max_by_key(|objection| objection.state);
             let objection = worst.map(|objection| self.excuse_new_version(pod, report, objection));
             let state = objection.as_ref().map_or(PodFileState::Applied, |objection| objection.state);
+            // A pod that is still starting must not make the key pending.
             if !pod.is_running && !state.is_failure() {
                 continue;
             }
@@ -103,12 +117,14 @@ impl Evidence<'_> {
         superseded(pods, |revision| !progressing.contains(revision))
     }
 
+    /// The pods that are not in the phase `Failed`.
     fn live_pods(&self) -> impl Iterator<Item = &ListedPod> {
         self.pods.values().filter(|pod| !pod.has_failed)
     }
 
     /// Objects if the program does not see the follower's updates, which the report cannot show.
     fn judge_mounts(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Objection> {
+        // `uses` says how the containers mount each injected key. `judge_report` objects if this key is not injected.
         let volume = pod.uses.get(&self.entry.key)?;
         // An obstacle is a reason why the program gets no version that the operator can track, even after a restart.
         if let Some(obstacle) = &volume.obstacle {
@@ -116,6 +132,7 @@ impl Evidence<'_> {
         }
 
         // Some programs keep the version from the pod's start, which matters only once the key has another version.
+        // Without a report or a value, there are no two versions to compare.
         let report = report?;
         let change = self.change?;
         let is_outdated = |version: ObjectName| version.to_string() != change.content;
@@ -135,6 +152,7 @@ impl Evidence<'_> {
     fn excuse_new_version(&self, pod: &ListedPod, report: Option<&FollowerStatus>, objection: Objection) -> Objection {
         let Some(rollout) = self.rollout else { return objection };
         if rollout.is_canary(&pod.uid) {
+            // `failed` names the version that was rolled back. `is_canary` then holds for the canaries of that time.
             return match rollout.failed() {
                 Some(_) => Objection::pending(format!("has tried the failed content, and {}", objection.reason)),
                 None => Objection::pending("is a canary of the new version"),
@@ -149,7 +167,8 @@ impl Evidence<'_> {
             return Objection::pending(format!("has started with {}, since its template is new", short_name(pinned)));
         }
 
-        // After a revert, such a pod still shows the crashes of the version with which it has started.
+        // After the user has reverted the ConfigMap, such a pod has the stable version, but still shows the crashes of
+        // the version with which it has started. `change` is the write of the stable version here.
         let is_newer_than_stable = self.change.is_some_and(|change| change.time.0 < pod.created);
         let started_with_other = first_version(report).is_some_and(|first| first != rollout.stable());
         if is_newer_than_stable && started_with_other && objection.state == PodFileState::Unhealthy {
@@ -160,7 +179,8 @@ impl Evidence<'_> {
 
     /// Objects unless the follower reports that the version is applied.
     fn judge_report(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Objection> {
-        // The pod's status still shows the kill after the follower has recovered. So it only explains a missing result.
+        // The pod's status still shows the kill after the follower has recovered. So the kill is named only while the
+        // follower has neither applied nor refused the version.
         if pod.follower_was_oom_killed && report.is_none_or(|report| report.state == FollowerState::Pending) {
             let reason = "has too little memory for overlay-files: raise maxSize in files, and restart the pod";
             return Some(Objection::pending(reason));
@@ -176,6 +196,7 @@ impl Evidence<'_> {
         };
         let (state, situation) = match report.state {
             FollowerState::Applied => return None,
+            // `content` is the version that the pod has now.
             FollowerState::Refused if report.content.is_some() => (PodFileState::Refused, "keeps the previous version"),
             FollowerState::Refused => (PodFileState::Refused, "refuses it, and has no other version"),
             FollowerState::Pending => (PodFileState::Pending, "has not applied it yet"),
@@ -196,6 +217,7 @@ fn why_not_injected(annotation: &str) -> &'static str {
     if annotation == labels::NO_SIDECAR_ON_HOST_NETWORK {
         "gets no files, because it uses hostNetwork: remove that, or the label"
     } else {
+        // `overlay-operator inject` writes the follower into the manifest, so a restart alone would not add the item.
         "needs a restart, since it is older than its entry in files. If its manifest came from inject, run that again first"
     }
 }

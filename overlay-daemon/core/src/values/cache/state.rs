@@ -1,4 +1,16 @@
 //! What a client tells its application: the values, and a state that says how far they can be trusted.
+//!
+//! The state answers two independent questions about a *reader*, which reads or watches some keys:
+//!
+//! - The reader is *current* if it has every write that the mesh accepted more than 10 s ago. A *doubt* says why it may
+//!   not be, for example because its daemon is cut off.
+//! - The reader is *complete* if a key without a value is really absent. Daemons keep values in memory, so even a
+//!   current daemon may lack keys that the mesh has lost.
+//!
+//! A *source* is a program that has the authoritative data of a prefix, and *fills* the prefix by writing all its keys.
+//! The prefix is *unknown* before the first fill, and from a possible loss until the next fill.
+//!
+//! Most of the state comes from the daemon's `Standing`, the part of its answers that says how far to trust them.
 
 use crate::subscriber::Doubt;
 use crate::values::model::entry::Entry;
@@ -8,18 +20,20 @@ use crate::values::storage::marks::Unfilled;
 /// Whether a reader has all current values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// Why it may lack writes that were accepted more than 10 s ago.
+    /// Why the reader may lack writes that were accepted more than 10 s ago. None if the reader is current.
     pub doubt: Option<Doubt>,
-    /// Why it may lack keys that the mesh does not know.
+    /// Why the reader is not complete: a prefix waits for its source, the daemon has dropped values for lack of memory,
+    /// or the content of a large value is lost. None if the reader is complete.
     pub unknown: Option<Unknown>,
-    /// Why a prefix waits for its source, if the daemon has said so.
+    /// A detail of `unknown`: why the prefix waits for its source, for example because it was never filled. None if
+    /// `unknown` has another reason, or if the daemon has named no cause.
     pub unfilled: Option<Unfilled>,
     /// Since when the mesh has lost no write, in milliseconds since 1970. None until a daemon has said so.
     pub remembers_since_ms: Option<u64>,
 }
 
 impl State {
-    /// The state of values that no daemon has sent.
+    /// The state of a reader whose client is disconnected, and has not loaded its keys. `doubt` is the client's own.
     pub(crate) fn unanswered(doubt: Doubt) -> Self {
         Self { doubt: Some(doubt), unknown: None, unfilled: None, remembers_since_ms: None }
     }
@@ -30,7 +44,7 @@ impl State {
         self.doubt.is_none() && self.unknown.is_none()
     }
 
-    /// What is unknown and why, for people.
+    /// The message that says why the reader is not complete. None if the reader is complete.
     #[must_use]
     pub fn explain_unknown(&self) -> Option<String> {
         let unknown = self.unknown.as_ref()?;
@@ -43,6 +57,7 @@ impl State {
 
 impl From<&Standing> for State {
     fn from(standing: &Standing) -> Self {
+        // The *horizon* says how far back the daemon's values go.
         let remembers_since_ms = Some(standing.horizon.remembers_since_ms());
         Self {
             doubt: standing.doubt,
@@ -53,10 +68,10 @@ impl From<&Standing> for State {
     }
 }
 
-/// What a reader gets.
+/// One event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A value or a tombstone.
+    /// A key's value, or the tombstone that says that the key is deleted.
     Entry(Entry),
     /// The state after all changes so far.
     State(State),
@@ -69,6 +84,7 @@ pub struct Answer {
     pub values: Vec<Entry>,
     /// How far they can be trusted.
     pub state: State,
-    /// Whether any of the keys has a source.
+    /// Whether any of the keys has a source. If so, a doubt is enough for the client to report a missing key as unknown
+    /// instead of absent.
     pub has_source: bool,
 }

@@ -1,5 +1,11 @@
 //! Finds the filters that ask for a key. A filter is a key, or a prefix that ends with `*`. A client may watch
 //! thousands of them, so they are searched in a sorted map instead of being tried one by one.
+//!
+//! The type is `TopicFilter`, which subscriptions use too. Its `prefix()` is the text before the `*`, or None for a
+//! single key. A filter *covers* another if it asks for all keys of the other: `a/*` covers `a/b`, `a/b*` and itself.
+//!
+//! There are two searches. Wider filters have stems with which a text begins, and `longest_prefix` finds them. Narrower
+//! filters begin with a given stem, so they are one range of the sorted map.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,14 +17,18 @@ pub(crate) fn stem(filter: &TopicFilter) -> &str {
     filter.prefix().unwrap_or(filter.as_str())
 }
 
-/// Whether two filters have a key in common.
+/// Whether two filters have a key in common. Prefixes are either nested or disjoint, so one then covers the other.
 pub(crate) fn overlap(one: &TopicFilter, other: &TopicFilter) -> bool {
     one.covers(other) || other.covers(one)
 }
 
 /// The values of all stems that `text` begins with, the longest stem first.
+///
+/// For `a/bc`, these may be the values of `a/b`, `a/` and the empty stem. The stems are bytes, because the search cuts
+/// them at any byte. `storage/notes.rs` uses this function for a map of its own.
 pub(crate) fn prefixes_of_text<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, text: &[u8]) -> impl Iterator<Item = &'a V> {
     let longest = longest_prefix(stems, text);
+    // Every further match is a shorter prefix of the previous one. The empty stem ends the search.
     let all = std::iter::successors(longest, |(stem, _)| {
         let (_last_byte, shorter) = stem.split_last()?;
         longest_prefix(stems, shorter)
@@ -44,6 +54,7 @@ fn longest_prefix<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, mut text: &[u8]) -> 
 /// These filters, sorted, without those that another one covers.
 pub(crate) fn distinct<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Vec<TopicFilter> {
     let all = FilterMap::from_iter(filters);
+    // The map has removed duplicates, and each filter covers itself.
     let is_covered_only_by_itself = |filter: &&TopicFilter| all.covering(filter).count() == 1;
     all.filters().filter(is_covered_only_by_itself).cloned().collect()
 }
@@ -51,8 +62,9 @@ pub(crate) fn distinct<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -
 /// A map whose keys are filters. It has no size limit of its own, so its owner must enforce one.
 #[derive(Debug)]
 pub(crate) struct FilterMap<V> {
+    /// All filters, both keys and prefixes, sorted by their text.
     by_filter: BTreeMap<TopicFilter, V>,
-    /// The prefixes among them, by their stems.
+    /// An index of the prefixes among them, by their stems. `longest_prefix` needs the order without the `*`.
     prefixes: BTreeMap<Box<[u8]>, TopicFilter>,
 }
 
@@ -77,10 +89,12 @@ impl<V> FilterMap<V> {
         self.by_filter.len()
     }
 
+    /// Whether any filter ends with `*`. If none does, a caller can look up each key instead of scanning the store.
     pub(crate) fn has_prefixes(&self) -> bool {
         !self.prefixes.is_empty()
     }
 
+    /// Whether exactly this filter is in the map. As with `get`, a filter that only covers it does not count.
     pub(crate) fn contains(&self, filter: &TopicFilter) -> bool {
         self.by_filter.contains_key(filter)
     }
@@ -119,6 +133,7 @@ impl<V> FilterMap<V> {
         self.by_filter.values_mut()
     }
 
+    /// The prefix filters whose stem `text` begins with, the narrowest first.
     fn prefixes_of(&self, text: &str) -> impl Iterator<Item = (&TopicFilter, &V)> {
         prefixes_of_text(&self.prefixes, text.as_bytes()).filter_map(|prefix| self.by_filter.get_key_value(prefix))
     }
@@ -135,18 +150,20 @@ impl<V> FilterMap<V> {
 
     /// The filters that ask for every key of `filter`, the narrowest first.
     pub(crate) fn covering(&self, filter: &TopicFilter) -> impl Iterator<Item = (&TopicFilter, &V)> {
-        // If `filter` is a prefix, it is found among the prefixes of its own stem.
+        // A prefix is found among the prefixes of its own stem, so looking it up here would yield it twice.
         let same_key = if filter.prefix().is_none() { self.by_filter.get_key_value(filter) } else { None };
         same_key.into_iter().chain(self.prefixes_of(stem(filter)))
     }
 
-    /// The filters whose text begins with `stem`.
+    /// The filters whose text begins with `stem`. For `a/`, these are the ones that `a/*` covers.
     pub(crate) fn within(&self, stem: &str) -> impl Iterator<Item = &TopicFilter> {
         let from_stem = self.by_filter.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
         from_stem.map(|(filter, _)| filter).take_while(move |filter| filter.as_str().starts_with(stem))
     }
 
-    /// Whether any filter shares a key with `prefix`.
+    /// Whether any filter shares a key with `prefix`, because it is wider or narrower.
+    ///
+    /// `prefix` must end with `*`. For the single key `a`, the filter `ab` would count too.
     pub(crate) fn overlaps(&self, prefix: &TopicFilter) -> bool {
         self.covering(prefix).next().is_some() || self.within(stem(prefix)).next().is_some()
     }

@@ -1,12 +1,20 @@
 //! The receiving half of a link: detects lost records, and decides when to acknowledge.
 //!
+//! A *link* replicates the values of one tenant between this daemon and one peer. In this direction, the exchange is:
+//!
+//! 1. This daemon sends a *comparison*, which has the digests of its table.
+//! 2. The peer answers with the entries that differ, and then with every change, in numbered *records*.
+//! 3. Whenever the peer has no more entries to send, it adds its status to the record. That status is a *progress*.
+//! 4. This daemon acknowledges the records, which lets the peer send more.
+//!
 //! The peer numbers its records, beginning with a number that this daemon chooses in each comparison. A gap in the
 //! numbers means that a record was lost, and the remedy is a new comparison. The first numbers of two comparisons are
 //! 2^32 apart, so a late record of the old one can't be taken for one of the new.
 //!
-//! A *comparison* sends the peer this daemon's digests, and asks for the entries that differ and then for all changes.
-//! A record has a *progress*, the peer's status, if the peer has no more entries to send. A *mark* is an entry which
-//! says that a prefix is complete.
+//! `Inbound` only keeps track. The replica merges the entries, and its *flush* sends the comparison or acknowledgement
+//! that is owed. Its *review*, once in each *tick* of a second, evaluates whether the links keep up.
+//!
+//! A *mark* is an entry which says that a prefix is complete: the prefix's source has written all of its keys.
 
 use crate::time::{Millis, TICK_MS};
 use crate::values::freshness::promise::{BACKLOG_MS, LINK_LAG_MS};
@@ -19,6 +27,9 @@ pub(crate) const WINDOW: u64 = 16;
 const MAX_HELD_MARKS: usize = 256;
 
 /// Whether a record is the one that was expected.
+///
+/// The caller merges the entries in either case. It ignores the marks and the progress of a record that is out of
+/// order, because these assume that all earlier records have arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Arrival {
     InOrder,
@@ -26,6 +37,7 @@ pub(crate) enum Arrival {
     OutOfOrder,
 }
 
+/// The state of the records that one peer sends.
 #[derive(Debug, Default)]
 pub(crate) struct Inbound {
     /// How many comparisons this daemon has sent.
@@ -36,11 +48,13 @@ pub(crate) struct Inbound {
     expected_number: Option<u64>,
     /// How many records have come since the last acknowledgement.
     unacknowledged: u64,
+    /// Whether the next flush has to send an acknowledgement.
     owes_ack: bool,
     /// Marks wait here until the peer has sent all its entries, so that a mark can't overtake the keys of its prefix.
     held_marks: Vec<Entry>,
     /// Since when the peer has had more to send. None if its last record had a progress.
     busy_since: Option<Millis>,
+    /// The last progress. It outlasts a new comparison, so None means that the peer has never sent all its entries.
     progress: Option<ReplicaStatus>,
     queueing: Queueing,
 }
@@ -57,6 +71,8 @@ struct Queueing {
 
 impl Queueing {
     fn handle_record(&mut self, record: &Entries, now: Millis) {
+        // `unix_ms` is the time of sending on the peer's clock. The unknown offset to `now` cancels out below, where
+        // two transit times are subtracted.
         let transit_ms = i128::from(now.0) - i128::from(record.unix_ms);
         let shortest_ms = self.shortest_transit_ms.map_or(transit_ms, |shortest| shortest.min(transit_ms));
         self.shortest_transit_ms = Some(shortest_ms);
@@ -82,19 +98,26 @@ impl Inbound {
         self.progress
     }
 
+    /// Whether the peer has had more to send for over 5 s. The daemon may then lack writes, and is not current.
     pub(crate) fn is_lagging(&self, now: Millis) -> bool {
         self.busy_since.is_some_and(|since| now.since(since) > LINK_LAG_MS)
     }
 
+    /// Whether entries have waited for over 1 s, at the peer or in the link. The daemon tells the mesh, so that other
+    /// daemons don't give up on a write that is only waiting here.
     pub(crate) fn has_backlog(&self, now: Millis) -> bool {
         self.busy_since.is_some_and(|since| now.since(since) > BACKLOG_MS) || self.queueing.is_recent(now)
     }
 
     /// Abandons the present comparison, so that the next flush sends a new one.
+    ///
+    /// Besides after a gap, that happens when the link's stream reopens, to fetch entries that were dropped for lack of
+    /// room, to measure the peer's clock, and once a minute as a routine.
     pub(crate) fn compare_again(&mut self) {
         self.expected_number = None;
         self.unacknowledged = 0;
         self.owes_ack = false;
+        // Keys of their prefixes may be among the lost entries. The new comparison brings the marks again.
         self.held_marks.clear();
     }
 
@@ -102,6 +125,7 @@ impl Inbound {
         self.expected_number.is_none()
     }
 
+    /// Whether any comparison was sent on this link. The first one waits while another link is loading its entries.
     pub(crate) fn has_compared(&self) -> bool {
         self.comparisons > 0
     }
@@ -111,6 +135,7 @@ impl Inbound {
         first_number_of(self.comparisons.wrapping_add(1))
     }
 
+    /// Starts to expect the answer to a comparison that has asked for `next_first_number`.
     pub(crate) fn handle_comparison_sent(&mut self, now: Millis) {
         self.compared_at = now;
         // The peer's clock may have been set back, which makes all its records look delayed.
@@ -119,7 +144,8 @@ impl Inbound {
         self.comparisons = self.comparisons.wrapping_add(1);
     }
 
-    /// If the record with this number is the first answer to the last comparison: when that comparison was sent.
+    /// When the last comparison was sent, if the record with this number is its first answer. The caller uses that
+    /// round trip to measure the peer's clock. Call this before `handle_record`, which moves on to the next number.
     pub(crate) fn round_trip_start(&self, number: u64) -> Option<Millis> {
         let is_first_answer = self.awaits_first_answer() && self.expected_number == Some(number);
         is_first_answer.then_some(self.compared_at)
@@ -129,7 +155,8 @@ impl Inbound {
         self.expected_number == Some(first_number_of(self.comparisons))
     }
 
-    /// Whether the last comparison is answered in full, and was sent at least `ms` ago.
+    /// Whether the last comparison is answered in full, and was sent at least `ms` ago. The caller may then compare
+    /// again just to measure the peer's clock, without interrupting a transfer.
     pub(crate) fn is_idle_for(&self, ms: u64, now: Millis) -> bool {
         let is_answered = !self.owes_comparison() && !self.awaits_first_answer() && self.busy_since.is_none();
         is_answered && now.since(self.compared_at) >= ms
@@ -137,7 +164,9 @@ impl Inbound {
 
     /// Checks the number of a record, and counts the record if it is in order.
     pub(crate) fn handle_record(&mut self, record: &Entries, now: Millis) -> Arrival {
+        // The comparison that this record answers was abandoned.
         let Some(expected) = self.expected_number else { return Arrival::OutOfOrder };
+        // A higher number shows a gap. A lower one is only a late record, and needs no remedy.
         if record.number > expected {
             self.compare_again();
         }
@@ -146,14 +175,18 @@ impl Inbound {
         }
         self.expected_number = expected.checked_add(1);
         self.unacknowledged += 1;
+        // The peer sets `wants_ack` to confirm a write or to end its drain. Otherwise, acknowledging at half the
+        // window lets the peer go on sending meanwhile.
         if record.wants_ack || self.unacknowledged >= WINDOW / 2 {
             self.owes_ack = true;
         }
+        // If the record has a progress, the caller's `handle_progress` clears this again.
         self.busy_since.get_or_insert(now);
         self.queueing.handle_record(record, now);
         Arrival::InOrder
     }
 
+    /// Holds back a mark from a record that was in order, until `handle_progress` returns it.
     pub(crate) fn hold_mark(&mut self, mark: Entry) {
         if self.held_marks.len() < MAX_HELD_MARKS {
             self.held_marks.push(mark);
@@ -167,7 +200,7 @@ impl Inbound {
         std::mem::take(&mut self.held_marks)
     }
 
-    /// The number to acknowledge now, if any.
+    /// The number to acknowledge now, if any. It is that of the last record in order, and covers all earlier records.
     pub(crate) fn due_ack(&self) -> Option<u64> {
         let expected = self.expected_number?;
         self.owes_ack.then(|| expected - 1)

@@ -1,9 +1,16 @@
-//! Shares the capacity for reports among applications. One may use all that is free. When nothing is free, the largest
-//! gives way to a smaller one, which is max-min fairness.
+//! Shares the capacity for reports among applications, so that one application can't keep the others from reporting.
 //!
-//! Only the key tells whose a report is. An application has one segment of it, such as `shop/`, or two if it is in
-//! another namespace, such as `team/shop/`. But `shop` may write deeper keys too, and so pose as many applications.
-//! The capacity is therefore shared among the first segments, called *groups*, and then within each group.
+//! A *follower* is a process that writes a key's value to files. Its *report* is a value that says which version it has
+//! applied. The report's key is `.overlay/reports/APPLICATION/FOLLOWER/SUFFIX`.
+//!
+//! An application may use all capacity that is free. When a new report does not fit, `server/report_eviction.rs` calls
+//! `choose_victim`, and evicts reports of the *victim*, an application that uses more than the writer. That is max-min
+//! fairness. An application's *share* is the bytes that its reports use now.
+//!
+//! Only the key tells which application is a report's *owner*. An application has one segment of the key, such as
+//! `shop/`, or two if it is in another namespace than the mesh, such as `team/shop/`. But `shop` may write deeper keys
+//! too, and so pose as many applications. The capacity is therefore shared among the first segments, called *groups*,
+//! and then within each group.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +21,23 @@ use crate::values::model::entry::Entry;
 pub(crate) fn owner(report: &Entry) -> &str {
     let path = report.key().strip_prefix(REPORT_PREFIX).unwrap_or_default();
     let mut slashes = path.match_indices('/');
-    // The last two segments are the follower's name and a suffix.
+    // The last two segments are the follower's name and a suffix. So a third slash shows that the application has two
+    // segments, and ends at the second slash. Deeper keys count for that same owner.
     match (slashes.nth(1), slashes.next()) {
         (Some((second, _)), Some(_)) => &path[..=second],
         _ => group(path),
     }
 }
 
+/// The first segment of a path or an owner, with its slash. It is empty if there is no slash.
 fn group(path: &str) -> &str {
     path.find('/').map_or("", |slash| &path[..=slash])
 }
 
-/// The bytes of each owner's reports and their tombstones. It has at most one item for each of these entries.
+/// The bytes of each owner's reports and their tombstones, in one tenant.
+///
+/// The tenant's table calls `add` and `remove` for each such entry that it stores or drops. An owner without entries is
+/// removed, so the table's size bounds the map.
 #[derive(Debug, Default)]
 pub(crate) struct ReportShares(BTreeMap<Box<str>, u64>);
 
@@ -43,21 +55,27 @@ impl ReportShares {
     }
 }
 
-/// The owner that has to give way to a new report, by the shares in all tenants. None if the report's own is the largest.
+/// The owner whose reports are evicted for the new `report`. An owner's shares in all tenants are added up.
+///
+/// None if neither another group nor another owner in the writer's group uses more than the writer's side would with
+/// the report. Nothing is evicted then.
 pub(crate) fn choose_victim<'a>(tenants: impl Iterator<Item = &'a ReportShares>, report: &Entry) -> Option<&'a str> {
     let all: Vec<(&str, u64)> = tenants.flat_map(|shares| &shares.0).map(|(owner, bytes)| (&**owner, *bytes)).collect();
     let writer = owner(report);
+    // First compare the groups. If none is larger than the writer's, look for a victim within the writer's group.
     let groups = all.iter().map(|(owner, bytes)| (group(owner), *bytes));
     let larger_group = largest_above(groups, group(writer), report.memory());
     let chosen_group = larger_group.unwrap_or(group(writer));
     let members = all.iter().copied().filter(|(owner, _)| group(owner) == chosen_group);
     match larger_group {
+        // The group as a whole is too large. Its largest owner pays, even if that owner uses less than the writer.
         Some(_) => largest(&totals(members)).map(|(owner, _)| owner),
         None => largest_above(members, writer, report.memory()),
     }
 }
 
-/// The name with the most bytes, if it still has more than `writer` after that has grown by `growth`.
+/// The name with the most bytes, if it has more than `writer` would have with `growth` further bytes. The names are
+/// either all groups or all owners.
 fn largest_above<'a>(shares: impl Iterator<Item = (&'a str, u64)>, writer: &str, growth: u64) -> Option<&'a str> {
     let totals = totals(shares);
     let (name, bytes) = largest(&totals)?;
@@ -65,6 +83,7 @@ fn largest_above<'a>(shares: impl Iterator<Item = (&'a str, u64)>, writer: &str,
     (bytes > writer_bytes + growth).then_some(name)
 }
 
+/// Adds up the bytes of equal names. A name comes once for each tenant, and a group also once for each of its owners.
 fn totals<'a>(shares: impl Iterator<Item = (&'a str, u64)>) -> BTreeMap<&'a str, u64> {
     let mut totals = BTreeMap::new();
     for (name, bytes) in shares {

@@ -1,10 +1,20 @@
 //! One follower in a group, and its retries for late inputs. Performs no I/O.
 //!
-//! The *program* is the application that reads the follower's files.
+//! A *follower* keeps the files at one path equal to the value of a key. The *program* is the application that reads
+//! those files. A *group* has the followers that switch their files together, and `Group` calls the methods here. The
+//! follower's *applier* is the state machine that proposes each action. The *wanted* version is the one that the
+//! applier is trying to apply. A `Member` adds the retries that the applier does not make by itself.
 //!
 //! An input is *late* if the kubelet delivers it after the mesh has delivered the version that needs it. For example, a
 //! configuration names a new certificate, whose Secret reaches the pod up to 90 s later. So a refused version is
-//! retried. A signal gets no answer and shows no refusal, so it is repeated instead.
+//! retried. A signal gets no answer and shows no refusal, so it is repeated instead. The `RetryPolicy` chooses:
+//!
+//! | Policy | Remedy for a late input |
+//! | --- | --- |
+//! | `Never` | None. A refusal is final until the key is set again |
+//! | `Once` | One retry, two minutes after the first refusal |
+//! | `Patient` | A retry every 15 s for two minutes. Until then, the refusal is reported as pending |
+//! | `RepeatSignal` | A second signal, two minutes after the change |
 //!
 //! An attempt has three actions: `Fetch` downloads the version and runs the user's check, `Install` puts it in place,
 //! and `Notify` asks the program to load it. Points in time are durations since the follower started.
@@ -34,6 +44,8 @@ impl Member {
     }
 
     /// Sets the value that the follower should have, and starts a retry if one is due.
+    ///
+    /// This is also the handler of the retry timer: the caller passes the value before each task, even if unchanged.
     pub(super) fn handle_watch(&mut self, watched: Watched, now: Duration) {
         self.applier.handle_watch(watched, now);
         if let Some(wanted) = self.applier.wanted_revision() {
@@ -54,10 +66,12 @@ impl Member {
         in_place: Option<InPlace>,
         now: Duration,
     ) -> Option<ObjectName> {
+        // Only failures can set the retry timer. The applier gets every result below.
         if let Err(failure) = &result {
             self.schedule_retry(action, failure, now);
         }
 
+        // `applied` is the hash of the last version that the program has accepted. A change of it is a new acceptance.
         let applied_before = self.applier.outcome().applied;
         self.applier.handle_done(action, result, in_place, now);
         let accepted = self.applier.outcome().applied.filter(|applied| applied_before != Some(*applied))?;
@@ -75,28 +89,36 @@ impl Member {
         let ends_attempt = match action {
             // After a rollback, the notification is about the restored version instead.
             Action::Notify(content) => content == wanted.content,
-            // A retry that fails this early must advance the timer too, or it would repeat without a pause.
+            // A first `Fetch` that fails is no refusal by the program, and starts no timer. But a retry that fails this
+            // early must advance the timer, or it would repeat without a pause.
             Action::Fetch(_) => !self.is_first_attempt(),
+            // `Install` and the other steps on the disk do not involve the program.
             Action::Disk(_) => false,
         };
-        // The only other failure is that the mesh or the program is not ready. The applier retries that by itself.
+        // `Volume` is the disk error. The only other failure is that the mesh or the program is not ready. The applier
+        // retries that by itself.
         if ends_attempt && matches!(failure, Failure::Refused(_) | Failure::Volume(_)) {
             self.late_inputs.handle_refusal(wanted.content, now);
         }
     }
 
     /// Retries a refused version now, if the policy allows retries.
+    ///
+    /// The group calls this when the missing input may have come: other files of the pod have changed, or a member has
+    /// downloaded a new version.
     pub(super) fn retry_refused(&mut self) {
         if self.late_inputs.policy != RetryPolicy::Never {
             self.applier.retry_refused();
         }
     }
 
-    /// Whether the program has not refused the wanted version so far.
+    /// Whether the program has not refused the wanted version so far. Only a first attempt makes the group retry its
+    /// other members, or two refused versions would retry each other for ever.
     pub(super) fn is_first_attempt(&self) -> bool {
         self.late_inputs.is_first_attempt()
     }
 
+    /// Whether it is time to repeat the signal. The group then clears the timer, and sends one signal for all members.
     pub(super) fn is_signal_due(&self, now: Duration) -> bool {
         self.late_inputs.signal_at.is_some_and(|time| time <= now)
     }
@@ -106,6 +128,9 @@ impl Member {
     }
 
     /// Whether the follower is about to change the program's files or to notify the program.
+    ///
+    /// The groups of one program take *turns* at this. A reload reads all files, so one group's broken version would
+    /// otherwise roll back another group's good version.
     pub(super) fn needs_turn(&self, now: Duration) -> bool {
         self.is_signal_due(now) || self.applier.poll_action(now).is_some_and(Action::needs_turn)
     }
@@ -116,7 +141,8 @@ impl Member {
         timers.into_iter().flatten().fold(self.applier.poll_timeout(), Ord::min)
     }
 
-    /// The outcome to report. With the policy `Patient`, a refusal is reported as pending while a retry remains.
+    /// The outcome for the follower's report, which tells the mesh whether the version is applied. With the policy
+    /// `Patient`, a refusal is reported as pending while a retry remains, because the version itself may be good.
     pub(super) fn outcome(&self) -> ApplyOutcome {
         let mut outcome = self.applier.outcome().clone();
         if let Some(problem) = &mut outcome.problem

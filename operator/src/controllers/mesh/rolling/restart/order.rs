@@ -1,6 +1,11 @@
 //! Decides which pods a restart replaces next, and which partition keeps Kubernetes from stopping any other. This module
 //! performs no I/O.
 //!
+//! Daemons keep their data in memory, so the operator paces a restart itself. It writes a new pod template with a
+//! partition that protects all pods. Each later reconciliation calls `next_step`. The caller writes the step's
+//! partition and the PodDisruptionBudget, and deletes the pods to replace. A pod is *outdated* if it has an old
+//! template, or a certificate that must be renewed.
+//!
 //! The first of these cases that applies gives the next step:
 //!
 //! | Case | Step |
@@ -14,6 +19,10 @@
 //! somebody else, as with `kubectl rollout restart`. A *member* is one ordinal, with or without a pod. The *gate* checks
 //! that stopping a daemon neither loses data nor splits the mesh.
 //!
+//! Two kinds of data are at risk. An *object* is a blob that two daemons keep, and that a stopping daemon hands over.
+//! *Values* are the key-value store, which every daemon normally has in full. Only values without a *source*, a program
+//! that writes them again, count as a risk.
+//!
 //! | A member | Meaning |
 //! | --- | --- |
 //! | has no `pod` | Its pod is missing or terminating |
@@ -24,6 +33,7 @@
 //! | is *in transition* | Its pod is terminating, or is unready and less than a minute old |
 //! | *will settle* | It is in transition, and is not stuck terminating |
 //! | has *only copies* | Its daemon reports objects that no other daemon has |
+//! | *has crashed* | Its daemon's container has been restarted in this pod |
 
 use crate::controllers::mesh::rolling::gate::{Gate, Wait};
 use crate::controllers::mesh::rolling::loss;
@@ -36,6 +46,7 @@ pub(super) struct Restart<'a> {
     /// All members, including those that a scale-down has removed and whose pods still exist.
     pub members: &'a [Member],
     /// For each member that belongs to the mesh, whether its pod has the latest template or will come back with it.
+    /// Its length is the number of replicas.
     pub updated: Vec<bool>,
     /// The partition that the StatefulSet has now.
     pub partition: usize,
@@ -45,6 +56,7 @@ pub(super) struct Restart<'a> {
     pub blocked_evictions: bool,
     /// The pods have disks, on which objects survive while a daemon is down.
     pub has_storage: bool,
+    /// The most peers of a daemon. The gate derives from it which daemons should have sessions with each other.
     pub fanout: u32,
     /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
     /// The gate needs it to know which sessions to expect.
@@ -55,16 +67,20 @@ pub(super) struct Restart<'a> {
     pub stop_regardless: bool,
 }
 
+/// What the caller does in this reconciliation.
 #[derive(Debug)]
 pub(super) struct NextStep {
     /// The ordinals of the pods to replace now.
     pub replace: Vec<usize>,
+    /// The partition to write.
     pub partition: usize,
+    /// The caller saves this in an annotation, and passes it back as `Restart::is_foreign`.
     pub is_foreign: bool,
     /// No pod is outdated.
     pub is_done: bool,
     /// The disruption budget must allow no eviction, because one could lose objects or values.
     pub blocks_evictions: bool,
+    /// The messages for the user, and when to reconcile again.
     pub notes: Notes,
 }
 
@@ -89,6 +105,7 @@ struct Outdated<'a> {
 }
 
 impl Restart<'_> {
+    /// Chooses the step by the table at the top of this file.
     pub(super) fn next_step(&self) -> NextStep {
         let risks = self.eviction_risks();
         let outdated = self.outdated();
@@ -117,10 +134,12 @@ impl Restart<'_> {
         let is_settled = !self.members.iter().any(Member::is_in_transition);
         // A foreign restart lasts until its last pod is ready.
         let is_foreign = self.is_foreign && !is_settled;
-        // While something is at risk, the partition keeps the next foreign restart from beginning.
+        // While something is at risk, the partition keeps the next foreign restart from beginning. A foreign restart
+        // that is just ending keeps partition 0, so that `kubectl rollout status` waits for its last pod.
         let partition = if risks.any() && !is_foreign { self.partition_protecting(self.replicas()) } else { 0 };
 
         let mut notes = self.polling_notes(risks);
+        // There is no warning while pods are still being replaced.
         if is_settled && risks.any() {
             notes.eviction_warning = self.explain_blocked_evictions(risks);
         }
@@ -139,11 +158,13 @@ impl Restart<'_> {
         let is_foreign = self.is_foreign_restart();
         // A pod comes back with the new template only if the partition is at most its ordinal.
         let partition = if !is_foreign {
+            // The operator's own restart only lowers the partition, which goes on protecting the pods below `lowest`.
             self.partition.min(lowest)
         } else if risks.values.is_some() {
             // With partition 0, Kubernetes would go on with the other pods, or replace all unready ones at once.
             self.partition_protecting(lowest)
         } else {
+            // No value is at risk, so the foreign restart is left to Kubernetes.
             0
         };
         let replace = pods.iter().map(|pod| pod.ordinal).collect();
@@ -159,6 +180,7 @@ impl Restart<'_> {
         let partition = if is_left_to_kubernetes { 0 } else { self.partition_protecting(next.ordinal + 1) };
 
         // Every restart waits for the pod that it has just replaced, and the user needn't be told.
+        // `Wait::Pod` means that another pod is stopping or unready. The other variants come from the gates.
         let is_ordinary = matches!(wait, Wait::Pod(_)) && self.members.iter().any(Member::will_settle);
         let notes = if is_ordinary { Notes::poll_again() } else { Notes::waiting(next.member, wait) };
         NextStep { replace: Vec::new(), partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
@@ -173,6 +195,7 @@ impl Restart<'_> {
     /// Whether `next` is safe without a partition: Kubernetes is waiting for a new pod, and that pod's readiness will show
     /// that nothing is at risk.
     fn is_readiness_enough(&self, next: Outdated<'_>, risks: &EvictionRisks) -> bool {
+        // Kubernetes updates from the highest ordinal down, so the new pods are those above `next`.
         let kubernetes_waits = self.mesh().iter().skip(next.ordinal + 1).any(|member| member.is_starting);
         let are_values_safe = match risks.values {
             None => true,
@@ -211,10 +234,12 @@ impl Restart<'_> {
         exposed.all(|other| other.member.is_ready && self.may_be_stopped_by_kubernetes(*other))
     }
 
+    /// Whether stopping this running pod loses no data, or the user accepts the loss.
     fn may_be_stopped_by_kubernetes(&self, pod: Outdated<'_>) -> bool {
         if self.stop_regardless {
             return true;
         }
+        // A silent daemon may have only copies without saying so.
         let are_objects_safe = !pod.member.is_silent() && !pod.member.has_only_copies();
         are_objects_safe && self.value_gate().check_replacement(pod.ordinal).is_none()
     }
@@ -233,12 +258,14 @@ impl Restart<'_> {
     fn must_wait_for(&self, ordinal: usize, other: &Member, next: Outdated<'_>) -> bool {
         let is_removed_by_scale_down = ordinal >= self.replicas();
         if is_removed_by_scale_down {
+            // Let the scale-down finish first, so that two daemons don't stop at once.
             return other.is_running || other.will_settle();
         }
         if self.stop_regardless {
             // Pods are still replaced one at a time, but a pod that is stuck or stays unready no longer blocks.
             return other.will_settle();
         }
+        // Pods are replaced one at a time.
         if other.is_in_transition() {
             return true;
         }
@@ -258,7 +285,9 @@ impl Restart<'_> {
         wait.or_else(|| self.value_gate().check_replacement(next.ordinal).map(Wait::Values))
     }
 
+    /// Finds the risks for which the disruption budget and the partition must keep Kubernetes from stopping a pod.
     fn eviction_risks(&self) -> EvictionRisks {
+        // The user accepts a loss, or has scaled the mesh to zero.
         if self.stop_regardless || self.replicas() == 0 {
             return EvictionRisks::default();
         }
@@ -269,6 +298,7 @@ impl Restart<'_> {
         EvictionRisks { objects: has_only_copies || stays_blocked, values: self.value_gate().check_evictions() }
     }
 
+    /// The warning about blocked evictions. None if they only stay blocked because of a silent daemon.
     fn explain_blocked_evictions(&self, risks: &EvictionRisks) -> Option<String> {
         if let Some(Member { name, .. }) = self.members.iter().find(|member| member.has_only_copies()) {
             return Some(format!(

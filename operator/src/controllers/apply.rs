@@ -24,7 +24,9 @@ use crate::k8s::owners::is_controlled_by;
 use crate::log_target;
 
 /// Applies the objects that differ from the existing ones, and deletes those that the spec no longer has.
-/// Updates `pods` if it reads a newer StatefulSet than the cached one.
+///
+/// `secrets` are the existing Secrets, which the caller has just read. `pods` is an output for the status: it gets the
+/// counts of the last StatefulSet that this function has read or written.
 ///
 /// # Errors
 /// A name belongs to something else, or a request fails.
@@ -45,6 +47,7 @@ pub(crate) async fn apply_changes(
     for (object, cached) in desired.iter().zip(&cached) {
         update_pod_counts(node, object.kind, cached.as_ref(), pods);
     }
+    // `diff` fails if an existing object belongs to something else. Such a conflict is checked again with live objects.
     if diff(desired, &cached, owner).is_ok_and(|changed| changed.is_empty()) {
         return Ok(());
     }
@@ -60,7 +63,9 @@ pub(crate) async fn apply_changes(
         reader.confirm_spec(node).await?;
     }
 
-    // Delete first: only the annotations of the old ConfigMap name the objects that the spec no longer has.
+    // The operator may not list Secrets or NetworkPolicies. So two annotations of the mesh's ConfigMap name them: one
+    // the Secrets of clients, and one the NetworkPolicy. `removed` returns the names that only the live ConfigMap has.
+    // Delete those objects first, because applying the new ConfigMap overwrites the annotations.
     for name in removed(labels::CLIENT_SECRETS, desired, &live) {
         delete_owned(writer, node, ObjectKind::Secret, &name, reader.secret(namespace, &name).await).await?;
     }
@@ -82,8 +87,8 @@ enum ReadFrom {
     ApiServer,
 }
 
-/// The existing object for each of the `desired` objects, in the same order. Secrets and NetworkPolicies have no cache:
-/// the caller has just read the Secrets, and a NetworkPolicy is always read live.
+/// The existing object for each of the `desired` objects, in the same order. Secrets and NetworkPolicies have no cache,
+/// because the operator may not watch them. Secrets come from `secrets`, and a NetworkPolicy is always read live.
 async fn read_existing(
     reader: &Reader,
     namespace: &str,
@@ -107,7 +112,8 @@ async fn read_existing(
 async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -> Result<Value, kube::Error> {
     let Change { object, reverted_field, with_foreign_fields } = change;
     let namespace = names::namespace(node);
-    // An apply removes fields that others have added only after the operator has become their manager.
+    // `with_foreign_fields` is the existing object, if somebody has added fields to it, such as a `nodeSelector`.
+    // Server-side apply removes such fields only after the operator has become their manager.
     if let Some(existing) = with_foreign_fields {
         writer.take_over_fields(namespace, object, existing).await?;
     }
@@ -123,7 +129,8 @@ async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -
         reverted_field,
         "applied"
     );
-    // If the object still differs, the API server changes the field at each write, and no person has edited it.
+    // Tell the user in an event that the edit was undone, but only if the stored object now matches the manifest. If it
+    // still differs, the API server changes the field at each write, and no person has edited it.
     if let Some(field) = &reverted_field
         && is_subset(&object.manifest, &applied)
     {
@@ -136,7 +143,8 @@ fn request_failed(object: &DesiredObject, error: &kube::Error) -> Problem {
     Problem::request_failed(object.kind.as_str(), &object.name, error)
 }
 
-/// Deletes the object that was `read`, if `node` controls it.
+/// Deletes an object that the spec no longer has, if it exists and `node` controls it. `read` is the result of the
+/// caller's GET of that object.
 async fn delete_owned<K>(
     writer: &Writer,
     node: &OverlayNode,

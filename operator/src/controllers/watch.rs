@@ -44,7 +44,8 @@ type Changes<K> = BoxStream<'static, Result<K, watcher::Error>>;
 
 /// The changes that trigger reconciliations. The caches are updated while these are polled.
 pub(crate) struct Watches {
-    /// OverlayNodes with a new spec. Status changes are left out: the operator makes them itself.
+    /// OverlayNodes with a new spec, or with a change of the annotation that `trim_node` keeps. Status changes are left
+    /// out: the operator makes them itself.
     pub nodes: Changes<OverlayNode>,
     /// StatefulSets that the operator manages.
     pub stateful_sets: Changes<StatefulSet>,
@@ -58,7 +59,8 @@ pub(crate) struct Watches {
     pub disruption_budgets: Changes<PodDisruptionBudget>,
     /// Pods of applications that should have a sidecar, when they appear or disappear.
     pub applications: Changes<PartialObjectMeta<Pod>>,
-    /// Notified when a list has replaced a cache. No change reports what was deleted while its watch was broken.
+    /// Notified when a list has replaced a cache. The controller then reconciles all OverlayNodes, because no event
+    /// reports what was deleted while a watch was broken.
     pub listed: Arc<Notify>,
 }
 
@@ -73,7 +75,7 @@ pub(crate) struct Caches {
     services: Store<Service>,
     service_accounts: Store<ServiceAccount>,
     disruption_budgets: Store<PodDisruptionBudget>,
-    /// Only their label and annotation about the sidecar.
+    /// The pods of applications. Of their labels and annotations, only those about the sidecar are kept.
     applications: Store<PartialObjectMeta<Pod>>,
 }
 
@@ -110,6 +112,7 @@ impl Caches {
         // A mesh serves its own namespace, and those of the applications in `spec.sidecar`.
         let served = sidecar_users(node).map(SidecarUser::namespace);
         let served: Vec<&str> = served.chain([names::namespace(node)]).collect();
+        // The label's value is `NAME` for an OverlayNode in the pod's namespace, or `NAME.NAMESPACE`.
         let asks_for_sidecar = |pod: &PartialObjectMeta<Pod>| {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             pod.labels().get(labels::SIDECAR).is_some_and(|label| names::resolve(label, namespace) == mesh)
@@ -118,8 +121,8 @@ impl Caches {
         self.applications.state().into_iter().filter(|pod| asks_for_sidecar(pod)).collect()
     }
 
-    /// Whether any OverlayNode reports a certificate in its status, and so depends on the
-    /// installation's CA.
+    /// Whether any OverlayNode reports a certificate in its status, and so depends on the CA that all meshes of this
+    /// operator share. `installation.rs` uses this to tell whether the CA's keys are in use.
     #[must_use]
     pub(crate) fn any_has_certificate(&self) -> bool {
         self.nodes.find(|node| node.status.as_ref().is_some_and(|s| s.tls.is_some())).is_some()
@@ -134,7 +137,8 @@ where
     serde_json::to_value(&*object).ok()
 }
 
-/// Prepares all watches and their caches. Nothing is requested before the watches are polled.
+/// Prepares all watches and their caches, for the namespaces in `scope`. Nothing is requested before the watches are
+/// polled.
 #[must_use]
 pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metrics: &Arc<Metrics>) -> (Watches, Caches) {
     let listed = Arc::new(Notify::new());
@@ -144,7 +148,8 @@ pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
         nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()))
     };
     let (nodes, cached_nodes) = reflect(client, scope, watch_nodes, reporter(Watch::OverlayNode), trim_node);
-    // `trim_node` keeps only an annotation that causes a warning. It can change without a new generation.
+    // Annotations count as a change too. `trim_node` keeps only one, which causes a warning, and that can change
+    // without a new generation.
     let changes = predicates::generation.combine(predicates::annotations);
     let nodes = nodes.applied_objects().predicate_filter(changes, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));
@@ -177,8 +182,8 @@ pub(crate) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
 
 /// Drops the parts of an OverlayNode that its cache does not need.
 fn trim_node(node: &mut OverlayNode) {
-    // Annotations take up to 256 KiB. The operator reads only kubectl's copy of the manifest, to warn about a
-    // feature that is off because its field is null.
+    // Annotations take up to 256 KiB. The operator reads only kubectl's copy of the manifest. That copy shows whether
+    // the user has left a field such as `networkPolicy:` null, which leaves its feature off and gets a warning.
     let has_warning = !NullSwitch::last_applied(node).is_empty();
     node.annotations_mut().retain(|key, _| has_warning && key == LAST_APPLIED);
     node.metadata.managed_fields = None;
@@ -198,6 +203,7 @@ fn applications(
     let objects = |api| watch(api, config.clone());
     let (events, store) = reflect(client, scope, objects, reporter, |pod: &mut PartialObjectMeta<Pod>| {
         pod.labels_mut().retain(|key, _| key == labels::SIDECAR);
+        // This annotation has the hash of the pod's sidecar, or says why the pod got none.
         pod.annotations_mut().retain(|key, _| key == labels::SIDECAR_STATUS);
         pod.finalizers_mut().clear();
         pod.metadata.managed_fields = None;
@@ -261,7 +267,11 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
     }
 }
 
-/// Keeps the watched objects in a cache, after `trim` has dropped their unused fields.
+/// Keeps the watched objects in a cache, after `trim` has dropped their unused fields. Returns the events and the
+/// cache.
+///
+/// `watch` starts one watch, and `scope` calls it for each of its namespaces, or once for the cluster. `A` is the type
+/// that is requested, and `K` the type that is cached. They differ only for OverlayNodes: see `valid_node`.
 fn reflect<A, K, S>(
     client: &Client,
     scope: &Scope,
@@ -302,7 +312,8 @@ struct Reporter {
 impl Reporter {
     fn report<K>(&self, event: &Result<Event<K>, watcher::Error>) {
         match event {
-            // Every attempt to list begins so, also one that fails.
+            // Every attempt to list begins with this event, also one that fails. So it does not show that the watch
+            // works.
             Ok(Event::Init) => {}
             Ok(event) => {
                 self.health.handle_event(self.watch);
@@ -327,6 +338,7 @@ impl Reporter {
     }
 }
 
+/// Whether the API server does not know the watched resource.
 fn is_not_served(error: &watcher::Error) -> bool {
     matches!(error, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404)
 }

@@ -8,8 +8,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ApiResource;
 
-/// A kind of owned object. The StatefulSet is applied last, so that its pods come after
-/// everything that they need.
+/// A kind of owned object. With it, code that handles objects as untyped JSON can choose a cache or an API path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ObjectKind {
     ServiceAccount,
@@ -22,7 +21,7 @@ pub(crate) enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// Every kind.
+    /// Every kind. The operator's metrics count writes for each.
     pub(crate) const ALL: [Self; 7] = [
         Self::ServiceAccount,
         Self::Secret,
@@ -47,7 +46,7 @@ impl ObjectKind {
         }
     }
 
-    /// Where the API server serves it.
+    /// The kind's API group, version and plural name, for requests with kube's `DynamicObject`.
     #[must_use]
     pub(crate) fn resource(self) -> ApiResource {
         match self {

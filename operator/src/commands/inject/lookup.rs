@@ -1,5 +1,10 @@
 //! Reads the objects that `inject` needs from the cluster. The results are cached, since many pods need the same
 //! objects.
+//!
+//! `inject` adds the sidecar to the pods in a manifest. It does not build the sidecar: the operator publishes the
+//! container and its volumes in `status.sidecar` of the OverlayNode. A *listed application* is an item of
+//! `spec.sidecar.applications`, and has its own credentials. Other pods of the mesh's namespace use the *shared
+//! credentials*, if there are any.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,9 +45,10 @@ pub(super) enum LookupError {
 pub(super) struct Offer {
     /// `status.sidecar`: the sidecar with the shared credentials, and what differs for each listed application.
     pub(super) sidecar: SidecarStatus,
-    /// Whether `spec.sidecar.resources` has cpu or memory.
+    /// Whether `spec.sidecar.resources` has cpu or memory. Such amounts apply even in a BestEffort pod, where the
+    /// default amounts are left out.
     pub(super) has_configured_resources: bool,
-    /// The keys that have a rollout.
+    /// The keys of the ConfigMaps that have a rollout. `inject` needs them only for its warnings about a pod.
     pub(super) rollouts: Vec<TopicFilter>,
 }
 
@@ -51,11 +57,13 @@ impl Offer {
     pub(super) fn sidecar_of(&self, name: &str) -> Option<SidecarStatus> {
         let application = self.sidecar.applications.iter().find(|application| application.name == name)?;
         let mut sidecar = self.sidecar.clone();
+        // The hash goes into an annotation of the pod, and shows which version of the sidecar the pod has.
         sidecar.hash = application.latest_hash().to_owned();
         sidecar.volumes = application.volumes.clone();
         if let Some(settings) = &application.sidecar {
             sidecar.container.env = Some(settings.env.clone());
         }
+        // An application with `files` may have other resources for its sidecar.
         if let Some(resources) = application.files.as_ref().and_then(|files| files.sidecar_resources.clone()) {
             sidecar.container.resources = Some(resources);
         }
@@ -93,6 +101,7 @@ impl Lookup {
         self.client.default_namespace()
     }
 
+    /// The offer of the OverlayNode `mesh`. The first call may wait two minutes for a new mesh.
     pub(super) async fn offer(&mut self, namespace: &str, mesh: &str) -> Result<Offer, LookupError> {
         let key = (namespace.to_owned(), mesh.to_owned());
         if let Some(offer) = self.offers.get(&key) {
@@ -138,7 +147,8 @@ impl Lookup {
         Err(LookupError::NoSidecar { namespace, mesh })
     }
 
-    /// The rules of all LimitRanges of a namespace. If they cannot be listed, prints a warning and returns no rules.
+    /// The rules of all LimitRanges of a namespace, to which the caller fits the resources of the injected containers.
+    /// If they cannot be listed, prints a warning and returns no rules.
     pub(super) async fn limit_ranges(&mut self, namespace: &str) -> &[LimitRangeItem] {
         if !self.ranges.contains_key(namespace) {
             let listed =
@@ -156,6 +166,9 @@ impl Lookup {
     }
 
     /// The pull secrets of a ServiceAccount. None if it doesn't exist yet, or may not be read.
+    ///
+    /// Kubernetes gives them only to a pod that has none of its own. So a caller that adds the sidecar's pull secrets
+    /// to such a pod must add these too.
     pub(super) async fn pull_secrets(&mut self, namespace: &str, account: &str) -> Option<Vec<LocalObjectReference>> {
         let key = (namespace.to_owned(), account.to_owned());
         if !self.pull_secrets.contains_key(&key) {

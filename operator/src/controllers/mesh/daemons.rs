@@ -27,7 +27,8 @@ use crate::daemon_admin::values::{ValueReport, restored_keys};
 const CONCURRENCY: usize = 32;
 /// The time limit for one daemon's response.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time that a whole query gets for each [`BATCH_SIZE`] daemons.
+/// The time limit for a whole query is this much for every `BATCH_SIZE` daemons, rounded up. Daemons are not queried in
+/// batches: the two constants only scale the limit with the size of the mesh.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(4);
 const BATCH_SIZE: usize = 250;
 /// The size limit for `/metrics`, which is several times what a daemon sends.
@@ -43,7 +44,7 @@ pub(crate) const MAX_READYZ_BYTES: usize = 16 * 1024;
 pub(crate) struct Report {
     /// The number of peers with which the daemon has a session. Daemons of version 0.1 don't report it.
     pub sessions: Option<usize>,
-    /// The number of peers in its configuration, including static ones.
+    /// The number of peers in its configuration. That includes *static* peers, which are outside the OverlayNode.
     pub configured_peers: usize,
     /// The number of objects of which it is a keeper.
     pub kept_objects: usize,
@@ -54,14 +55,17 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// The report of a daemon of `node`. What the operator would write again from ConfigMaps is not at risk.
+    /// The report of a daemon of `node`. The operator uses reports to decide whether stopping a daemon would lose data.
+    /// So the counts of data at risk leave out what the operator would write again from ConfigMaps.
     fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
         let mut report = Self::parse(metrics);
-        // Daemons know only the sources of prefixes, and count a single key from a ConfigMap as having none.
+        // A daemon knows only which prefixes have a source. So it counts a single key that the operator writes from a
+        // ConfigMap as a value without a source. Subtract those keys from that count.
         report.values = report.values.map(|values| values.with_restored_keys(restored_keys(node)));
 
-        // A single daemon has the only copy of its objects, but the operator can restore those that hold ConfigMaps.
-        // Metrics don't say which value an object belongs to, so all values must be the operator's.
+        // A daemon without peers has the only copy of its objects, but the operator can restore those that hold
+        // ConfigMaps. Metrics count the objects that hold large values, but don't say which value an object belongs to.
+        // So these objects are subtracted only if all values are the operator's.
         let is_operator_only_source =
             !config_maps(node).is_empty() && node.spec.values.iter().all(|values| values.sources.is_empty());
         let has_other_values = report.values.is_none_or(|values| values.has_values_without_source());
@@ -72,6 +76,7 @@ impl Report {
         report
     }
 
+    /// The report as the metrics give it, without regard to what the operator can restore.
     fn parse(metrics: DaemonMetrics<'_>) -> Self {
         let count = |value: Option<u64>| usize::try_from(value?).ok();
         let sessions = count(metrics.value("overlay_peers_connected"));
@@ -106,6 +111,7 @@ pub(crate) async fn readyz<T>(pods: &[&Pod], parse: impl Fn(&str, &str) -> Optio
     query(pods, "/readyz", MAX_READYZ_BYTES, |name, _, body| parse(name, body)).await
 }
 
+/// Gets `path` from each started daemon. `parse` is given the pod's name, and the status and body of the response.
 async fn query<T>(
     pods: &[&Pod],
     path: &str,

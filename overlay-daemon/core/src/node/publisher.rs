@@ -5,6 +5,9 @@
 //!
 //! A message is answered once a peer has *confirmed* that it has a copy. Confirmations can arrive in any order, so
 //! answers wait in a queue until all earlier answers are sent.
+//!
+//! *Version 1* is an older format of the protocol's records. It derives the ids of messages differently, and its
+//! clients expect such an id in the answer.
 
 use std::collections::VecDeque;
 
@@ -25,6 +28,7 @@ enum Answer {
         message: MessageId,
         /// The id in the answer. It differs from `message` only for a client of version 1.
         answer: MessageId,
+        /// The request that published the message. It counts as in flight until the message is confirmed.
         request: Request,
     },
     Accepted(MessageId),
@@ -65,7 +69,7 @@ impl Publisher {
         self.id
     }
 
-    /// The last message that was published.
+    /// The last message that was published. The next message names it as its predecessor, which keeps them in order.
     pub(super) fn last(&self) -> LastMessage {
         self.last
     }
@@ -83,7 +87,8 @@ impl Publisher {
     }
 
     /// Queues the answer to a published message. `answer` is the id that the client gets. If there is a `waiting`
-    /// request, the answer is held until a peer confirms the message.
+    /// request, the answer is held until a peer confirms the message. The caller passes None if the gossip engine
+    /// already counts the message as confirmed.
     pub(super) fn handle_published(&mut self, message: LastMessage, answer: MessageId, waiting: Option<Request>) {
         self.last = message;
         self.answers.push_back(match waiting {
@@ -97,6 +102,8 @@ impl Publisher {
         self.answers.push_back(Answer::Rejected(rejection));
     }
 
+    /// Whether the queue has overflowed. The caller then closes the session. Rejections can pile up behind an
+    /// unconfirmed message, since they don't count as requests in flight.
     pub(super) fn has_too_many_answers(&self) -> bool {
         self.answers.len() > MAX_ANSWERS
     }
@@ -108,8 +115,8 @@ impl Publisher {
 
     /// Accepts all messages that no peer has confirmed yet. Returns their requests.
     ///
-    /// This exception to the module's rule has two uses. When a stream closes, its requests must end, and the answers
-    /// are never sent. And a client of version 1 expects all answers before its stream gets a new token.
+    /// This skips the wait for a confirmation, in two cases. When a stream closes, its requests must end, and the
+    /// answers are never sent. And a client of version 1 expects all answers before its stream gets a new token.
     pub(super) fn accept_unconfirmed(&mut self) -> Vec<Request> {
         let mut requests = Vec::new();
         for answer in &mut self.answers {

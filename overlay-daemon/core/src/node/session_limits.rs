@@ -4,6 +4,9 @@
 //! this daemon's own backoff after the peer has rejected a stream.
 //!
 //! A *useless* frame costs work and carries no data, like a ping. A *record* is the payload of one gossip frame.
+//!
+//! A daemon sends its gossip on *streams* that it opens within the session. The peer may reject such a stream, and ask
+//! for a delay. The session is then in `State::Backoff`, and opens no stream until the delay has passed.
 
 use crate::admission::TokenBucket;
 use crate::backoff::{Backoff, Jitter, MAX_DELAY_MS};
@@ -20,11 +23,13 @@ const IDS_PER_RECORD: usize = 64;
 /// The limits of one session.
 #[derive(Debug)]
 pub(super) struct SessionLimits {
+    /// The rate limit on useless frames.
     flood: FloodGuard,
     /// Useless frames since the last [`Self::check_flood`].
     useless: u32,
     /// The rate limit on a peer's gossip records. None for other sessions.
     gossip: Option<TokenBucket>,
+    /// Counts the peer's rejections in a row, and computes the delay after each.
     backoff: Backoff,
 }
 
@@ -46,6 +51,8 @@ impl SessionLimits {
     /// Charges a gossip record to the rate limit, and returns whether there were enough tokens. `record` is None for a
     /// record about values. On false, the caller still handles the record, but pauses reading from the peer.
     pub(super) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
+        // These records are lists: of messages that the peer has (`IHave`, `Ack`), of ranges of messages that it asks
+        // for (`Want`), and of changes to its message counts (`Table`).
         let cost = match record {
             Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
             Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,
@@ -61,11 +68,13 @@ impl SessionLimits {
         is_within_limit
     }
 
+    /// Records useless frames. They are charged at the next `check_flood`.
     pub(super) fn count_useless(&mut self, frames: u32) {
         self.useless = self.useless.saturating_add(frames);
     }
 
-    /// Charges the useless frames since the last call, and returns what to do with the session.
+    /// Charges the useless frames since the last call, and returns what to do with the session: continue, pause
+    /// reading, or close it.
     pub(super) fn check_flood(&mut self, now: Millis) -> FloodVerdict {
         match std::mem::take(&mut self.useless) {
             0 => FloodVerdict::Continue,
@@ -78,8 +87,10 @@ impl SessionLimits {
         self.backoff.reset();
     }
 
-    /// Returns the delay in milliseconds after a rejection, or None after too many rejections in a row. `asked_ms` is
-    /// the delay that the peer asked for.
+    /// Returns the delay in milliseconds after a rejection. `asked_ms` is the delay that the peer asked for, and
+    /// `state` is the session's state before this rejection.
+    ///
+    /// Returns None after too many rejections in a row. The caller then closes the session.
     pub(super) fn handle_rejection(
         &mut self,
         state: State,
@@ -88,7 +99,8 @@ impl SessionLimits {
         jitter: &mut Jitter,
     ) -> Option<u64> {
         // A peer may reject several streams at once. Only the first rejection lengthens the backoff: the others find
-        // the session backing off already.
+        // the session backing off already. The state alone does not show an earlier rejection, because this daemon's
+        // own overload also puts the session into `State::Backoff`.
         if state == State::Backoff && self.backoff.is_active() {
             return Some(asked_ms.min(MAX_DELAY_MS));
         }

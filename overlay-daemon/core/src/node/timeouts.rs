@@ -3,6 +3,10 @@
 //! The node is a daemon's state machine, and has no clock. The *shell*, the tokio code that drives it, keeps a single
 //! timer, which it sets to [`Node::poll_timeout`]. Sessions, tokens, subscriptions and the gossip engine have exact
 //! deadlines. Checks that need no precision, such as for stalled uploads, run in the *tick*, once a second.
+//!
+//! Three *engines*, also state machines, do the node's work: one for gossip, one for values and one for objects. The
+//! first two are in `cx`, the state that the node's parts share. The object engine runs on another thread, and gets the
+//! events that are pushed to `streams.objects`.
 
 use super::events::SessionId;
 use super::subscriptions::ReviewTrigger;
@@ -29,6 +33,7 @@ impl Node {
         }
         // Objects travel between peers on separate sessions. If a check is due, open or close those as needed.
         self.transfers.maintain_transfers(&mut self.cx, self.peering.streams.token());
+        // A stream ends when the token with which it was opened or last renewed expires.
         while let Some(stream) = self.streams.tokens.pop_expired(time) {
             self.revoke(stream, &EXPIRED);
         }
@@ -37,13 +42,14 @@ impl Node {
 
         // Subscriptions come last, so that they see the latest state of the gossip engine.
         if is_tick {
+            // Find the subscribers that need an update, for example because the daemon is no longer current.
             self.streams.subscriptions.review_subscriptions(&mut self.cx, ReviewTrigger::Tick, now);
             // The answer to a client's ping is held until the data before it is queued. A sent batch normally
             // releases it, but a session that waits for memory sends none.
             self.release_pongs(now);
         }
-        // Let sessions that are behind catch up. A held pong waits for that, and so does the end of their
-        // subscriptions when the daemon is stopping.
+        // Let sessions that are *behind* catch up: their subscriptions have messages that are not queued yet. A held
+        // pong waits for that, and so does the end of their subscriptions when the daemon is stopping.
         for id in self.streams.subscriptions.resume_subscriptions(&mut self.cx, now) {
             self.release_pong(id, now);
             self.streams.finish_subscriptions(&mut self.cx, id);
@@ -52,13 +58,18 @@ impl Node {
 
     /// Runs the periodic checks of requests, clients and peers.
     fn tick_sessions(&mut self, now: Millis) {
-        // An object's write waits for a peer's copy, and does not count as stalled while `sent_bytes` grows.
+        // Age the pending requests. An object's write waits for a peer's copy, and does not count as stalled while
+        // `sent_bytes` grows.
         self.cx.sessions.handle_tick(self.streams.objects.stats.sent_bytes);
         uploads::reject_stalled_uploads(&mut self.cx, now);
+        // While the daemon is overloaded, it opens no streams to its peers.
         self.peering.streams.back_off_under_pressure(&mut self.cx, now);
+        // While memory is short, idle QUIC clients are evicted.
         admission::close_idle_under_pressure(&mut self.cx, now);
         self.peering.close_removed_peers(&mut self.cx, now);
+        // A *renewal* gives an open gossip stream a new token. Retry those that a peer has rejected.
         self.peering.streams.retry_renewals(&mut self.cx, now);
+        // Make `maintain_transfers` check the sessions for objects, if objects are in use.
         self.transfers.check_soon();
     }
 
@@ -86,9 +97,11 @@ impl Node {
                 self.peering.streams.open_gossip(&mut self.cx, id);
                 self.peering.streams.renew_gossip(&mut self.cx, id);
             }
+            // This side has used all stream ids, so it can open no further stream in this session.
             Ok(TimerAction::OutOfStreamIds) => return self.cx.sessions.close_when_sent(id),
             Ok(TimerAction::Nothing) => {}
         }
+        // Send what the session has queued, which a rate limit may have delayed. Then set the session's next deadline.
         self.cx.sessions.resume_sending(id);
         self.cx.sessions.schedule(id);
     }

@@ -1,4 +1,7 @@
-//! Performs the I/O of one follower's actions. The applier decides their order.
+//! Performs the I/O of one follower's actions. The applier (`applier.rs`) decides their order.
+//!
+//! A *follower* keeps the value of a key at a *path*, a file or folder that the user's *program* reads. A new version
+//! is fetched, installed by a disk action, and then announced to the program.
 //!
 //! | Action | Method | Work |
 //! | --- | --- | --- |
@@ -8,6 +11,13 @@
 //!
 //! The *store* owns the files of the followed path. The *staging folder* holds the next version where the program does
 //! not read it. `content` is the hash of a version.
+//!
+//! A value's *form* says whether it is a single file or the archive of a folder. The *kubelet's volume* (`own_volume`
+//! in the options) is the pod's ordinary volume of the same ConfigMap. The follower reads it at its start, and when the
+//! mesh is unavailable.
+//!
+//! Files are *damaged* if somebody else has changed them. But the user's reload command, `--exec`, may edit them. Its
+//! edits are *adopted*: the store accepts the edited files as intact.
 
 use std::ffi::OsString;
 use std::io;
@@ -47,10 +57,12 @@ pub(super) struct Executor<'a> {
     kind: Option<PathKind>,
     /// None while `kind` is unknown, while a blocking thread has the store, and after reopening has failed.
     store: Option<Store>,
+    /// Sends the signal, if the program is notified by one.
     signaller: Signaller,
 }
 
 impl<'a> Executor<'a> {
+    /// Opens the store of the path. If the path's kind is not known yet, that is left to `open_for_first_value`.
     pub(super) async fn open(
         values: &'a Values,
         options: &'a FollowOptions,
@@ -76,7 +88,8 @@ impl<'a> Executor<'a> {
         self.open_store().await.map_err(|error| unusable(self.options, &error))
     }
 
-    /// Opens the store. An open store is reopened if somebody has removed its folders.
+    /// Opens the store, unless the path's kind is unknown. An open store is reopened if somebody has removed its
+    /// folders.
     async fn open_store(&mut self) -> io::Result<()> {
         let Some(kind) = self.kind else { return Ok(()) };
         let open_store = self.store.take();
@@ -104,7 +117,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Lends the store to a thread. The path stays locked until the work has ended, even if the future is dropped.
+    /// Runs `work` with the store on a blocking thread. The store holds a lock on the path, so the path stays locked
+    /// until the work has ended, even if the future is dropped. Fails with `NotFound` if there is no store.
     async fn lend_store<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Store) -> T + Send + 'static,
@@ -132,7 +146,8 @@ impl<'a> Executor<'a> {
             self.lend_store(move |store| store.adopt_edits(|time| time.is_some_and(|time| run.covers(time)))).await?;
         }
         self.lend_store(move |store| store.carry_out(action)).await??;
-        // A single file's hash does not cover its executable bit, so a change of only that bit causes no download.
+        // A single file's hash does not cover its executable bit, so a change of only that bit causes no download. If a
+        // new write has the hash of the installed file, apply its mode here.
         if is_new_write
             && let Some(value) = value
             && let Ok(Form::File(mode)) = Form::of(value)
@@ -149,7 +164,8 @@ impl<'a> Executor<'a> {
         self.require_fit(value, form)?;
         self.open_store().await?;
         let staging = match self.stage(value, form).await {
-            // The new version matters more than the previous one, which is only kept for slow readers.
+            // The volume is full. Delete the previous version, which is only kept for slow readers of its files, and
+            // try again.
             Err(failure) if failure.is_lack_of_space() => {
                 self.lend_store(Store::drop_previous).await??;
                 self.stage(value, form).await?
@@ -191,13 +207,14 @@ impl<'a> Executor<'a> {
         if value.size() > limits.bytes.saturating_add(overhead) { Err(too_large(limits)) } else { Ok(()) }
     }
 
-    /// The path in the staging folder for a value that is a single file.
+    /// The path in the staging folder for a value that is a single file. If the followed path is a file, the staged
+    /// file gets its name. In a followed folder, the file is named after the last segment of the key.
     fn file_path(&self, staging: &Path) -> Result<PathBuf, Failure> {
         if self.is_file() {
             return Ok(staging.join(self.options.path.file_name().unwrap_or_default()));
         }
         let name = self.options.key.as_str().rsplit('/').next().unwrap_or_default();
-        // Names that begin with `..` lead outside, or are reserved like `..data`.
+        // `..` leads out of the folder. Other names that begin with `..` are reserved, like the link `..data`.
         if name.is_empty() || name == "." || name.starts_with("..") {
             return Err(Failure::Refused("it is a file, and the end of its key is no name: follow into a file".into()));
         }
@@ -229,6 +246,7 @@ impl<'a> Executor<'a> {
         Ok(self.lend_store(Store::finish_staging).await??)
     }
 
+    /// Prepares the user's `--check` or `--exec` for the version `content`. `label` names the command in messages.
     fn command<'b>(&self, label: &'static str, script: &'b str, content: ObjectName) -> ShellCommand<'b> {
         let environment = vec![
             ("OVERLAY_KEY", OsString::from(self.options.key.as_str())),
@@ -238,7 +256,8 @@ impl<'a> Executor<'a> {
         ShellCommand { label, script, environment, time_limit: self.options.reload_timeout }
     }
 
-    /// Runs the user's `--check` on the staged version.
+    /// Runs the user's `--check` on the staged version. The command finds the staged file or folder in
+    /// `$OVERLAY_CANDIDATE`.
     async fn check(&self, staging: &Path, content: ObjectName) -> Result<(), Failure> {
         let Some(script) = &self.options.check else { return Ok(()) };
         let checked = if self.is_file() { self.file_path(staging)? } else { staging.to_owned() };
@@ -262,6 +281,7 @@ impl<'a> Executor<'a> {
             Some(Reload::Notify(url)) => url.post(self.options.reload_timeout).await,
             Some(Reload::Signal(signal)) => self.signaller.notify(signal, content).await,
             Some(Reload::Exec(script)) => {
+                // `turns` records when the command runs, so that the program's other followers can recognise its edits.
                 let answer = self.turns.run(self.command("the command", script, content).run()).await;
                 // The command may edit the files. Undoing its edits would only cause another reload.
                 self.lend_store(|store| store.adopt_edits(|_| true)).await?;

@@ -1,5 +1,9 @@
 //! The status of one key's followers, as a verdict for pipelines and a summary for people. Performs no I/O.
 //!
+//! A *follower* writes the value of a key to files, and *reports* to the mesh which version it has applied. A *version*
+//! is one state of those files, and fields named `content` hold its hash. A *wait* is a caller that asks for the
+//! verdict until its `Goal` is reached.
+//!
 //! One refusal fails a wait at once. Success needs more: enough followers have reported, all have applied the key's
 //! version, and there is no *doubt*, which is a reason to think that the value is stale or reports are missing.
 //!
@@ -49,10 +53,11 @@ pub struct FollowerStatus {
     pub content: Option<ObjectName>,
     /// Why the follower has not applied the present version.
     pub reason: Option<String>,
-    /// How the program has confirmed the version. None unless the state is `Applied`, and for a follower of release
-    /// 0.4.
+    /// How the program that reads the files has confirmed the version: by its answer to a POST, by being signalled or
+    /// reloaded, or not at all. None unless the state is `Applied`, and always None for a follower of release 0.4.
     pub answer: Option<ConfirmationKind>,
-    /// For the operator: the versions that the pod has started with, and that the follower knows as stable or failed.
+    /// For the operator's rollouts: the versions that the pod has started with, and the versions that the follower
+    /// knows as stable or as rolled back. No verdict or summary uses this field.
     #[serde(skip)]
     pub selection: SelectionReport,
 }
@@ -65,7 +70,8 @@ pub enum FollowerState {
     Applied,
     /// The follower has neither applied nor refused the version yet.
     Pending,
-    /// The follower, its check or its program has refused the version.
+    /// The version was refused: by the follower, by the user's `--check` command, or by the program that reads the
+    /// files.
     Refused,
 }
 
@@ -102,6 +108,8 @@ pub enum Verdict {
 }
 
 /// A key's hash, and the number of followers in each state. That is enough for a verdict.
+///
+/// `tally.rs` caches the totals and adjusts them for each changed report, so that a verdict after each report is cheap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) content: Option<ObjectName>,
@@ -125,6 +133,7 @@ impl Totals {
         }
     }
 
+    /// Judges whether the goal is reached. `doubt` is that of `KeyStatus`. A doubt delays success, but not a refusal.
     pub(super) fn verdict(self, key: &str, doubt: Option<&str>, goal: Goal) -> Verdict {
         // Reports count only once the key has the right version. A refusal of another version must not fail the wait.
         let Some(content) = self.content else {
@@ -179,7 +188,8 @@ impl KeyStatus {
     pub fn summary(&self) -> Vec<String> {
         let mut names_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for follower in self.followers.iter().filter(|follower| follower.state != FollowerState::Applied) {
-            // If the key has no value, no report on it can be missing. The headline says that there is no value.
+            // A follower without a reason is listed as having no report yet. If the key has no value, there is nothing
+            // to report on, so such a follower is left out. The headline then says that there is no value.
             if follower.reason.is_some() || self.content.is_some() {
                 let reason = follower.reason.as_deref().unwrap_or("no report on this content yet");
                 names_by_reason.entry(reason).or_default().push(&follower.name);

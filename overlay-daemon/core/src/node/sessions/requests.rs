@@ -1,5 +1,9 @@
 //! Charges requests to the quotas, and tracks them until they end.
 //!
+//! Requests per second and in flight are limited at three levels: the session, its application, and the daemon. The
+//! session's limits are in `state.quota`, and the other two in `self.quota`. The kind of a request says which limits
+//! apply (`InFlight` and `Rate`, in `request_kind.rs`).
+//!
 //! A *slot* is one unit of the limits on requests in flight. A *pending* request waits for the value or object engine.
 //!
 //! A *share* is an application's part of the daemon's quota, and an *outbox* is a session's queue of unsent frames.
@@ -34,6 +38,7 @@ pub(super) struct PendingRequest {
 }
 
 impl PendingRequest {
+    /// Whether the request must hold a slot now. An exempt kind, such as a read, never does.
     fn needs_slot(&self) -> bool {
         let is_long_upload = self.turn == Turn::Client && self.ticks >= LONG_WRITE_TICKS;
         self.request.kind.rules().in_flight != InFlight::Exempt && !is_long_upload
@@ -56,7 +61,8 @@ impl SessionTable {
         self.quota.check_slot(state.share, self.shared_utilization())
     }
 
-    /// Charges a request to the rate limits that `rule` selects. In the application's share, it counts `cost` times.
+    /// Charges a request to the rate limits that `rule` selects. In the application's share, it counts `cost` times:
+    /// once for each 64 KiB chunk of its payload.
     pub(in crate::node) fn take_rate(
         &mut self,
         id: SessionId,
@@ -86,6 +92,7 @@ impl SessionTable {
         if self.quota.is_divided() { self.quota.total().utilization().max(self.outbox_utilization()) } else { 0 }
     }
 
+    /// The share to which a session's requests are charged.
     pub(super) fn share(&self, id: SessionId) -> ShareIndex {
         self.get(id).map(|state| state.share).unwrap_or_default()
     }
@@ -104,7 +111,8 @@ impl SessionTable {
     }
 
     /// The utilization of the queues that delay writes, in percent: the higher of the stalled requests in flight and
-    /// the outboxes of peers. The requests count as stalled once one of them has waited for a whole tick.
+    /// the outboxes of peers. The requests count as stalled once one of them has waited for a whole tick. The daemon's
+    /// readiness depends on this number.
     pub(in crate::node) fn queue_utilization(&self) -> u8 {
         self.quota.stalled_utilization().max(self.outbox_utilization())
     }
@@ -141,7 +149,8 @@ impl SessionTable {
         }
     }
 
-    /// Ends a request that is answered, refused, or abandoned by its client.
+    /// Ends a request that is answered, refused, or abandoned by its client. The output lets the metrics record its
+    /// latency, under the label `route`.
     pub(in crate::node) fn end_request(&mut self, id: SessionId, mut request: Request) {
         self.release_slot(id, &mut request);
         self.output(Output::RequestEnded { route: request.kind.rules().route, received_at: request.received_at });
@@ -152,8 +161,8 @@ impl SessionTable {
 impl SessionTable {
     /// Keeps a request until [`Self::end_pending`].
     ///
-    /// This ends the stream's earlier request. When a client opens a copy of values and adds keys at once, a single
-    /// update answers both requests.
+    /// This ends the stream's earlier request. For example, a client opens a stream for its *copy*, the values that it
+    /// keeps in memory, and adds keys to that stream at once. A single update answers both requests.
     pub(in crate::node) fn add_pending(&mut self, id: SessionId, corr_id: u64, request: Request, turn: Turn) {
         self.end_pending(id, corr_id);
         self.store_pending(id, corr_id, PendingRequest { request, turn, ticks: 0 });
@@ -163,7 +172,8 @@ impl SessionTable {
         self.pending.get(&(id, corr_id)).map(|pending| pending.request.kind)
     }
 
-    /// Reclassifies a write of values, after a batch has shown whether it stores, deletes or reports.
+    /// Reclassifies a write of values. Its first frame names no keys, so only a later batch of entries shows whether it
+    /// stores values, deletes them, or carries the reports of followers. These kinds have different limits.
     pub(in crate::node) fn set_pending_kind(&mut self, id: SessionId, corr_id: u64, kind: RequestKind) {
         if let Some(pending) = self.pending.get_mut(&(id, corr_id)) {
             pending.request.kind = kind;
@@ -178,7 +188,8 @@ impl SessionTable {
         self.store_pending(id, corr_id, PendingRequest { turn, ..pending });
     }
 
-    /// Marks a write as waiting for its client again, after the value engine has sent an answer that is not final.
+    /// Marks a write as waiting for its client again, after the value engine has sent an answer that is not final. An
+    /// example is the offer of a clock for the write, which the client must confirm.
     pub(in crate::node) fn return_turn(&mut self, id: SessionId, corr_id: u64) {
         let Some(pending) = self.pending.remove(&(id, corr_id)) else { return };
         self.store_pending(id, corr_id, PendingRequest { turn: Turn::Client, ..pending });
@@ -197,8 +208,9 @@ impl SessionTable {
             pending.ticks = pending.ticks.saturating_add(1);
             self.store_pending(id, corr_id, pending);
         }
-        // The write of a large object waits until a peer has a copy. It is not stalled as long as pieces are being
-        // sent.
+        // The quota treats requests that wait for a whole tick as a sign of overload. But the write of a large object
+        // waits until a peer has a copy, and is not stalled as long as pieces are being sent. `replicating` counts such
+        // writes, so that the quota can leave them out.
         let mut replicating = 0;
         if object_bytes_sent > self.object_bytes_sent {
             for PendingRequest { request, .. } in self.pending.values() {

@@ -8,6 +8,17 @@
 //! entries. A daemon's *standing* says how far it can be trusted. A *question* is a ping, or the request that opens the
 //! stream.
 //!
+//! A session has one of two modes:
+//!
+//! - `Mode::Changing` opens a stream without keys. The daemon's first update says that it accepts the token. The client
+//!   then adds and removes interests, one change at a time, and the daemon sends their entries and all later changes.
+//! - `Mode::Fixed` names all keys in its request, so a further interest needs a new session. The shell uses it if the
+//!   keys never change, if the daemon is older than version 0.4, or if the daemon has no room for the names of all
+//!   keys.
+//!
+//! An update is *drained* if the daemon has nothing more to send for now. A *doubt* is the reason why answers may be
+//! stale: either the daemon's, from its standing, or the mirror's own. Each mirror is filled with one token.
+//!
 //! A mirror is *up to date* when its daemon knows all loaded interests, and has nothing more to send. Only then is it
 //! as current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new
 //! session is still loading. That moment is dated by the last question that the daemon had answered, since an update may
@@ -45,19 +56,24 @@ pub struct StaleSession;
 /// What the present session has brought.
 #[derive(Debug, Default)]
 struct MirrorSession {
+    /// Identifies the daemon's process, if that is known.
     daemon: Option<Incarnation>,
+    /// Tracks which interests the daemon has been told, and which are *outstanding*: not yet sent in full.
     selection: Selection,
     /// None until the daemon has accepted the token.
     standing: Option<Standing>,
-    /// The position in the daemon's table up to which it has sent all changes.
+    /// The position up to which the daemon has sent all changes. Positions number the changes of the daemon's table, so
+    /// a later session with the same daemon can resume from here.
     position: Option<u64>,
     /// The daemon has sent all interests that were loaded before this session.
     has_reloaded: bool,
     /// The daemon has sent all loaded interests, and had nothing more to send with its last update.
     is_up_to_date: bool,
-    /// An update has come since the daemon was last reviewed.
+    /// An update has come since the last call of `review_daemon`.
     has_advanced: bool,
+    /// When the last frame came, or the session began.
     heard_at: Millis,
+    /// Tracks when the last answered question was sent.
     freshness: Freshness,
     has_ended: bool,
 }
@@ -70,16 +86,19 @@ pub struct Mirror {
     /// What the token lets the client read, if the shell has said so.
     readable: Vec<TopicFilter>,
     session: MirrorSession,
-    /// A daemon has accepted the token.
+    /// A daemon has accepted the token, in this session or an earlier one. Until then, `learn` takes no entries.
     is_admitted: bool,
     /// What a daemon has said when it last had nothing more to send.
     standing: Option<Standing>,
-    /// When the mirror is in doubt, unless it is up to date again by then, and a daemon has answered a later question.
+    /// When the mirror begins to doubt itself. `review` postpones this time whenever the mirror is up to date and the
+    /// daemon has answered a later question.
     doubt_at: Millis,
     /// The doubt that it has once that time has passed: it is behind, or disconnected.
     own_doubt: Option<Doubt>,
+    /// When the mirror was last used. `View` evicts from the least recently used mirror first.
     used_at: Millis,
-    /// When the mirror of a newer token inherited its values. None if it has been used since.
+    /// When the mirror of a newer token inherited its values. None if it has been used since. `evict_idle` drops the
+    /// unwatched interests of such a mirror early.
     inherited_at: Option<Millis>,
 }
 
@@ -103,17 +122,21 @@ impl Mirror {
         self.entries.store()
     }
 
+    /// Whether an interest covers the entry's key.
     pub(crate) fn wants(&self, entry: &Entry) -> bool {
         self.interests.all().matches(entry.key())
     }
 
-    /// Takes an entry that the client has come to know in another session.
+    /// Takes an entry that the client has written or read in another session, so that this mirror's readers see it
+    /// before the daemon sends it.
     pub(crate) fn learn(&mut self, entry: &Entry) {
         if self.is_admitted && self.wants(entry) {
             self.entries.learn(entry, &mut self.interests);
         }
     }
 
+    /// Adds an interest, and asks the daemon for it. A fixed session would have to restart for that, so it does not ask
+    /// for keys that it gets anyway.
     fn add_interest(&mut self, filter: &TopicFilter, now: Millis) {
         let is_sent_anyway = self.session.selection.mode() == Mode::Fixed && self.has_fixed_cover(filter);
         let is_new = self.interests.add(filter, now);
@@ -122,7 +145,8 @@ impl Mirror {
         }
     }
 
-    /// Whether a fixed session has named a prefix of `filter`. It can't remove that, so it goes on getting those keys.
+    /// Whether the fixed session has named a loaded interest that includes all keys of `filter`. The session can't
+    /// remove that interest, so it goes on getting those keys.
     fn has_fixed_cover(&self, filter: &TopicFilter) -> bool {
         let Some(cover) = self.interests.loaded_cover(filter) else { return false };
         !self.session.selection.is_unsent(cover)
@@ -149,15 +173,15 @@ impl Mirror {
         self.readable.iter().any(|granted| granted.covers(filter))
     }
 
-    /// Handles a daemon's refusal of a session. Only open watches keep their values, until a daemon accepts the client
-    /// again.
+    /// Handles a daemon's refusal of the client or its token. All interests count as not loaded, so reads get no answer
+    /// until a daemon has accepted the client and sent them again. Open watches keep their values.
     pub fn handle_refusal(&mut self) {
         self.interests.unload();
         self.session.has_reloaded = false;
     }
 
     /// The position from which a session with this daemon can resume. Positions are valid only at the daemon that gave
-    /// them.
+    /// them, and only if the last session has sent all loaded interests.
     fn resume_position(&self, daemon: Option<Incarnation>) -> Option<u64> {
         let is_same_daemon = daemon.is_some() && daemon == self.session.daemon;
         if !is_same_daemon || !self.session.has_reloaded {
@@ -181,11 +205,13 @@ impl Mirror {
         self.session = MirrorSession { daemon, selection, heard_at: now, freshness, ..MirrorSession::default() };
         match mode {
             Mode::Fixed => Request::Watch { keys: self.keys_to_watch() },
+            // This request names no keys. They follow through `poll_step`.
             Mode::Changing => Request::Copy,
         }
     }
 
-    /// A selection that asks for all interests. Those that the last session has sent in full resume at `position`.
+    /// A selection that asks for all interests. Those that the last session has sent in full resume at `position`. The
+    /// second loop resets the others, so that the daemon sends them from the start.
     fn selection_from(&self, position: Option<u64>) -> Selection {
         let mut selection = Selection::default();
         for filter in self.interests.all().filters() {
@@ -199,6 +225,7 @@ impl Mirror {
 
     /// The keys for a fixed session. If the interests are too many for one, it asks for the token's prefixes instead.
     fn keys_to_watch(&self) -> Vec<TopicFilter> {
+        // `distinct` leaves out the filters that another one covers.
         let keys = distinct(self.interests.all().filters());
         if keys.len() <= MAX_TOPICS {
             return keys;
@@ -210,6 +237,7 @@ impl Mirror {
     /// Takes over what the mirror of an earlier token has, as far as this token allows it. Call it between the first
     /// update and the first step: the daemon has then accepted this token, and need not send those values again.
     pub(crate) fn inherit(&mut self, earlier: &mut Self, now: Millis) {
+        // Without a standing, the token is not accepted yet. A fixed session can't add the inherited interests.
         if self.session.standing.is_none() || self.session.selection.mode() == Mode::Fixed {
             return;
         }
@@ -233,7 +261,7 @@ impl Mirror {
         }
     }
 
-    /// What to do so that the daemon knows all interests.
+    /// What to do so that the daemon knows all interests: send a change of keys, or restart a fixed session.
     pub fn poll_step(&mut self) -> Option<Step> {
         // The daemon's first update says that it has accepted the token. Nothing is sent before that.
         self.session.standing.as_ref()?;
@@ -263,7 +291,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// The interests whose entries begin with this update.
+    /// The interests whose entries begin with this update. The caller collects `known` for them: see `handle_update`.
     pub(crate) fn interests_begun_by(&self, update: &Update) -> &[TopicFilter] {
         self.session.selection.change_begun_by(update).map_or(&[], |change| &change.added)
     }
@@ -291,7 +319,8 @@ impl Mirror {
         }
         self.session.selection.handle_update(&update);
         if let Some(standing) = update.standing {
-            // The keys whose content is lost are dropped here, since the mirror finds them among its entries.
+            // Besides the prefixes that have a source, a standing lists keys of large values whose object is lost.
+            // `with_sources` keeps all prefixes and drops those keys, since the mirror finds them among its entries.
             self.session.standing = Some(standing.with_sources(|_| true));
             self.entries.review_soon();
         }
@@ -312,6 +341,8 @@ impl Mirror {
         for filter in &change.added {
             self.interests.advance(filter, LoadState::Loading);
         }
+        // The daemon sends all entries of these interests, so an entry that does not come is absent there. A resumed
+        // change brings only what has changed, and shows no absence.
         if !change.is_resumed {
             for filter in &distinct(&change.added) {
                 self.entries.begin_listing(filter);
@@ -343,6 +374,7 @@ impl Mirror {
             self.handle_timeout(time);
             return;
         };
+        // These are the interests that the daemon has sent in full since the last review.
         for filter in self.session.selection.take_listed() {
             self.interests.advance(&filter, LoadState::Loaded);
             self.entries.review_soon();
@@ -361,6 +393,7 @@ impl Mirror {
     pub fn poll_timeout(&self) -> Option<Millis> {
         match self.own_doubt {
             None => Some(self.doubt_at),
+            // A mirror that is behind may yet become disconnected. After that, time changes nothing.
             Some(doubt) if doubt.cause == Cause::Behind => Some(self.disconnected_at()),
             Some(_) => None,
         }
@@ -373,7 +406,8 @@ impl Mirror {
         self.own_doubt.is_none().then_some(self.doubt_at)
     }
 
-    /// When the mirror will count as disconnected. While its daemon still sends changes, it is only behind.
+    /// When the mirror will count as disconnected. While its daemon still sends changes, it is only behind, until the
+    /// daemon falls silent. Otherwise it is disconnected as soon as it is in doubt.
     fn disconnected_at(&self) -> Millis {
         let session = &self.session;
         let gets_changes = session.has_reloaded && !session.has_ended && self.standing.is_some();
@@ -386,6 +420,7 @@ impl Mirror {
         let mut own_doubt = None;
         if self.doubt_at <= time.now {
             let cause = if self.disconnected_at() <= time.now { Cause::Disconnected } else { Cause::Behind };
+            // A doubt keeps the time of its start when its cause changes.
             let since_unix_ms = self.doubt().map_or(time.unix_ms, |doubt| doubt.since_unix_ms);
             own_doubt = Some(Doubt { cause, since_unix_ms });
         }
@@ -406,15 +441,16 @@ impl Mirror {
         if self.is_disconnected() { self.own_doubt } else { of_daemon.or(self.own_doubt) }
     }
 
-    /// Whether to go to another daemon now. One that is still sending its values is not left, since another one would
-    /// begin again.
+    /// Whether to go to another daemon now. The shell calls this every `MOVE_MS`. A daemon that is still sending its
+    /// values is not left, since another one would begin again.
     pub fn review_daemon(&mut self) -> bool {
         let has_advanced = std::mem::take(&mut self.session.has_advanced);
         let is_loading = has_advanced && !self.session.is_up_to_date;
         !is_loading && self.wants_another_daemon()
     }
 
-    /// Whether another daemon might be current while this one is not.
+    /// Whether another daemon might be current while this one is not: this daemon reaches none of its peers
+    /// (`Isolated`), or the client does not hear from it (`Disconnected`).
     pub(crate) fn wants_another_daemon(&self) -> bool {
         self.doubt().is_some_and(|doubt| matches!(doubt.cause, Cause::Isolated | Cause::Disconnected))
     }

@@ -8,6 +8,19 @@
 //! A *mirror* is a client's copy of some keys and prefixes, its *interests*. The *standing* comes with a daemon's
 //! updates, and says whether it is current and how far back it remembers. To *purge* a tombstone is to remove it for
 //! good. A *lost content* is the object of a large value that no daemon has any more.
+//!
+//! Absence is found in three steps:
+//!
+//! 1. When the daemon begins to send all keys of an interest, `begin_listing` counts the mirror's entries as absent.
+//! 2. `handle_entry` takes each key that the daemon sends out of the absent ones.
+//! 3. When the daemon has nothing more to send, `review` decides about the rest.
+//!
+//! A tombstone is of one of three kinds: `Deleted`, `Expired`, or `Forgotten`. The last says that the mesh has lost the
+//! value, although no writer has deleted it. Watchers get no event for that, and keep their last value. So
+//! `Entry::may_have_value` is true for values and for `Forgotten` tombstones.
+//!
+//! An entry has two times. `version().unix_ms()` is when it was written. `stamp().at_ms` is when a value expires, or
+//! when a tombstone began.
 
 use super::interests::Interests;
 use crate::identity::TopicFilter;
@@ -15,20 +28,23 @@ use crate::values::model::entry::{Entry, Kind, NEVER};
 use crate::values::model::store::Store;
 use crate::values::records::standing::Standing;
 
-/// The entries of a mirror. `store` has them all, and each of the other stores indexes some of them. Their size is
-/// bounded by the view's limit on bytes.
+/// The entries of a mirror. `store` has them all, and each of the other stores indexes some of them. `View`, which owns
+/// all mirrors of a client, limits their size in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct MirrorEntries {
     store: Store,
     /// The entries that the daemon of this session has not sent, or has forgotten.
     absent_at_daemon: Store,
-    /// Those absent entries that came from another session after this daemon had begun to send their keys.
+    /// Those absent entries that came from another session, such as the client's own write, after this daemon had begun
+    /// to send their keys. They may just not have reached this daemon yet: see `explain_absence`.
     learnt_elsewhere: Store,
     /// The values that the mesh has lost, and that are kept only for open watches.
     hidden: Store,
-    /// How often a daemon has sent a hidden value after all.
+    /// How often a daemon has sent a hidden value after all. A reader that has skipped hidden values looks at them
+    /// again when this number changes.
     revivals: u64,
-    /// The tombstones of large values whose object is lost.
+    /// The tombstones of large values whose object is lost. Readers see these keys as *unknown*, and not as absent,
+    /// until the value would have expired.
     lost: Store,
     /// [`Self::review`] has nothing to do before this time, unless the standing changes.
     next_review_ms: u64,
@@ -37,7 +53,8 @@ pub(crate) struct MirrorEntries {
     purged_ms: u64,
 }
 
-/// Whether it is a value with a lifetime that its writer has chosen.
+/// Whether it is a value with a lifetime that its writer has chosen. If the daemon lacks such a value, the mirror
+/// expires the value itself.
 fn has_own_lifetime(entry: &Entry) -> bool {
     !entry.is_tombstone() && !entry.has_default_lifetime()
 }
@@ -89,7 +106,8 @@ impl MirrorEntries {
         interests.wake(entry.key());
     }
 
-    /// Takes an entry that the client has come to know in another session.
+    /// Takes an entry that the client has written or read in another session. This mirror's daemon has not sent the
+    /// entry, so a value counts as absent there.
     pub(crate) fn learn(&mut self, entry: &Entry, interests: &mut Interests) {
         // An entry this old is ignored, because it may have been deleted and its tombstone purged. If it still exists,
         // this mirror's daemon sends it anyway.
@@ -135,8 +153,9 @@ impl MirrorEntries {
         }
     }
 
-    /// Deletes the keys that a replace has left out. Only those that the daemon lacks are deleted here, since it sends
-    /// tombstones for the keys that it has.
+    /// Deletes the keys that a replace has left out. A *replace* writes all keys of a prefix, and its *cutoff* says
+    /// that older keys under that prefix are deleted. Only the keys that the daemon lacks are deleted here, since it
+    /// sends tombstones for the keys that it has.
     pub(crate) fn handle_cutoff(&mut self, cutoff: &Entry, interests: &mut Interests) {
         let tombstones: Vec<Entry> =
             self.absent_at_daemon.iter().filter_map(|entry| entry.cut_off_by(cutoff)).collect();
@@ -163,7 +182,8 @@ impl MirrorEntries {
         }
     }
 
-    /// Takes the entries of `filter` from the mirror of an earlier token.
+    /// Takes the entries of `filter` from the mirror of an earlier token. Hidden values are left out, since they are
+    /// kept only for the watches of that mirror.
     pub(crate) fn inherit(&mut self, earlier: &Self, filter: &TopicFilter, interests: &mut Interests) {
         self.purged_ms = self.purged_ms.max(earlier.purged_ms);
         for entry in earlier.store.matching(filter).filter(|entry| !earlier.is_hidden(entry)) {
@@ -225,6 +245,8 @@ impl MirrorEntries {
 
     /// Removes the tombstones up to `purged_ms`.
     fn purge(&mut self, interests: &mut Interests) {
+        // A *position* numbers the store's changes. The interests record it, so that a reader that had not reached the
+        // tombstone learns that it has missed a deletion.
         let purged = self.store.after(0).filter(|(_, entry)| self.is_purged(entry));
         let purged: Vec<(u64, Entry)> = purged.map(|(position, entry)| (position, entry.clone())).collect();
         for (position, tombstone) in purged {
@@ -247,8 +269,10 @@ impl MirrorEntries {
         }
     }
 
+    /// Decides about one entry that the daemon lacks.
     fn review_absent(&mut self, entry: &Entry, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         let key = entry.key_bytes();
+        // The mirror no longer has this version of the key, so there is nothing to decide.
         if !self.store.contains(entry) {
             self.absent_at_daemon.remove(key);
             return;
@@ -264,18 +288,26 @@ impl MirrorEntries {
         }
     }
 
+    /// Finds out why the daemon lacks an entry. The standing answers three questions about the entry:
+    ///
+    /// - `remembers`: the mesh has lost no write since the entry was written.
+    /// - `may_be_on_its_way`: in addition, the entry is newer than the last purge, so a deletion would have left a
+    ///   tombstone.
+    /// - `proves_deletion`: the daemon is current, and neither a loss nor a delay explains the absence.
     fn explain_absence(&self, entry: &Entry, standing: &Standing, unix_ms: u64) -> Absence {
         if has_own_lifetime(entry) && entry.has_expired(unix_ms) {
             return Absence::Expired;
         }
         // The daemon was following this key already, and would have sent a deletion. So the entry may still come even
-        // if it is older than a purge, as the values of the client's own slow replace can be.
+        // if it is older than a purge. That happens in the client's own slow replace, whose values get the time at
+        // which the replace began.
         if self.learnt_elsewhere.contains_key(entry.key_bytes()) && standing.remembers(entry) {
             return Absence::MayStillCome;
         }
         if standing.proves_deletion(entry) {
             return Absence::Deleted;
         }
+        // A daemon in doubt is not current, and may lack any entry.
         if standing.doubt.is_some() || standing.may_be_on_its_way(entry) {
             return Absence::MayStillCome;
         }
@@ -292,8 +324,12 @@ impl MirrorEntries {
 
 /// Why a daemon lacks an entry that the mirror has.
 enum Absence {
+    /// The lifetime that its writer has chosen has ended.
     Expired,
+    /// A writer has deleted the key, and the daemon has no tombstone for it.
     Deleted,
+    /// The entry may not have reached the daemon yet. The mirror keeps it.
     MayStillCome,
+    /// The mesh has lost the entry. The mirror hides it if it is watched, and otherwise drops it without a tombstone.
     Forgotten,
 }

@@ -1,4 +1,7 @@
 //! Encodings that several records of values share: batches of entries, filters and flags. Numbers are big-endian.
+//!
+//! A *record* is the payload of one frame. An *entry* is one version of one key: a value, or a tombstone. A *filter*
+//! selects one key, or all keys with a prefix.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -6,7 +9,8 @@ use super::entry::{Entry, MAX_CONTENT_BYTES};
 use super::reports::is_report;
 use crate::identity::TopicFilter;
 
-/// Entries for one record, each after its length. It takes one entry of any size, and more of them up to 64 KiB.
+/// The entries for one record, each preceded by its length in four bytes. A batch takes one entry of any size, and
+/// further entries up to a total of 64 KiB.
 #[derive(Debug, Default)]
 pub struct Batch(Vec<u8>);
 
@@ -28,6 +32,7 @@ impl Batch {
         self.0.is_empty()
     }
 
+    /// The size of the encoded entries, with their lengths.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
     }
@@ -48,24 +53,28 @@ impl Batch {
     }
 }
 
+/// Reads the first entry of `batch`, and advances past it. None if the entry is truncated or not valid.
 fn take_entry(batch: &mut &[u8]) -> Option<Entry> {
     let length = batch.try_get_u32().ok()?.try_into().ok()?;
     Entry::decode(batch.split_off(..length)?)
 }
 
-/// What the entries of a client's batch do.
+/// What the entries of a client's batch do. The daemon chooses the rules for admission by this: deletions are allowed
+/// while memory is short, and reports are exempt from the limits on requests in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchContents {
-    /// All of them set or delete reports of followers.
+    /// All of them set or delete *reports*: the keys under `.overlay/reports/`, in which followers of files say which
+    /// version they have applied.
     Reports,
-    /// All of them delete keys.
+    /// All of them delete keys, and not all of those keys are reports.
     Deletions,
     /// Any other batch.
     Values,
 }
 
 impl BatchContents {
-    /// None if the payload is no batch. Only as many entries are read as it takes to decide.
+    /// Classifies a frame's payload. None if the payload is no batch. Only as many entries are read as it takes to
+    /// decide, so later entries may still be invalid.
     #[must_use]
     pub fn of(mut payload: &[u8]) -> Option<Self> {
         let mut only_reports = true;
@@ -111,6 +120,7 @@ pub(crate) fn pack<const N: usize>(flags: [bool; N]) -> u8 {
     flags.into_iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(flag))
 }
 
+/// Reads a byte that `pack` has written. Bits beyond the first `N` are ignored.
 pub(crate) fn unpack<const N: usize>(from: &mut &[u8]) -> Option<[bool; N]> {
     let byte = from.try_get_u8().ok()?;
     Some(std::array::from_fn(|bit| byte >> bit & 1 == 1))

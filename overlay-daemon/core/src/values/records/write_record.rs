@@ -12,6 +12,9 @@
 //! The daemon either stores the write and answers with [`Accepted`], or sends an [`Offer`] of another clock, with which
 //! the client commits again. A draft becomes an entry by getting its *stamp*: its version, and the time at which it
 //! expires.
+//!
+//! The *time of the mesh* is the median of the wall clocks of a daemon and its peers. A *replace* is a write that sets
+//! all keys of a prefix, and deletes the older keys that it leaves out.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -32,13 +35,14 @@ pub(crate) fn decode_stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
 
 /// What a client wants to happen with the drafts that it has sent.
 ///
-/// The daemon ignores the intent if it recognises the request as stored before, and for the replace of a prefix.
+/// The daemon ignores the intent in two cases: if it recognises the request as stored before, and for a replace, whose
+/// clock the client has got in an earlier request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intent {
-    /// Store nothing, and offer a clock that is at least this one.
+    /// Store nothing, and offer a clock that is at least the commit's.
     ///
     /// A client asks if it doesn't know the time of the mesh, or if the write may already be stored with a clock that
-    /// it doesn't know, such as a write with an idempotency key.
+    /// it doesn't know. That can happen when an application repeats a request with the same idempotency key.
     Ask,
     /// Store them with this clock if the daemon could have offered it just now. Otherwise offer one.
     ///
@@ -60,7 +64,8 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
-    /// It begins with four zeros. No batch does, since that would be the length of an empty entry.
+    /// Encodes the commit. Commits and batches share a stream, so a commit begins with four zero bytes. No batch does,
+    /// since that would be the length of an empty entry.
     pub(crate) fn encode(self) -> Bytes {
         let mut bytes = vec![0, 0, 0, 0, self.intent as u8];
         bytes.put_u64(self.clock);
@@ -74,7 +79,7 @@ impl Commit {
     }
 }
 
-/// A clock for a write. The daemon has stored nothing.
+/// The daemon's answer to a commit that it has not stored: a clock with which the client can commit again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) clock: u64,
@@ -92,18 +97,20 @@ impl Offer {
     }
 }
 
-/// Turns the drafts of a write into entries. The client gets it too, and so knows the entries without being sent them.
+/// The rule that turns the drafts of a write into entries. The client gets the rule in `Accepted`, and so computes the
+/// entries without being sent them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamping {
     /// The version of the first entry. The tag of each further one is one higher, so the last of two equal keys wins.
     pub(crate) first: Version,
-    /// When the lifetimes begin.
+    /// When the lifetimes of the entries begin, in milliseconds since 1970.
     pub(crate) start_ms: u64,
     /// The lifetime of a draft that has none of its own.
     pub(crate) max_ttl_ms: u64,
 }
 
 impl Stamping {
+    /// The version of the draft at `index` in the write.
     pub(crate) fn version(&self, index: usize) -> Version {
         Version { tag: self.first.tag.wrapping_add(index as u64), ..self.first }
     }
@@ -113,7 +120,7 @@ impl Stamping {
     }
 }
 
-/// The last answer to a write.
+/// The last answer to a write: the daemon has accepted the commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Accepted {
     pub(crate) stamping: Stamping,
@@ -121,9 +128,9 @@ pub(crate) struct Accepted {
     pub(crate) now_ms: u64,
     /// What the daemon has for the keys of the write, as far as that fits into one batch. Normally None.
     ///
-    /// It is present if the write was overtaken: its prefix was replaced with a later clock, or tombstones up to its
-    /// clock may have been removed. The write's entries may then have lost without leaving a trace, so the client shows
-    /// these to its readers instead.
+    /// It is present if the write was *overtaken*: its prefix was replaced with a later clock, or tombstones up to its
+    /// clock may have been removed. The write's entries may then have lost, although no newer entry of their keys shows
+    /// that. So the client shows these entries to its readers, instead of the ones that it has written.
     pub(crate) winners: Option<Vec<Entry>>,
 }
 
@@ -154,8 +161,9 @@ impl Accepted {
 
 /// Hashes the id and the drafts of a write into the tag of its first entry.
 ///
-/// A hash gives every attempt the same tag at every daemon, so a daemon can recognise a repeated request by it. A
-/// request that reuses an id for other drafts gets another tag, and counts as a new write.
+/// The client chooses the id, and keeps it for all attempts. A hash then gives every attempt the same tag at every
+/// daemon, so a daemon can recognise a repeated request by it. A request that reuses an id for other drafts gets
+/// another tag, and counts as a new write.
 ///
 /// For a write of one entry, the result is the tag that a daemon of version 0.3 gives it.
 #[derive(Debug)]

@@ -1,4 +1,7 @@
 //! The options of `overlay-operator run`.
+//!
+//! Some help texts mention the installation's two signing keys. The *CA* signs the certificates of all meshes, and the
+//! *token root* signs their tokens. The *trust domain* is the first part of each identity, as in `spiffe://DOMAIN/...`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -70,15 +73,15 @@ pub enum LogFormat {
     Text,
 }
 
-/// A valid filter of tracing-subscriber.
+/// A valid filter of tracing-subscriber. It is kept as text, so that `to_filter` can put a default in front of it.
 #[derive(Clone, Debug)]
 pub struct LogFilter(String);
 
 impl LogFilter {
-    /// Parses the filter.
+    /// Builds the filter for the operator's log. Parsing the command line has already validated the text.
     #[must_use]
     pub(crate) fn to_filter(&self) -> EnvFilter {
-        // The operator logs each failed watch itself.
+        // Silence kube's warnings about failed watches, because the operator logs each failed watch itself.
         EnvFilter::new(format!("kube_runtime::watcher=error,{}", self.0))
     }
 }

@@ -1,5 +1,8 @@
-//! Sends requests that the user's permissions may not allow. A failure does not end the command: it makes one fact
-//! [`Unknown`].
+//! Sends the requests of `overlay-operator check` to the API server.
+//!
+//! The command first reads *facts* about the cluster, such as its pods, and then runs its checks on them. The user's
+//! permissions may not allow every request. So a failure does not end the command: it makes one fact [`Unknown`], and
+//! the checks that don't need that fact still run.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -11,9 +14,10 @@ use serde::de::DeserializeOwned;
 
 use crate::k8s::paging::Pages;
 
+/// The timeout of one request. Each page of a list is a request of its own.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_SIZE: u32 = 200;
-/// A longer list is an error.
+/// `list` fails if it has kept this many objects and more pages remain.
 const MAX_OBJECTS: usize = 50_000;
 
 /// Why a fact is not known.
@@ -61,8 +65,10 @@ pub(super) fn untyped(client: &Client, namespace: Option<&str>, kind: &GroupVers
     }
 }
 
-/// Lists the objects with these labels, and collects the results of `keep`. A kind that the cluster lacks has no
-/// objects.
+/// Lists the objects that match the label selector `labels`, and collects the results of `keep`.
+///
+/// Whole objects may not fit into memory. So `keep` reduces each object to what the caller needs, or drops it with
+/// None, before the next page is read.
 pub(super) async fn list<K, T>(api: Api<K>, labels: &str, keep: impl Fn(K) -> Option<T>) -> Known<Vec<T>>
 where
     K: Clone + DeserializeOwned + Debug,
@@ -72,6 +78,7 @@ where
     while kept.len() < MAX_OBJECTS {
         match send(pages.next_page()).await {
             Ok(Some(objects)) => kept.extend(objects.into_iter().filter_map(&keep)),
+            // A 404 means that the cluster lacks this kind, and so has no objects of it.
             Ok(None) | Err(Unknown::NotFound) => return Ok(kept),
             Err(unknown) => return Err(unknown),
         }

@@ -4,7 +4,12 @@
 //! files again whenever it needs them. So the credentials are files on a tmpfs, and a renewal only replaces those
 //! files.
 //!
-//! All clients of a mesh share one certificate. Each client has its own token, which grants only the values it needs.
+//! The operator has several clients of a mesh: one writes each ConfigMap, and others read the reports of pods. All of
+//! them share one certificate. Each client has its own token, which grants only the values it needs.
+//!
+//! The operator issues these credentials itself, with the *installation's keys*: its CA, and its key that signs tokens.
+//! The files controller calls `new`, then `add_client` for each client, and then `renew_if_due` before the clients
+//! start and at each reconciliation.
 
 use std::borrow::Cow;
 use std::fs;
@@ -44,7 +49,8 @@ fn folder_prefix() -> String {
     format!("overlay-operator-{}-", std::process::id())
 }
 
-/// Removes the credentials that an earlier run of this container has left when it was killed.
+/// Removes the credentials that an earlier run of this container has left when it was killed. Call it only at the
+/// start, since it would remove this run's folders too.
 pub(super) fn remove_leftovers() {
     for entry in fs::read_dir(SHARED_MEMORY).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(&folder_prefix()) {
@@ -65,6 +71,7 @@ pub(super) struct Credentials {
     issued: Option<Issued>,
 }
 
+/// What `renew_if_due` remembers of the files that it last wrote.
 struct Issued {
     /// Identifies the installation's keys at the time of issue.
     keys: TrustStatus,
@@ -80,16 +87,19 @@ impl Credentials {
         Ok(Self { folder, mesh, tenant, tokens: Vec::new(), issued: None })
     }
 
-    /// Creates a client with its own token. The next [`Self::renew_if_due`] writes that token.
+    /// Creates a client with its own token. The next [`Self::renew_if_due`] writes that token. `plan` describes the
+    /// operator's work for this mesh, and supplies the addresses of the daemons.
     pub(super) fn add_client(&mut self, plan: &Plan, allowed: ValuePermissions) -> Client {
         let token = TokenFile { label: "the operator's token", path: self.token_path(self.tokens.len()) };
         self.tokens.push(allowed);
+        // Make a renewal due, because the new token's file does not exist yet.
         self.issued = None;
         let tls = Tls {
             certificate: self.folder.path().join(BUNDLE),
             key: self.folder.path().join(BUNDLE),
             ca: self.folder.path().join(TLS_CA),
-            // The daemons decide what they accept, and a paused mesh may have another policy than its spec.
+            // Prefer the post-quantum key exchange without requiring it, whatever the spec says. The daemons decide
+            // what they accept, and those of a paused mesh may have another policy than its spec.
             key_exchange: KeyExchange::PreferHybrid,
         };
         let endpoint =

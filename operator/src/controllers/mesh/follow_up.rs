@@ -19,6 +19,9 @@ use crate::k8s::time;
 use crate::log_target;
 
 /// Finds out why daemons are not ready, and whether they run the configuration that was applied.
+///
+/// `report` has what scaling and applying have found out about the pods. The result also has the delay before the next
+/// check.
 pub(super) async fn check_daemons(
     context: &Context,
     node: &OverlayNode,
@@ -26,6 +29,7 @@ pub(super) async fn check_daemons(
     report: &PodReport,
 ) -> DaemonFacts {
     let Context { reader, writer, diagnoses, rollouts, .. } = context;
+    // The spec of a held mesh is not applied, so such a mesh brings its own pod counts.
     let pods = match spec {
         SpecState::Held(held) => held.pods,
         SpecState::Applied(_) | SpecState::Failed { .. } => report.counts,
@@ -55,8 +59,10 @@ pub(super) async fn check_daemons(
     DaemonFacts { replicas, pods, gate: report.gate.clone(), cause: diagnosis.cause, rollout, next_check }
 }
 
-/// Renews certificates and tokens, unless applying the spec has done so. `distributed` is the result of the apply step,
-/// if it got that far.
+/// Renews certificates and tokens, unless applying the spec has done so.
+///
+/// `distributed` describes the credentials that the apply step has written, if it got that far: their signing keys,
+/// and the Secrets in other namespaces. A renewal replaces that description.
 pub(super) async fn keep_credentials_valid(
     context: &Context,
     node: &OverlayNode,
@@ -76,7 +82,8 @@ pub(super) async fn keep_credentials_valid(
         // The mesh was never applied, and has no credentials.
         Ok(None) => without_renewal,
         Err(problem) => {
-            // Other reasons, such as `Progressing`, are a part of normal operation.
+            // Only some reasons deserve a warning in the log. Others, such as `Progressing`, are a part of normal
+            // operation. The problem is passed on for the status either way.
             if problem.reason.is_warning() {
                 let namespace = names::namespace(node);
                 let name = names::name(node);
@@ -111,16 +118,20 @@ pub(super) async fn update_files_and_sidecar(
         context.links.remove(node);
         return FileFacts { status: FilesStatus::default(), lease };
     };
+    // The installation's keys sign the link's credentials. Without the keys, no link starts, and a running link renews
+    // nothing but goes on.
     let keys = context.installation.keys().await.ok();
+    // Starts or restarts the link if necessary, and returns its latest status.
     let status = context.links.update(node, &plan, daemons, keys.as_deref());
     let missing = context.links.missing_copies(&plan, &status).await;
+    // This sidecar becomes `status.sidecar`, which new pods get. After a failure, the status keeps its old sidecar.
     if let Some(sidecar) = spec.sidecar_mut() {
         plan.avoid_missing_copies(sidecar, &missing);
     }
     FileFacts { status, lease }
 }
 
-/// The ConfigMaps and files that the files controller should look after.
+/// The ConfigMaps and files that the files controller should look after. None if the mesh has none.
 ///
 /// While the spec is held or has failed, the plan comes from the status, which describes the last applied spec.
 fn files_plan(node: &OverlayNode, spec: &SpecState) -> Option<Plan> {

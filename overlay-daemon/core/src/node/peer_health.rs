@@ -5,7 +5,9 @@
 //! [`Output::PeerProblem`], and the recovery causes one [`Output::PeerReady`]. `overlay-daemon status` shows the latest
 //! problem.
 //!
-//! A peer is *connected* if it has a session that is not closing, and *ready* if gossip flows in both directions.
+//! The dialing daemon opens a session with the request HELLO. Each side then sends a START for a gossip stream in its
+//! own direction, which the other side accepts or rejects. A peer is *connected* if it has a session that is not
+//! closing, and *ready* if gossip flows in both directions. An *outage* lasts from a problem until the peer is ready.
 //!
 //! An *unlisted* daemon tries to gossip with this daemon, but is not in its peers file. That is normal for a moment
 //! while the mesh is scaled, and a misconfiguration if it lasts.
@@ -29,13 +31,14 @@ const MAX_REPORTED: usize = 8;
 const MAX_UNLISTED: usize = 64;
 /// Scaling gives two daemons their new peers files within this time.
 const SCALING_MS: u64 = 60_000;
-/// An unlisted daemon that has not tried again for so long has given up.
+/// An unlisted daemon that has not tried again for so long has given up. `MAX_DELAY_MS` is the longest backoff after a
+/// rejection.
 const GIVEN_UP_MS: u64 = 2 * MAX_DELAY_MS;
 
 /// The attempts of an unlisted daemon to open a gossip stream.
 #[derive(Debug)]
 struct Unlisted {
-    /// The first attempt after a pause.
+    /// The first attempt, or the first one after a pause of more than `GIVEN_UP_MS`.
     since: Millis,
     latest: Millis,
     /// Whether it was already reported that the attempts have lasted for [`SCALING_MS`].
@@ -47,6 +50,7 @@ struct Unlisted {
 struct PeerHealth {
     /// Whether the peer was reported as ready, and no problem has interrupted the exchange since.
     is_ready: bool,
+    /// The latest problem of the current outage, even if it was not reported.
     problem: Option<PeerProblem>,
     /// The problems that were reported in the current outage.
     reported: Vec<PeerProblem>,
@@ -60,7 +64,8 @@ pub(super) struct PeerHealthTable {
 }
 
 impl PeerHealthTable {
-    /// Handles a new peers file: keeps only the peers for which `is_same` is true, and forgets all unlisted daemons.
+    /// Handles a new peers file: keeps only the peers for which `is_same` is true, because an index may now stand for
+    /// another peer. Forgets all unlisted daemons, which the new file may list.
     pub(super) fn handle_peers(&mut self, is_same: impl Fn(PeerIndex) -> bool) {
         self.peers.retain(|index, _| is_same(*index));
         self.unlisted.clear();
@@ -75,6 +80,7 @@ impl PeerHealthTable {
 /// A snapshot of a session that is about to be removed, for [`PeerHealthTable::note_ended`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EndingSession {
+    /// The configured peer at the other end. Before HELLO, this is the peer that was dialed.
     peer: Option<PeerIndex>,
     /// Whether this daemon decided to close the session.
     closed_here: bool,
@@ -90,7 +96,9 @@ impl EndingSession {
 }
 
 impl PeerHealthTable {
-    /// Closes a session that has timed out. This counts as a rejection, unless a client has merely left it unused.
+    /// Closes a session whose other side has been silent for too long, and records a problem if a peer is lost with it.
+    ///
+    /// The timeout is counted as a rejection with this `reason`, unless a client has merely left its session unused.
     pub(super) fn close_silent(&mut self, cx: &mut Context, id: SessionId, reason: Reason) {
         let EndingSession { peer, in_handshake, .. } = EndingSession::of(cx, id);
         let is_unused = cx.sessions.get(id).is_some_and(SessionState::is_unused_client);
@@ -112,9 +120,12 @@ impl PeerHealthTable {
         }
         let is_ready = cx.is_peer_ready(peer);
         let health = self.peers.entry(peer).or_default();
+        // Gossip may still flow despite this problem, for example on another session. The flag then stays set, so that
+        // the peer is not reported as ready a second time.
         health.is_ready &= is_ready;
         health.problem = Some(problem.clone());
         let is_new = health.reported.len() < MAX_REPORTED && !health.reported.contains(&problem);
+        // A draining daemon is shutting down, and no longer reports problems.
         if is_new && !cx.is_draining {
             health.reported.push(problem.clone());
             cx.sessions.output(Output::PeerProblem { peer, problem });
@@ -128,6 +139,7 @@ impl PeerHealthTable {
             return;
         }
         let Some(peer) = cx.peer_of(id) else { return };
+        // The new record has no problems, so the next outage reports each problem again.
         let before = self.peers.insert(peer, PeerHealth { is_ready: true, ..PeerHealth::default() });
         if !before.is_some_and(|health| health.is_ready) {
             cx.sessions.output(Output::PeerReady(peer));
@@ -135,6 +147,9 @@ impl PeerHealthTable {
     }
 
     /// Records a problem if this daemon has rejected or ended a peer's gossip stream because it is not authorized.
+    ///
+    /// The node calls this for every rejected START, and for every stream whose token is no longer valid. `app` is the
+    /// protocol of that stream.
     pub(super) fn note_rejected_gossip(
         &mut self,
         cx: &mut Context,
@@ -151,7 +166,8 @@ impl PeerHealthTable {
     }
 
     /// Reports an unlisted daemon whose START this daemon has rejected: at the first attempt, and once more if the
-    /// attempts last longer than scaling takes.
+    /// attempts last longer than scaling takes. The node calls this for every rejected START, whatever its protocol
+    /// `app`.
     pub(super) fn note_unlisted(&mut self, cx: &mut Context, id: SessionId, app: AppProto, now: Millis) {
         if app != AppProto::GOSSIP {
             return;
@@ -164,6 +180,7 @@ impl PeerHealthTable {
         let has_capacity = self.unlisted.len() < MAX_UNLISTED;
         let has_lasted = match self.unlisted.get_mut(&name) {
             Some(unlisted) => {
+                // The daemon had given up, so this attempt may belong to another scaling. Measure from now.
                 if now.since(unlisted.latest) > GIVEN_UP_MS {
                     unlisted.since = now;
                 }
@@ -183,14 +200,16 @@ impl PeerHealthTable {
         cx.sessions.output(Output::UnlistedDaemon { name, identity, has_lasted });
     }
 
-    /// Records a problem if a peer has lost its last session. Call it after the session was removed.
+    /// Records a problem if a peer has lost its last session. Call it after the session was removed. `reason` says why
+    /// the connection has ended, and is ignored if this daemon closed it.
     pub(super) fn note_ended(&mut self, cx: &mut Context, session: EndingSession, reason: &str) {
         let Some(peer) = session.peer else { return };
         if cx.is_peer_connected(peer) {
             return;
         }
         let problem = if session.closed_here {
-            // If the peer was not ready, the cause is recorded already, and must not be overwritten.
+            // If the peer was not ready, the cause is recorded already, for example by `close_silent`. The vaguer
+            // message below must not overwrite that cause.
             let was_ready = self.peers.get(&peer).is_some_and(|health| health.is_ready);
             if !was_ready {
                 return;

@@ -1,5 +1,8 @@
 //! Runs the user's shell commands, `--check` and `--exec`.
 //!
+//! The follower runs both for each new *version* of the files. `--check` validates the downloaded files before they
+//! are installed. `--exec` runs after the installation, and tells the program to load them.
+//!
 //! Exit code 0 accepts a version, and 75 asks for another attempt. Any other code, or a timeout, refuses the version.
 //! Keys and paths reach a command only as environment variables, so the shell never parses them as code.
 
@@ -25,26 +28,30 @@ const MAX_PIPE_BYTES: usize = 1 << 20;
 
 /// One run of a command.
 pub(super) struct ShellCommand<'a> {
-    /// The command's name in messages. They never quote the script, which may contain a secret.
+    /// The command's name in error messages. Those never quote the script, which may contain a secret.
     pub(super) label: &'static str,
     pub(super) script: &'a str,
     pub(super) environment: Vec<(&'static str, OsString)>,
     pub(super) time_limit: Duration,
 }
 
-/// A shell that is killed with all its children if it is dropped before it has ended.
+/// A shell that is killed with all its children if it is dropped before it has ended, as on a timeout.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
+        // `id` is None once the shell's exit was awaited. The background processes of a finished command thus live on.
         if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            // An error is ignored: the group may have ended meanwhile.
             let _has_ended = kill_process_group(leader, Signal::KILL);
         }
     }
 }
 
 impl ShellCommand<'_> {
-    /// Runs the command. A failure quotes the end of the output.
+    /// Runs the command. If the command exits with an error, the failure quotes the end of its output.
+    ///
+    /// The follower retries a version after `Failure::NotReady`, and treats it as bad after `Failure::Refused`.
     pub(super) async fn run(self) -> Result<(), Failure> {
         let label = self.label;
         let mut output = Vec::new();
@@ -72,10 +79,13 @@ impl ShellCommand<'_> {
         let status = loop {
             tokio::select! {
                 status = group.0.wait() => break status?,
+                // At the end of the pipe or on an error, the pattern fails, and only the wait remains.
                 Ok(count @ 1..) = reader.read(&mut buffer) => keep_end(output, &buffer[..count]),
             }
         };
         // Drain the pipe without waiting for its end: a background process of the command may hold it open for ever.
+        // The pipe is non-blocking, so this direct read fails once the pipe is empty. The loop reads at most one full
+        // pipe, in case such a process keeps writing.
         for _ in 0..MAX_PIPE_BYTES / MAX_OUTPUT_BYTES {
             let Ok(count @ 1..) = rustix::io::read(&reader, &mut buffer) else { break };
             keep_end(output, &buffer[..count]);
@@ -83,6 +93,7 @@ impl ShellCommand<'_> {
         Ok(status)
     }
 
+    /// Starts the shell as the leader of a new process group, so that one signal also reaches its children.
     fn spawn(&self, output: io::PipeWriter) -> io::Result<ProcessGroup> {
         let mut command = Command::new("/bin/sh");
         command.arg("-c").arg(self.script).envs(self.environment.iter().cloned()).process_group(0);
@@ -91,6 +102,7 @@ impl ShellCommand<'_> {
     }
 }
 
+/// Appends `more` to `output`, and keeps only the last `MAX_OUTPUT_BYTES`.
 fn keep_end(output: &mut Vec<u8>, more: &[u8]) {
     output.extend_from_slice(more);
     output.drain(..output.len().saturating_sub(MAX_OUTPUT_BYTES));

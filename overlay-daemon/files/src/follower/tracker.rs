@@ -6,6 +6,10 @@
 //! The tracker watches the followed key. If the token permits, it also watches two keys that the operator writes:
 //! the [*target*](crate::target), which says which version each follower should have, and the new version of a rollout.
 //! The kubelet's volumes and the token are files, which the tracker polls.
+//!
+//! In a *rollout*, a few followers, the *canaries*, try a new version before the others get it. The *selector* decides
+//! from all these inputs which version this follower should have. The *reporter* is the task that writes the follower's
+//! report to the mesh, and also reads `Tracked`.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -48,7 +52,8 @@ impl Tracked {
         self.remembers_since.is_some()
     }
 
-    /// Finds `revision` in the followed key or the rollout's new version. None if neither has it.
+    /// Finds the write that the selector has chosen, `revision`, in the followed key or the rollout's new version. None
+    /// if neither has it.
     pub(super) fn value(&self, revision: Revision) -> Option<&Value> {
         self.value.iter().chain(&self.new_version).find(|value| value.version() == revision.key_version)
     }
@@ -79,8 +84,10 @@ struct MeshWatch {
     target_access: Option<TargetAccess>,
     /// Whether the watch may miss writes or lack keys. None until the present watch has sent a state.
     state: Option<ValueState>,
-    /// The write of the followed key, if it predates the mesh's last data loss. An open watch still shows that write.
+    /// The write of the followed key, if it predates the mesh's last data loss. An open watch still shows that write,
+    /// although the mesh may no longer have it. The tracker warns for as long as the watch shows that write.
     possibly_lost: Option<Version>,
+    /// Keeps the same warning about stale files from being logged twice in a row.
     warning: LastWarning,
 }
 
@@ -147,13 +154,16 @@ impl<'a> Tracker<'a> {
         }
     }
 
+    /// Watches the followed key. If the token permits, one more filter, `both`, adds the target and the new version.
+    /// `Changes` opens the watch again by itself after an interruption.
     fn open_watch(&self) -> Changes {
         let mut keys = vec![(&self.options.key).into()];
         keys.extend(self.mesh.target_access.as_ref().map(|access| access.keys.both.clone()));
         Changes::new(self.values.clone(), keys)
     }
 
-    /// Rereads the token, which the kubelet may have replaced. Returns whether the access to targets has changed.
+    /// Rereads the token, which the kubelet may have replaced. Returns whether the access to targets has changed. The
+    /// watch then needs other keys. A token that can't be read leaves the access as it is.
     fn update_target_access(&mut self, report: Option<&ReportOptions>) -> bool {
         let Some(report) = report else { return false };
         let Ok(token) = report.token.read() else { return false };
@@ -197,6 +207,7 @@ impl<'a> Tracker<'a> {
             Event::Change(Change::Set(value)) => self.handle_value(value.key(), Some(&value)),
             Event::Change(Change::Removed(key)) | Event::Expired(key) => self.handle_value(&key, None),
             Event::Change(Change::State(state)) => self.handle_state(state),
+            // `Change` is non-exhaustive. It has no further variants so far.
             Event::Change(_) => {}
             Event::Interrupted(error) => {
                 self.warn_stale(&error.to_string());
@@ -208,6 +219,7 @@ impl<'a> Tracker<'a> {
 
     /// Warns when the files may become stale, and logs the recovery.
     fn log_staleness(&mut self) {
+        // A watch first delivers the existing values, and then its first state. Until then, a key may only seem absent.
         let Some(state) = &self.mesh.state else { return };
         if let Some(cause) = self.staleness_cause(state) {
             return self.warn_stale(&cause);
@@ -223,7 +235,8 @@ impl<'a> Tracker<'a> {
         let tracked = &mut self.tracked;
         match &self.mesh.target_access {
             Some(TargetAccess { keys, follower }) if key == keys.target.as_str() => {
-                // A deleted or unreadable target changes nothing. The last one stays in force until its time is up.
+                // A deleted or unreadable target changes nothing. The last one stays in force until it *lapses*, which
+                // it does unless the operator keeps writing it.
                 if let Some(target) = value.and_then(Value::bytes).and_then(|content| Target::decode(&content)) {
                     tracked.selector.handle_target(&target, *follower, self.began.elapsed());
                 }
@@ -247,7 +260,8 @@ impl<'a> Tracker<'a> {
                 tracked.value.as_ref().filter(|value| predates_loss(value, &state)).map(Value::version);
         }
         tracked.remembers_since = tracked.remembers_since.max(state.remembers_since());
-        // A *doubt* is a reason to think that the watch misses writes. A watch without one is *current*.
+        // A *doubt* is a reason to think that the watch misses writes. A watch without one is *current*. The selector
+        // obeys only the targets that arrive while the watch is current, since an earlier target may have any age.
         match state.doubt() {
             Some(_) => tracked.selector.handle_doubt(),
             None => tracked.selector.handle_current(self.began.elapsed()),
@@ -265,6 +279,7 @@ impl<'a> Tracker<'a> {
     }
 
     fn warn_stale(&mut self, cause: &str) {
+        // With a kubelet's volume, the selector falls back to that volume once the last target has lapsed.
         let consequence = match self.options.own_volume {
             Some(_) => "may get changes only from the kubelet, some minutes late",
             None => "is left as it is, and may be old or missing",

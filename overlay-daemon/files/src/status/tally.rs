@@ -1,5 +1,12 @@
 //! Compares the followers' reports with the values of their keys. Performs no I/O.
 //!
+//! A *follower* writes the value of a key to files. Its *report* is a value under a key of its own, the *report key*,
+//! which names the follower. Inside the report, `report.key` is the followed key. A report expires unless its follower
+//! renews it. The *survey* watches both kinds of keys, and passes each event to the tally.
+//!
+//! For the latest write of a key, each follower is *applied*, *refused* or *pending*. The *totals* count these states.
+//! A `Revision` identifies a write: `key_version` is its version in the mesh, and `content` is the hash of its files.
+//!
 //! A missing report can hide a failure. For example, version B kills one of three pods, whose report then expires. The
 //! other two reports would read "2 of 2 have applied B". So on request, the tally keeps such a *silent* follower as
 //! pending, until the follower reports again or its report is deleted.
@@ -10,8 +17,10 @@ use super::key_status::{FollowerState, FollowerStatus, KeyStatus, Totals};
 use crate::content::Revision;
 use crate::report::{ApplyOutcome, Author, FORMAT, Report, is_superseded, shorten};
 
-/// The most silent followers that are kept. Dropping the rest is safe, since a single one blocks a wait.
+/// The most silent followers that are kept. Dropping the rest is safe: a single pending follower is enough to block a
+/// caller that waits until all followers have applied a version.
 const MAX_SILENT: usize = 10_000;
+/// The reason that the status shows for a silent follower.
 const SILENT: &str = "it has stopped reporting without having applied this";
 
 /// The latest values and reports that a watch has delivered.
@@ -31,6 +40,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
+    /// Turns on the keeping of silent followers. Without this call, a follower vanishes with its report.
     pub(crate) fn keep_silent_followers(&mut self) {
         self.max_silent = MAX_SILENT;
     }
@@ -40,6 +50,7 @@ impl Tally {
         self.values.insert(key.to_owned(), value);
     }
 
+    /// Stores a new or changed report. Its follower is no longer silent.
     pub(crate) fn handle_report(&mut self, report_key: &str, report: Report) {
         self.adjust_totals(report_key, &report);
         self.silent.remove(report_key);
@@ -48,6 +59,7 @@ impl Tally {
 
     /// Updates the cached totals for a report that is about to be stored.
     fn adjust_totals(&mut self, report_key: &str, report: &Report) {
+        // A new follower, or one that now follows another key, changes who is counted. The totals must be recomputed.
         let Some(replaced) = self.reports.get(report_key).filter(|replaced| replaced.key == report.key) else {
             return self.totals.clear();
         };
@@ -64,7 +76,7 @@ impl Tally {
 
     /// A value or a report was deleted. A follower deletes its report when it is stopped.
     ///
-    /// The *survey*, which feeds the tally from a watch, also calls this for reports about keys that it ignores.
+    /// The survey also calls this for reports about keys that it ignores.
     pub(crate) fn handle_deleted(&mut self, key: &str) {
         let was_value = self.values.remove(key).is_some();
         let was_report = self.reports.remove(key).is_some();
@@ -85,6 +97,9 @@ impl Tally {
     }
 
     /// Treats all values and reports as expired. The new watch sends those that still exist again.
+    ///
+    /// The survey calls this when its watch was interrupted, or when the mesh has lost data. The values are cleared
+    /// last, because `handle_silence` compares each report with them.
     pub(crate) fn handle_new_watch(&mut self) {
         self.totals.clear();
         for (report_key, report) in std::mem::take(&mut self.reports) {
@@ -93,7 +108,7 @@ impl Tally {
         self.values.clear();
     }
 
-    /// Keeps a vanished report if its follower had not applied the key's value.
+    /// Keeps a vanished report if its follower had not applied the key's value. If the key has no value, nobody lags.
     fn handle_silence(&mut self, report_key: String, report: Report) {
         let lags = |value: &Revision| follower_state(&report.outcome, *value) != FollowerState::Applied;
         if self.silent.len() < self.max_silent && self.values.get(&report.key).is_some_and(lags) {
@@ -117,11 +132,13 @@ impl Tally {
         let value = self.values.get(other).copied();
         let all_reports = self.reports.iter().chain(&self.silent);
         let mut reports: Vec<_> = all_reports.filter(|(_, report)| report.key == key).collect();
-        // A follower with a new token may report under a new key. Its old report is then *superseded*.
+        // A follower with a new token may report under a new key. Its old report is then *superseded*, and would count
+        // the follower twice.
         reports.retain(|(report_key, _)| !is_superseded(report_key, &self.reports));
         reports.sort_by_key(|(report_key, _)| *report_key);
         let mut followers = Vec::new();
         for (report_key, report) in reports {
+            // The author is the application and the name in the report key. A malformed key names no follower.
             let Some(author) = Author::of_report_key(report_key) else { continue };
             followers.push(if self.silent.contains_key(report_key) {
                 // Passing no value makes the silent follower pending, whatever its last report says.
@@ -149,6 +166,7 @@ fn follower_state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
     // Reports of release 0.4 name no write, so only their hash is compared.
     let names_this_write =
         outcome.applied_version.as_ref().is_none_or(|version| *version == value.key_version.to_string());
+    // `applied` is the hash of the files that the follower has applied, and `problem` is why it failed with a write.
     match &outcome.problem {
         Some(problem) if problem.refuses(value.key_version) => FollowerState::Refused,
         None if names_this_write && outcome.applied == Some(value.content) => FollowerState::Applied,
@@ -174,7 +192,9 @@ fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>)
         state,
         content: report.outcome.applied,
         reason,
+        // How strongly the program has confirmed its files. That matters only if they are those of this write.
         answer: if state == FollowerState::Applied { report.confirmation } else { None },
+        // For the operator: what the follower knows of the operator's targets and of the kubelet's volume.
         selection: report.selection,
     }
 }

@@ -3,6 +3,8 @@
 //! Each watch takes a connection with its buffers, and a cache of whole ConfigMaps would take up to 1 MiB for each. So
 //! all meshes of a namespace share one watch, which receives only metadata. A subscriber reads the data from the API
 //! server when it needs it. The watch starts with the first subscription, and ends with the last.
+//!
+//! The subscribers are the operator's tasks that write a ConfigMap to a mesh, and those that direct its rollout.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -20,7 +22,8 @@ use crate::log_target;
 
 /// Pages are small because metadata can have 256 KiB: `kubectl apply` repeats the data in an annotation.
 const CONFIG_MAPS_PER_PAGE: u32 = 20;
-/// Only the annotations with this prefix are kept.
+/// Only the annotations with this prefix are kept. A subscriber may read a rollout's state from them, to tell whether a
+/// change concerns it.
 const OWN_ANNOTATIONS: &str = "overlay.rustyonions.io/";
 
 /// A subscription to the changes of one ConfigMap. Subscribe before you read it: earlier changes may not be reported.
@@ -34,12 +37,13 @@ impl ConfigMapChanges {
     /// Waits for the next change, and returns the metadata, or None if the watch has not found the ConfigMap. The watch
     /// may lag, so a difference is only a reason to read the ConfigMap again. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<ObjectMeta> {
-        // The sender lives for as long as it has a receiver.
+        // This can't fail: `_watch` keeps the subscriptions alive, and those keep each sender that has a receiver.
         self.latest.changed().await.ok();
         self.latest.borrow_and_update().clone()
     }
 
-    /// Waits for a `resourceVersion` other than `known`. None stands for a missing ConfigMap. Cancel safe.
+    /// Waits for a `resourceVersion` other than `known`, which is the one that the caller has last read or written.
+    /// None stands for a missing ConfigMap. Cancel safe.
     pub(crate) async fn other_than(&mut self, known: Option<&str>) {
         while self.next().await.and_then(|metadata| metadata.resource_version).as_deref() == known {}
     }
@@ -48,6 +52,7 @@ impl ConfigMapChanges {
 /// A watch for each namespace that has subscriptions.
 pub(super) struct Watches {
     cluster: kube::Client,
+    /// The references are weak, so that only subscribers keep a watch running.
     by_namespace: Mutex<HashMap<String, Weak<NamespaceWatch>>>,
 }
 
@@ -62,6 +67,7 @@ impl Watches {
         ConfigMapChanges { latest, _watch: watch }
     }
 
+    /// The running watch of a namespace, or a new one. A start also forgets the watches that have ended.
     fn get_or_start(&self, namespace: &str) -> Arc<NamespaceWatch> {
         let mut watches = lock(&self.by_namespace);
         if let Some(running) = watches.get(namespace).and_then(Weak::upgrade) {
@@ -80,9 +86,11 @@ impl Watches {
 /// The handle of a watch. Dropping the handle ends the watch.
 struct NamespaceWatch {
     subscriptions: Arc<Mutex<Subscriptions>>,
+    /// Holds the one task that runs `keep_watching`. Dropping a `JoinSet` aborts its tasks.
     _task: JoinSet<()>,
 }
 
+/// Passes the events of a namespace's ConfigMaps to the subscriptions. `retry::watch` resumes after each error.
 async fn keep_watching(cluster: kube::Client, namespace: String, subscriptions: Arc<Mutex<Subscriptions>>) {
     let config = watcher::Config::default().page_size(CONFIG_MAPS_PER_PAGE);
     let mut events = retry::watch(Api::namespaced(cluster, &namespace), config).boxed();
@@ -105,19 +113,24 @@ async fn keep_watching(cluster: kube::Client, namespace: String, subscriptions: 
 #[derive(Default)]
 struct Subscriptions(HashMap<String, Subscription>);
 
+/// What all subscribers of one ConfigMap share.
 #[derive(Default)]
 struct Subscription {
+    /// The latest metadata. None if the ConfigMap is missing, or no event about it has come yet.
     latest: watch::Sender<Option<ObjectMeta>>,
     /// Whether the watch has seen the ConfigMap since it last began to list.
     is_seen: bool,
 }
 
 impl Subscriptions {
+    /// Subscribes to a ConfigMap, and drops the subscriptions whose subscribers are all gone.
     fn add(&mut self, name: &str) -> watch::Receiver<Option<ObjectMeta>> {
         self.0.retain(|_, subscription| !subscription.latest.is_closed());
         self.0.entry(name.to_owned()).or_default().latest.subscribe()
     }
 
+    /// Applies an event of the watch. The watcher lists all ConfigMaps at its start, and again if it can't resume. Such
+    /// a list comes as `Init`, an `InitApply` for each ConfigMap, and `InitDone`.
     fn handle_event(&mut self, event: Event<PartialObjectMeta<ConfigMap>>) {
         match event {
             Event::Init => {
@@ -146,7 +159,7 @@ impl Subscriptions {
     }
 }
 
-/// Removes the parts that grow with the content.
+/// Removes the parts of the metadata that grow with the ConfigMap's data: managed fields and foreign annotations.
 fn trimmed(mut metadata: ObjectMeta) -> ObjectMeta {
     metadata.managed_fields = None;
     if let Some(annotations) = &mut metadata.annotations {

@@ -4,8 +4,11 @@
 //! bad image would break them all. So they queue, and `status.upgrade` of each OverlayNode holds its place, which lets
 //! the queue survive a restart of the operator.
 //!
-//! Meshes are reconciled concurrently and from a cache, so two of them may both see a free turn. Taking a turn therefore
-//! needs two reconciliations:
+//! A *turn* is a mesh's permission to restart with the new image. The mesh gives its turn back when all its pods are
+//! updated and ready.
+//!
+//! Meshes are reconciled concurrently and from a cache, so two of them may both see a free turn. Taking a turn
+//! therefore needs two reconciliations:
 //!
 //! 1. The mesh *claims* the turn by writing the phase `Rolling`, and keeps its old image.
 //! 2. When the cache shows that claim, it also shows all earlier ones. If these leave a turn free, the mesh gets the new
@@ -74,6 +77,7 @@ pub(crate) fn decide(
     all_nodes: impl FnOnce() -> Vec<Arc<OverlayNode>>,
 ) -> Decision {
     let new_image = build::image(node, default_image);
+    // A mesh without a StatefulSet has no pods to restart.
     let Some(set) = set else { return Decision::without_queueing(node, new_image) };
     // The image is applied already. A mesh keeps its turn until all pods are ready, so a bad image halts the queue.
     if stateful_set::image(set) == Some(new_image.as_str()) {
@@ -86,7 +90,8 @@ pub(crate) fn decide(
         return Decision::without_queueing(node, new_image);
     };
 
-    // Step 2: a claim becomes a turn, if the other meshes leave one free.
+    // Step 2 is tested first, because the claim stems from an earlier reconciliation. A claim becomes a turn, if the
+    // other meshes leave one free. Paused and deleted meshes neither take a turn nor wait in the queue.
     let mut others = all_nodes();
     others.retain(|other| !is_same_mesh(other, node) && !other.spec.paused && !other.is_being_deleted());
     let turns_taken = others.iter().filter(|other| is_rolling(other) && !lets_others_pass(other, now)).count();
@@ -97,6 +102,7 @@ pub(crate) fn decide(
     // Step 1: claim a turn if the mesh is at the front of the queue, and otherwise wait.
     let is_ahead = |other: &OverlayNode| is_queued(other, default_image) && queue_rank(other) < queue_rank(node);
     let queued_ahead = others.iter().filter(|other| is_ahead(other)).count();
+    // A *batch* is `limit` meshes. With no full batch ahead, a turn is free for this mesh.
     let batches_ahead = u32::try_from((turns_taken + queued_ahead) / limit.max(1)).unwrap_or(u32::MAX);
     // `is_queued` is false for a mesh whose claim has just failed in step 2, so that mesh withdraws to `Waiting`.
     let claims_turn = batches_ahead == 0 && is_queued(node, default_image);
@@ -108,16 +114,20 @@ pub(crate) fn decide(
     }
 }
 
-/// The new `status.upgrade.heldSince`, which says since when the gate has held the mesh for a reason other than its image.
+/// The new `status.upgrade.heldSince`, which says since when the gate has held the mesh for a reason other than its
+/// image. Other meshes read that time in `lets_others_pass`. With None, a mesh that has a turn keeps counting against
+/// the limit. `gate` has the gate's findings in this reconciliation.
 #[must_use]
 pub(crate) fn held_since(node: &OverlayNode, gate: &Notes, pods: PodCounts, now: Time) -> Option<Time> {
     // `gate.waiting` is the reason for a hold. The ordinary wait for a pod that is being replaced has none.
     if !is_rolling(node) || gate.waiting.is_none() {
         return None;
     }
-    // Once a pod has been replaced, missing sessions or a pod that doesn't start may be the fault of the image.
+    // Once a pod has been replaced, missing sessions or a pod that doesn't start may be the fault of the image. A
+    // missing pod counts as replaced, since its successor will have the new image.
     let has_replaced_a_pod = pods.updated != 0 || pods.existing < node.spec.replicas;
-    // A wait for copies, without which objects or values would be lost, is not blamed on the image.
+    // The gate may also wait until other daemons have copies of objects or values that would otherwise be lost. Such a
+    // wait is not blamed on the image.
     if has_replaced_a_pod && !gate.waits_for_copies {
         return None;
     }
@@ -125,7 +135,8 @@ pub(crate) fn held_since(node: &OverlayNode, gate: &Notes, pods: PodCounts, now:
     Some(previous.unwrap_or(now))
 }
 
-/// The new `status.upgrade` of a paused mesh. It gives up its turn, and joins the queue when it is resumed.
+/// The new `status.upgrade` of a paused mesh. The mesh gives up its turn, and joins the queue when it is resumed.
+/// None if the mesh needs no turn, or if its spec pins the image.
 #[must_use]
 pub(crate) fn while_paused(node: &OverlayNode, default_image: &str) -> Option<Upgrade> {
     let image = build::image(node, default_image);
@@ -133,7 +144,8 @@ pub(crate) fn while_paused(node: &OverlayNode, default_image: &str) -> Option<Up
     needs_turn.then_some(Upgrade { phase: UpgradePhase::Waiting, image, held_since: None })
 }
 
-/// Whether a mesh that is held no longer counts against the limit. That applies at once if it has replaced no pod yet.
+/// Whether a mesh that is held no longer counts against the limit. That applies at once if it has replaced no pod yet,
+/// and otherwise after `MAX_HELD_TIME`.
 fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
     let Some(status) = &node.status else { return false };
     let Some(held_since) = upgrade_status(node).and_then(|upgrade| upgrade.held_since.as_ref()) else { return false };
@@ -150,18 +162,21 @@ fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a st
     if is_pinned(node) && !node.is_spec_applied() {
         return None;
     }
+    // `status.effective` has the settings that are in use.
     let old_image = status.effective.as_ref()?.image.as_deref()?;
     if old_image == new_image {
         return None;
     }
     // A mesh that has joined stays in the queue, even if it is edited or goes down later. Before that, an unobserved
-    // spec means that the user's edit may be what changed the image.
+    // spec means that the user's edit may be what changed the image. A mesh without a ready daemon does not join
+    // either, and gets the new image at once.
     let has_joined_queue = upgrade_status(node).is_some_and(|upgrade| upgrade.image == new_image);
     let joins_queue = node.is_spec_observed() && status.ready_replicas > 0;
     (has_joined_queue || joins_queue).then_some(old_image)
 }
 
-/// Whether a mesh waits for a turn, and could use one.
+/// Whether a mesh waits for a turn, and could use one. A `Stalled` mesh could not: its spec can't be applied until a
+/// person changes something.
 fn is_queued(node: &OverlayNode, default_image: &str) -> bool {
     if is_rolling(node) || has_condition(node, "Stalled") || node.is_being_deleted() {
         return false;
@@ -194,10 +209,12 @@ fn is_rolling(node: &OverlayNode) -> bool {
     upgrade_status(node).is_some_and(|upgrade| upgrade.phase == UpgradePhase::Rolling)
 }
 
+/// Whether the mesh's spec *pins* its image, by naming a tag or a digest of its own.
 fn is_pinned(node: &OverlayNode) -> bool {
     node.spec.image.as_ref().is_some_and(|image| image.tag.is_some() || image.digest.is_some())
 }
 
+/// Whether this condition is true in the mesh's status.
 fn has_condition(node: &OverlayNode, condition: &str) -> bool {
     node.status.as_ref().is_some_and(|status| status.is(condition))
 }

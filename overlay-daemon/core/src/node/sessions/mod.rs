@@ -9,6 +9,16 @@
 //! | `rejections` | sending and counting rejections |
 //! | `requests` | quotas, and the requests that wait for an answer |
 //! | `memory` | the memory budget |
+//!
+//! A *link* is the gossip engine's term for a session with a peer. An *upload* is a large message that a publisher
+//! sends in chunks. An *engine* is the state machine for gossip, values or objects.
+//!
+//! The table does no I/O. It queues an `Output` for the *shell*, the tokio code that owns the sockets. So a session
+//! ends in three steps:
+//!
+//! 1. The table marks the session as closing, and queues `Output::Close`, at once or when the outbox is sent.
+//! 2. The shell closes the connection, and tells the node.
+//! 3. The node calls `remove`. Until then, the session keeps its entry and its memory.
 
 mod sending;
 mod rejections;
@@ -45,7 +55,7 @@ struct Entry {
     /// Whether the session is closing. It takes no more messages, and closes at the latest when its outbox is empty.
     closing: bool,
     usage: Usage,
-    /// The session's key in [`SessionTable::deadlines`].
+    /// The time under which `schedule` has last entered the session in [`SessionTable::deadlines`].
     deadline: Option<Millis>,
 }
 
@@ -99,7 +109,8 @@ pub(super) struct SessionTable {
     rejected: usize,
     /// Sessions with queued frames and an idle writer.
     sendable: VecDeque<SessionId>,
-    /// When each session's protocol has its next timeout, and when a rate-limited outbox may send again.
+    /// When each session's protocol has its next timeout, and when a rate-limited outbox may send again. Times of the
+    /// second kind are not recorded in `Entry::deadline`, so they stay until they are due, even if the session is gone.
     deadlines: BTreeSet<(Millis, SessionId)>,
     /// Requests per second and in flight, of all sessions.
     quota: SharedQuota,
@@ -115,6 +126,7 @@ pub(super) struct SessionTable {
     other_memory: u64,
     /// What the shell has yet to do, from all parts of the node.
     outputs: VecDeque<Output>,
+    /// Counts the frames on gossip streams, sent and received.
     pub(super) gossip_frames: GossipFrames,
 }
 
@@ -145,7 +157,8 @@ impl SessionTable {
         self.max_sessions = overlay.max_sessions;
         for entry in self.entries.values_mut() {
             let state = &mut entry.state;
-            // The applications' shares of the quota were just rebuilt, with new indexes and no requests in flight.
+            // A *share* is the part of the daemon's quota that one application has. The shares were just rebuilt, with
+            // new indexes and no requests in flight. So each session gets its share again, and adds its own requests.
             state.share = self.quota.assign(&state.principal, state.quota.inflight());
             state.quota.resize(Scope::session(overlay), overlay.per_peer_rps, overlay.per_peer_inflight, now);
             state.protocol.set_idle_timeout(config.idle_timeout_ms(state.transport));
@@ -166,7 +179,10 @@ impl SessionTable {
 
     // The sessions themselves.
 
-    /// Adds a session whose transport holds up to `transport_bytes` in this process.
+    /// Adds a session whose transport holds up to `transport_bytes` in this process. `lane_depth` is the capacity in
+    /// frames of a *lane*, one of the outbox's three queues.
+    ///
+    /// A session that was not admitted has `state.rejection` set, and stays only until its HELLO is answered with that.
     pub(super) fn insert(&mut self, id: SessionId, mut state: SessionState, lane_depth: u32, transport_bytes: u64) {
         state.share = self.quota.assign(&state.principal, 0);
         self.rejected += usize::from(state.rejection.is_some());
@@ -194,6 +210,7 @@ impl SessionTable {
         self.memory.release(entry.usage.reserved);
         self.rejected -= usize::from(entry.state.rejection.is_some());
         self.quota.leave(entry.state.share, entry.state.quota.inflight());
+        // Remove the link only if it still refers to this session.
         if let Some(peer) = entry.state.peer()
             && self.links.get(&peer.link) == Some(&id)
         {
@@ -210,10 +227,12 @@ impl SessionTable {
         self.entries.get_mut(&id).map(|entry| &mut entry.state)
     }
 
+    /// An open stream of a session. `corr_id` is the id that all frames of that stream carry.
     pub(super) fn stream(&self, id: SessionId, corr_id: u64) -> Option<&Stream<StreamKind>> {
         self.get(id)?.protocol.stream(corr_id)
     }
 
+    /// What a stream is used for, with the node's state for that use.
     pub(super) fn stream_kind_mut(&mut self, id: SessionId, corr_id: u64) -> Option<&mut StreamKind> {
         Some(&mut self.get_mut(id)?.protocol.stream_mut(corr_id)?.kind)
     }
@@ -257,6 +276,9 @@ impl SessionTable {
 
     /// The clients that have no stream, have no messages to receive, and are at least `min_age_ms` old. The oldest is
     /// first.
+    ///
+    /// Admission evicts such clients to make room for a new session, or under memory pressure. `min_age_ms` spares a
+    /// client that has only just connected.
     pub(super) fn idle_clients(&self, min_age_ms: u64, now: Millis) -> impl Iterator<Item = IdleClient> {
         let is_idle = move |entry: &Entry| {
             let delivering = entry.outbox.has_messages() || entry.writer == Writer::Busy { delivering: true };
@@ -277,7 +299,8 @@ impl SessionTable {
 
     // Links: sessions with peers.
 
-    /// Registers a session as a link, and limits the rate of gossip in both directions.
+    /// Registers a session as a link, and limits the rate of gossip in both directions. `burst` is the number of frames
+    /// a second that this daemon sends to the peer. The limit on what the peer sends is derived from that number.
     pub(super) fn add_link(&mut self, link: LinkId, id: SessionId, burst: u32, now: Millis) {
         self.links.insert(link, id);
         if let Some(entry) = self.entries.get_mut(&id) {
@@ -305,7 +328,7 @@ impl SessionTable {
 
     // Closing and deadlines.
 
-    /// Closes a session without sending its queued frames. With a `reason`, this counts as a rejection.
+    /// Closes a session without sending its queued frames. With a `reason`, the close is counted as a rejection.
     pub(super) fn close(&mut self, id: SessionId, reason: Option<Reason>) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.closing = true;
@@ -325,6 +348,7 @@ impl SessionTable {
         self.close_if_sent(id);
     }
 
+    /// Closes a closing session that has nothing left to send. `resume_sending` calls this again after each batch.
     fn close_if_sent(&mut self, id: SessionId) {
         let is_done = |entry: &Entry| entry.closing && entry.writer == Writer::Idle && entry.outbox.is_empty();
         if self.entries.get(&id).is_some_and(|entry| is_done(entry)) {
@@ -332,7 +356,7 @@ impl SessionTable {
         }
     }
 
-    /// Closes every session.
+    /// Closes every session without sending its queued frames. The daemon calls this when it shuts down.
     pub(super) fn close_all(&mut self) {
         self.outputs.extend(self.entries.keys().map(|id| Output::Close(*id)));
         for entry in self.entries.values_mut() {
@@ -352,13 +376,15 @@ impl SessionTable {
         }
     }
 
-    /// Removes the earliest deadline if it has passed, and returns its session.
+    /// Removes the earliest deadline if it has passed, and returns its session. That session may be gone already. The
+    /// caller handles the timeout, and calls `schedule` for the next one.
     pub(super) fn pop_due(&mut self, now: Millis) -> Option<SessionId> {
         let (_, id) = self.deadlines.first().copied().filter(|(at, _)| *at <= now)?;
         self.deadlines.pop_first();
         Some(id)
     }
 
+    /// The earliest deadline of any session.
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
         self.deadlines.first().map(|(at, _)| *at)
     }

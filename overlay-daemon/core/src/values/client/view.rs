@@ -4,9 +4,16 @@
 //! must still see its own writes, and never an older version after a newer one. So all reads, writes and updates pass
 //! through the view, which replaces each entry with the newest one that it knows.
 //!
-//! A *mirror* is a copy of some keys and prefixes, its *interests*, which one stream keeps current. A *replace* sets
-//! all keys of a prefix. Its *cutoff* deletes the older ones, and has the form of an entry whose key is the prefix, for
-//! which `is_mark` is true. A daemon's *standing* says whether it is current, and how far back it remembers.
+//! The view knows entries from two places:
+//!
+//! - The *recent entries* are a bounded cache of what the client has last read or written.
+//! - A *mirror* is a copy of some keys and prefixes, its *interests*, which one stream keeps current. A daemon first
+//!   *lists* the entries of a new interest, and then sends their changes. Both come in *updates*. A mirror serves one
+//!   token, so a renewed token gets a new mirror. A *reader* follows the changes of a mirror for one watch.
+//!
+//! A *replace* sets all keys of a prefix. Its *cutoff* deletes the older ones, and has the form of an entry whose key
+//! is the prefix, for which `is_mark` is true. A daemon's *standing* says whether it is current, and how far back it
+//! remembers. A *clock* is the timestamp in a version, and the higher clock wins.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +38,10 @@ pub struct MirrorId(u64);
 #[derive(Debug, Default)]
 pub struct View {
     recent: RecentEntries,
+    /// Chooses the clocks of the client's writes, above all clocks that the client has used or seen.
     pub(crate) clock: ClientClock,
     mirrors: BTreeMap<MirrorId, Mirror>,
+    /// The id that was last given to a mirror. `last_reader` is the same for readers.
     last_mirror: MirrorId,
     last_reader: ReaderId,
 }
@@ -73,13 +82,16 @@ impl View {
         self.mirrors.get_mut(&id)?.open(self.last_reader, keys, now)
     }
 
-    /// The readers that have had news since the last call.
+    /// The readers that have had news since the last call. The caller wakes their tasks.
     pub fn take_woken(&mut self) -> impl Iterator<Item = ReaderId> {
         self.mirrors.values_mut().flat_map(Mirror::take_woken)
     }
 
-    /// Gives a new mirror what its token allows of an earlier one. Call it right after the new mirror's first update.
+    /// Copies the entries of an earlier token's mirror to a new mirror, as far as the new token may read them. The
+    /// daemon then need not send them again. Call it right after the new mirror's first update, which shows that the
+    /// daemon has accepted the new token.
     pub fn inherit(&mut self, id: MirrorId, earlier_id: MirrorId, now: Millis) {
+        // One mirror leaves the map for a moment, so that both can be borrowed. `keep_watched` does the same.
         let Some(mut earlier) = self.mirrors.remove(&earlier_id) else { return };
         if let Some(mirror) = self.mirrors.get_mut(&id) {
             mirror.inherit(&mut earlier, now);
@@ -97,13 +109,18 @@ impl View {
         self.mirrors.insert(id, mirror);
     }
 
-    /// Whether a watch of these keys may use a mirror.
+    /// Whether a watch of these keys may use a mirror. Otherwise the watch gets a mirror and a session of its own.
+    ///
+    /// A session with a daemon before version 0.4 is *fixed*: it names its keys once, and can't add any.
     #[must_use]
     pub fn takes_watch(&self, id: MirrorId, keys: &[TopicFilter]) -> bool {
         self.mirrors.get(&id).is_some_and(|mirror| mirror.takes_watch(keys))
     }
 
     /// Whether a read may add its key to a mirror, if all mirrors together may take `max_bytes`.
+    ///
+    /// Above half of that, `make_room` evicts the keys that only reads have added. A mirror with a fixed session takes
+    /// no reads either, since each new key would need a new session.
     #[must_use]
     pub fn takes_reads(&self, id: MirrorId, max_bytes: u64) -> bool {
         self.mirrored_bytes() <= max_bytes / 2 && self.mirrors.get(&id).is_some_and(Mirror::takes_reads)
@@ -143,20 +160,22 @@ impl View {
         known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest })
     }
 
-    /// The lowest clock for the next write of a key.
+    /// The lowest clock for the next write of a key, with which that write wins over what the client knows.
     pub(crate) fn lowest_clock(&self, key: &str, time: Time) -> u64 {
         let known_clock = self.newest(key).map_or(0, |entry| entry.version().clock);
         self.clock.lowest(key, known_clock, time)
     }
 
-    /// Takes an entry that the client has read.
+    /// Records an entry that the client has read, in the recent entries and in each mirror that wants its key.
     fn learn(&mut self, entry: &Entry) {
         self.recent.add_read(entry);
         self.share(entry, None);
     }
 
-    /// Takes the entries that the client has written, and returns the first one. A replace also has a `cutoff`.
+    /// Records the entries that the client has written, and returns the first one. A replace also has a `cutoff`.
     pub(crate) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cutoff: Option<Entry>) -> Option<Entry> {
+        // The cutoff goes in first, so that the recent entries evict it before the values of its replace. Without those
+        // values, the cutoff would turn a daemon's older entries of the same keys into tombstones.
         if let Some(cutoff) = &cutoff {
             self.recent.add_cutoff(cutoff);
         }
@@ -166,6 +185,7 @@ impl View {
             self.share(&entry, None);
             first.get_or_insert(entry);
         }
+        // The written keys have their new entries by now, so this deletes only the keys that the replace left out.
         if let Some(cutoff) = &cutoff {
             self.delete_cut_off(cutoff);
         }
@@ -192,15 +212,18 @@ impl View {
         }
     }
 
-    /// Handles an update for a mirror.
+    /// Handles a daemon's update for a mirror. Each entry is replaced if the recent entries have a newer one, and is
+    /// shared with the other mirrors. An update for a removed mirror is ignored.
     ///
     /// # Errors
-    /// It has come too late, and is ignored.
+    /// The session was silent for too long before this update, and is no longer trusted. The update is ignored.
     pub fn handle_update(&mut self, id: MirrorId, mut update: Update, time: Time) -> Result<(), StaleSession> {
         let Some(mirror) = self.mirrors.get_mut(&id) else { return Ok(()) };
         mirror.handle_frame(time.now)?;
+        // A cutoff has a prefix as its key, and may delete keys of any interest. So only other entries are filtered.
         update.entries.retain(|entry| entry.is_mark() || mirror.wants(entry));
-        // A long listing would evict everything else from the recent entries.
+        // A mirror that is not up to date may be getting a listing. A long listing would evict everything else from the
+        // recent entries, so its entries are not added there.
         let is_long_listing = !mirror.is_up_to_date() && mirror.store().bytes() >= MAX_RECENT_BYTES / 4;
         let known = self.known_elsewhere(id, &update, time);
         for entry in update.entries.iter_mut().filter(|entry| !entry.is_mark()) {
@@ -218,11 +241,12 @@ impl View {
         Ok(())
     }
 
-    /// What the client knows outside of a mirror about the interests whose entries begin with this update. The mirror
-    /// starts with that, so that it shows nothing older than the client has already seen.
+    /// The entries that the client knows outside of a mirror, for the interests whose listing begins with this update.
+    /// The mirror starts with these entries, so that it shows nothing older than the client has already seen.
     fn known_elsewhere(&self, id: MirrorId, update: &Update, time: Time) -> Vec<Entry> {
         let mut known = Vec::new();
         let Some(mirror) = self.mirrors.get(&id) else { return known };
+        // An update need not repeat the standing. Without any standing, no entry is known to still hold.
         let Some(standing) = update.standing.as_ref().or(mirror.session_standing()) else { return known };
         let others = self.mirrors.iter().filter(|(other, _)| **other != id).map(|(_, other)| other.store());
         for store in std::iter::once(self.recent.store()).chain(others) {
@@ -236,14 +260,16 @@ impl View {
     pub fn get(&mut self, id: MirrorId, key: &Topic, time: Time) -> Option<Answer> {
         let mirror = self.mirrors.get_mut(&id)?;
         let answer = mirror.get(&key.into(), time)?;
-        // The key may be evicted from the mirror, and the next read may then go to a daemon that is behind.
+        // Remember the entry outside of the mirror too. The key may be evicted from the mirror, and the next read may
+        // then go to a daemon that is behind.
         if let Some(entry) = mirror.store().get(key.as_str().as_bytes()) {
             self.recent.add_read(entry);
         }
         Some(answer)
     }
 
-    /// Handles a daemon's answer to a read. None if that lacks the daemon's standing.
+    /// Handles a daemon's answer to a read, and returns the newest value that the client now knows, if that is still
+    /// valid. None if the daemon's answer lacks its standing.
     pub fn handle_read(&mut self, key: &Topic, answer: &Update, time: Time) -> Option<Answer> {
         let standing = answer.standing.as_ref()?;
         let sent = answer.entries.first();
@@ -255,6 +281,7 @@ impl View {
             // The daemon decides when the version that it has sent expires. This machine's clock judges only a newer
             // version, which the daemon lacks.
             Some(sent) => sent.version() == value.version() || !value.has_expired(time.unix_ms),
+            // The daemon has no entry. The known value is shown only if the daemon may just be behind.
             None => holds_without_daemon(value, standing, time),
         };
         let value = self.newest(key.as_str()).filter(|entry| !entry.is_tombstone() && is_shown(entry));
@@ -264,6 +291,9 @@ impl View {
 }
 
 /// Whether an entry that the client knows still holds, even if the daemon with this standing lacks it.
+///
+/// The entry may simply not have reached that daemon yet. That is assumed only if the entry is later than the mesh's
+/// last loss of data, and later than every tombstone that was purged. An older entry may have been lost or deleted.
 fn holds_without_daemon(entry: &Entry, standing: &Standing, time: Time) -> bool {
     !entry.has_expired(time.unix_ms) && standing.may_be_on_its_way(entry)
 }

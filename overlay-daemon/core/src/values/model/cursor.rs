@@ -6,6 +6,9 @@
 //!
 //! The store numbers its arrivals, and such a number is a *position*. It also holds *marks*: entries whose key is a
 //! prefix, such as `flags/*`, and which say that the prefix is complete. They are no values, so a cursor skips them.
+//!
+//! A daemon has a cursor for each client's watch. A client uses cursors to read its own copy of the values. A *filter*
+//! is a key or a prefix that the watcher wants.
 
 use std::collections::VecDeque;
 
@@ -14,13 +17,14 @@ use super::filters::{FilterMap, distinct};
 use super::store::Store;
 use crate::identity::TopicFilter;
 
+/// How far one watcher has read a store.
 #[derive(Debug)]
 pub(crate) struct StoreCursor {
     /// The keys and prefixes that the watcher wants.
     filters: FilterMap<()>,
     /// The filters whose entries are still to be listed.
     unlisted: VecDeque<TopicFilter>,
-    /// The last entry that was listed for the first of those filters.
+    /// The last entry that was listed for the first of those filters. The listing resumes after its key.
     last_listed: Option<Entry>,
     /// The position up to which the cursor has read all changes. The listing covers the entries up to here, and later
     /// ones come as changes.
@@ -28,6 +32,8 @@ pub(crate) struct StoreCursor {
 }
 
 impl StoreCursor {
+    /// A cursor that lists the present entries of `filters`. `store.head()` is the position of the latest arrival.
+    /// `distinct` drops each filter that another one covers, so that no entry is listed twice.
     pub(crate) fn new(filters: &[TopicFilter], store: &Store) -> Self {
         let mut cursor = Self {
             filters: FilterMap::default(),
@@ -43,12 +49,15 @@ impl StoreCursor {
         &self.filters
     }
 
-    /// The position up to which it has read all changes.
+    /// The position up to which the cursor has read all changes.
     pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
     /// Moves to a later position. No change before it may concern the cursor's filters.
+    ///
+    /// A daemon does not poll a watcher while no change concerns it, and calls this to let the cursor catch up.
+    /// Otherwise the removed tombstone of another key could make `may_have_missed_deletion` true.
     pub(crate) fn skip_to(&mut self, position: u64) {
         self.position = position;
     }
@@ -58,6 +67,9 @@ impl StoreCursor {
     }
 
     /// Adds filters. Their entries are listed, unless `after` says that only the changes after a position are wanted.
+    ///
+    /// A client sets `after` if it has the entries up to there from an earlier stream at the same daemon. All filters
+    /// share one position, so moving back may offer changes of the other filters a second time.
     pub(crate) fn add(&mut self, filters: &[TopicFilter], after: Option<u64>) {
         for filter in filters {
             self.filters.insert(filter.clone(), ());
@@ -74,7 +86,8 @@ impl StoreCursor {
         self.filters.remove(filter);
     }
 
-    /// Whether a tombstone may have been removed from the store before this cursor came to it.
+    /// Whether a tombstone may have been removed from the store before this cursor came to it. The watcher would never
+    /// learn of that deletion, so a daemon ends such a watch as too slow.
     pub(crate) fn may_have_missed_deletion(&self, store: &Store) -> bool {
         self.position < store.last_removed_position()
     }
@@ -94,11 +107,13 @@ impl StoreCursor {
         while let Some(filter) = self.unlisted.front() {
             let mut last_taken: Option<&Entry> = None;
             for (position, entry) in store.matching_after(filter, self.last_listed.as_ref().map(Entry::key_bytes)) {
+                // This entry has arrived after the position that the listing covers. It comes as a change instead.
                 if position > self.position {
                     continue;
                 }
                 let is_taken = take(entry);
                 if !is_taken {
+                    // If this call has taken nothing, the listing resumes where it did this time.
                     if let Some(last_taken) = last_taken {
                         self.last_listed = Some(last_taken.clone());
                     }
@@ -112,6 +127,7 @@ impl StoreCursor {
         true
     }
 
+    /// Offers the matching entries after `position` to `take`. Returns whether all of them were taken.
     fn read_changes(&mut self, store: &Store, take: &mut impl FnMut(&Entry) -> bool) -> bool {
         if self.can_skip_changes(store) {
             self.position = store.head();
@@ -132,10 +148,12 @@ impl StoreCursor {
     /// Whether none of the unread changes concerns the cursor, if that is cheap to find out. For a few keys without
     /// prefixes, looking each of them up is cheaper than walking through many changes.
     fn can_skip_changes(&self, store: &Store) -> bool {
+        // A prefix can match any number of keys, so no single lookup answers for it.
         if self.filters.has_prefixes() {
             return false;
         }
         let changes = store.head() - self.position;
+        // So few changes take no more steps to read than the keys take to look up.
         if changes <= self.filters.len() as u64 {
             return false;
         }

@@ -1,8 +1,15 @@
 //! Decides whether a prefix with a source is complete, so that a key without a value there is really absent.
 //!
-//! A source ends its fill or replace with a *mark*: an entry whose key is the prefix with its `*`, such as `revoked/*`.
-//! The prefix is unknown while it has no mark, while the mark is older than a loss of writes, and after the mark has
-//! become a tombstone.
+//! A *source* is a program that has the authoritative data of a prefix in `values.sources`. The source writes all keys
+//! of that prefix in one request, a *fill* or a *replace*. Such a write leaves a *mark*: an entry whose key is the
+//! prefix with its `*`, such as `revoked/*`.
+//!
+//! The prefix is *unknown*, and waits for its source, in three cases:
+//!
+//! - The prefix has no mark.
+//! - The mark is not later than `horizon.lost_ms`, the time at which a daemon last found that writes may be lost.
+//! - The mark has become a tombstone. That happens when the mark expires, or when the table finds that a key under the
+//!   prefix can no longer be trusted.
 
 use super::horizon::Horizon;
 use crate::config::ValueLimits;
@@ -10,22 +17,24 @@ use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind};
 use crate::values::model::store::Store;
 
-/// Why a prefix waits for its source.
+/// Why a prefix waits for its source. The numbers are sent to clients, and 0 stands for no cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unfilled {
     /// No daemon knows of a fill.
     NeverFilled = 1,
     /// Writes may have been lost since the last fill.
     LostWrites,
-    /// The mark or a key has reached the longest lifetime.
+    /// The mark or a key has reached `values.maxLifetime`. The key may still exist at its source.
     Lifetime,
-    /// A key has come back after a long separation.
+    /// A key has come back after a long separation of daemons. Tombstones of its age were purged, so the mesh can't
+    /// tell whether the key was deleted meanwhile.
     ReturnedKey,
-    /// The object of a large value is lost.
+    /// A large value only names an object that has its content, and that object is lost.
     LostContent,
 }
 
 impl Unfilled {
+    /// All causes, for decoding their numbers.
     pub(crate) const ALL: [Self; 5] =
         [Self::NeverFilled, Self::LostWrites, Self::Lifetime, Self::ReturnedKey, Self::LostContent];
 
@@ -41,12 +50,15 @@ impl Unfilled {
         }
     }
 
+    /// The cause that the tombstone of a mark records. A mark that has simply expired has no remark.
     fn of_remark(remark: &str) -> Self {
         let with_remark = [Self::ReturnedKey, Self::LostContent];
         with_remark.into_iter().find(|cause| cause.remark() == remark).unwrap_or(Self::Lifetime)
     }
 
-    /// The text with which the tombstone of a mark records this cause.
+    /// The *remark*: the text with which the tombstone of a mark records this cause.
+    ///
+    /// `Lifetime` is the default, and needs no text. `NeverFilled` and `LostWrites` never turn a mark into a tombstone.
     pub(crate) fn remark(self) -> &'static str {
         match self {
             Self::ReturnedKey => "returned key",
@@ -59,10 +71,12 @@ impl Unfilled {
 /// What is known of a prefix with a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FillState {
+    /// `since_ms` is the time of the mark, in milliseconds since 1970.
     Complete {
         since_ms: u64,
     },
-    /// `since_ms` is the time of the last loss, or 0 if there was none.
+    /// `since_ms` is the time of the last loss of writes, or the time at which the mark became a tombstone, whichever
+    /// is later. It is 0 if neither has happened.
     Unknown {
         since_ms: u64,
         cause: Unfilled,
@@ -70,11 +84,13 @@ pub(crate) enum FillState {
 }
 
 impl FillState {
+    /// The state of the prefix `source`, as its mark in `store` shows it.
     pub(crate) fn of(source: &TopicFilter, store: &Store, horizon: Horizon) -> Self {
         let Some(mark) = store.get(source.as_str().as_bytes()) else {
             return Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::NeverFilled };
         };
         if mark.is_tombstone() {
+            // In a tombstone, `at_ms` is when the tombstone began, and the content type holds the remark.
             let since_ms = mark.stamp().at_ms.max(horizon.lost_ms);
             return Self::Unknown { since_ms, cause: Unfilled::of_remark(mark.content_type()) };
         }
@@ -86,6 +102,7 @@ impl FillState {
     }
 
     /// The keys that were set until this time are *stale*. The next fill deletes those of them that it leaves out.
+    /// A complete prefix has no stale keys.
     pub(crate) fn stale_ms(self) -> u64 {
         match self {
             Self::Complete { .. } => 0,
@@ -99,7 +116,7 @@ pub(crate) fn has_source(entry: &Entry, limits: &ValueLimits) -> bool {
     limits.sources.iter().any(|source| entry.matches(source))
 }
 
-/// The mark of a prefix, before it has a version.
+/// The mark of a prefix, before it has a version. A mark has no content. None if the prefix is too long for a key.
 pub(crate) fn draft(source: &TopicFilter) -> Option<Entry> {
     Entry::new(Kind::Bytes, source.as_str(), "", &[], None)
 }

@@ -1,11 +1,17 @@
 //! The write protocol of version 0.3, which clients of that version still use.
 //!
-//! Such a client sends no commit. The daemon stores each entry as it comes, with a clock of its own choice, and answers
-//! with the stamps of the entries. An empty frame ends the write.
+//! Later clients end a write with a *commit*, which names the write's *clock*: the timestamp in its version. A client
+//! of version 0.3 sends no commit. The stream's `Writer` then calls this module for the following exchange:
 //!
-//! A *draft* is an entry as the client sends it. Its *stamp* is what the daemon adds: its version, and when it expires.
-//! A *fill* is a write of all keys of a prefix. It ends by deleting the *stale* keys, which were last set up to
-//! `stale_ms`.
+//! 1. The client sends batches of *drafts*, which are entries without a version.
+//! 2. The daemon stores each draft at once, with a clock of its own choice. The daemon adds a *stamp* to the draft:
+//!    its version, and when it expires.
+//! 3. The client sends an empty frame, which ends the write.
+//! 4. Once the write is confirmed, the daemon sends its last answer, with the stamps that it has not sent yet.
+//!
+//! A *fill* is a write of all keys of a prefix. The mesh may have lost a part of that prefix, at the time `stale_ms`.
+//! Keys that were last set up to that time are *stale*, and the fill ends by deleting them. For any other write,
+//! `stale_ms` is 0.
 
 use bytes::Bytes;
 
@@ -22,8 +28,10 @@ use crate::values::storage::table::TableContext;
 /// Stamps wait for the last answer, unless there are more bytes of them than this.
 const MAX_UNSENT_STAMP_BYTES: usize = 4_096;
 
+/// The state of one such write between its batches.
 #[derive(Debug)]
 pub(crate) struct LegacyWrite {
+    /// The client's id for the request. The id is hashed with each draft, so that the daemon recognises a repetition.
     id: u64,
     unsent_stamps: Vec<u8>,
 }
@@ -33,7 +41,8 @@ impl LegacyWrite {
         Self { id, unsent_stamps: Vec::new() }
     }
 
-    /// Stores each draft as a write of its own. `stale_ms` is that of the whole request.
+    /// Stores each draft as a write of its own. `stale_ms` is that of the whole request. Each draft gets a later
+    /// clock than that, so that the end of a fill does not delete the fill's own keys.
     ///
     /// # Errors
     /// A draft does not fit, by the returned amount. Those before it stay stored.
@@ -45,6 +54,7 @@ impl LegacyWrite {
         cx: TableContext<'_>,
     ) -> Result<(), Usage> {
         for draft in drafts {
+            // `Scope::Keys` leaves all other keys alone. Only `finish` acts on the prefix of a fill.
             let mut single = StagedWrite::new(self.id, Scope::Keys, stale_ms);
             single.push(draft.clone());
             let stamping = store(&single, replica, cx)?;
@@ -59,6 +69,7 @@ impl LegacyWrite {
         if self.unsent_stamps.len() > MAX_UNSENT_STAMP_BYTES { Some(self.take_stamps()) } else { None }
     }
 
+    /// All unsent stamps, in the order of their drafts.
     pub(crate) fn take_stamps(&mut self) -> Bytes {
         std::mem::take(&mut self.unsent_stamps).into()
     }
@@ -66,8 +77,11 @@ impl LegacyWrite {
 
 /// Ends a write. If it is a fill, this deletes the stale keys and marks the prefix as complete.
 ///
+/// `staged` has the request's scope but no drafts, because `store_batch` has stored those already. So a plain write,
+/// with `Scope::Keys`, has nothing left to store.
+///
 /// # Errors
-/// That does not fit, by the returned amount.
+/// The tombstones and the mark do not fit, by the returned amount.
 pub(crate) fn finish(staged: &StagedWrite, replica: &mut Replica, cx: TableContext<'_>) -> Result<(), Usage> {
     if staged.scope != Scope::Keys {
         store(staged, replica, cx)?;
@@ -75,7 +89,10 @@ pub(crate) fn finish(staged: &StagedWrite, replica: &mut Replica, cx: TableConte
     Ok(())
 }
 
-/// Stores a write with a new clock, unless it is the repetition of one that is stored already.
+/// Stores a write with a new clock, and returns the `Stamping` from which its stamps are computed.
+///
+/// A client repeats a request that got no answer. A repetition of a stored write only gets the earlier clock again,
+/// because a new clock would undo what was written meanwhile.
 fn store(staged: &StagedWrite, replica: &mut Replica, cx: TableContext<'_>) -> Result<Stamping, Usage> {
     let versioning = Versioning { table: &replica.table, cx };
     if let Some(clock) = versioning.earlier_clock(staged) {

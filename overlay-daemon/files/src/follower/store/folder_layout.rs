@@ -13,6 +13,14 @@
 //!
 //! A *retained* version is a subfolder that stays for a rollback. The *previous* version stays for slow readers that
 //! are still in it. `staging` is the folder in which a new version waits for its switch.
+//!
+//! A switch has these steps:
+//!
+//! 1. The new version moves from `staging` into a subfolder of its own.
+//! 2. `..previous` is pointed at the present version, or is removed.
+//! 3. `..data` is replaced. From now on, the program sees the new version.
+//! 4. New names get their links, and the links of names that the new version lacks are removed.
+//! 5. Later, the store calls `tidy`, which deletes the subfolders that are no longer needed.
 
 use std::fs::{self, File};
 use std::io;
@@ -33,6 +41,7 @@ pub(super) struct FolderLayout {
     path: PathBuf,
     /// A folder in the follower's state folder, to which old versions are moved if they are not deleted in place.
     trash: PathBuf,
+    /// The lock on the folder at `path`, which keeps a second follower out.
     lock: disk::Lock,
 }
 
@@ -41,15 +50,18 @@ fn link_target(folder: &Path, link: &str) -> Option<String> {
     fs::read_link(folder.join(link)).ok()?.into_os_string().into_string().ok()
 }
 
+/// Parses the name of the subfolder to which a link leads. That name contains the version's hash and size.
 pub(super) fn linked_version(folder: &Path, link: &str) -> Option<VersionName> {
     VersionName::parse(&link_target(folder, link)?)
 }
 
 /// The version that a program finds in `folder`, unless that is damaged.
 fn intact_version(folder: &Path) -> Option<FileSet> {
+    // The time of the link is the time of the switch. `verify` uses it to find files that were changed afterwards.
     let installed = fs::symlink_metadata(folder.join(DATA)).ok()?.modified().ok()?;
     let name = link_target(folder, DATA)?;
     let files = VersionName::parse(&name)?.verify(&folder.join(name), installed)?;
+    // `verify` has checked the subfolder. The program must also reach each file through the links in `folder`.
     files.inventory.is_intact(folder).then_some(files)
 }
 
@@ -58,6 +70,8 @@ fn intact_version(folder: &Path) -> Option<FileSet> {
 pub(super) fn has_all_files(folder: &Path) -> bool {
     let Some(version) = linked_version(folder, DATA) else { return false };
     let mut files = Inventory::scan(&folder.join(DATA));
+    // Count only the files that the program can reach. Python's cache is exempt: the program may have a `__pycache__`
+    // of its own in place of our link.
     files.retain(|name| is_python_cache(name) || folder.join(name).exists());
     folder.join(DATA).is_dir() && files.bytes() >= version.bytes
 }
@@ -67,10 +81,12 @@ fn entry_names(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl FolderLayout {
-    /// Locks the folder at `path`. `keep_previous` is the user's setting. Without it, only large versions are kept.
+    /// Locks the folder at `path`. `keep_previous` is the user's setting of whether a replaced version stays. Without
+    /// the setting, a version stays only if it or its successor is larger than a ConfigMap can be.
     pub(super) fn open(path: &Path, state: &StateFolder, keep_previous: Option<bool>) -> io::Result<Self> {
         let layout = Self { path: path.to_owned(), trash: state.trash(), lock: disk::lock(File::open(path)?)? };
-        // Release a previous version that an earlier run has kept, unless this run would keep it too.
+        // Release a previous version that an earlier run has kept, unless this run would keep it too. As in a switch,
+        // the sizes of both versions count.
         let sizes = [DATA, PREVIOUS].map(|link| linked_version(path, link).map_or(0, |version| version.bytes));
         if sizes.iter().all(|bytes| Previous::decide(keep_previous, *bytes) == Previous::Delete) {
             layout.release_previous()?;
@@ -78,7 +94,7 @@ impl FolderLayout {
         Ok(layout)
     }
 
-    /// Creates a link under another name, and renames it into place.
+    /// Creates a link under another name, and renames it into place. Readers thus never find `name` missing.
     fn replace_link(&self, name: &Path, target: &Path) -> io::Result<()> {
         let scratch = self.path.join(SCRATCH);
         disk::remove(&scratch)?;
@@ -92,7 +108,7 @@ impl FolderLayout {
     }
 
     /// Whether `name` still needs its link. Python creates `__pycache__` beside the sources that it loads. That folder
-    /// stays, even if the version has one too.
+    /// stays and gets no link, even if the version has a `__pycache__` too.
     fn lacks_link(&self, name: &Path) -> bool {
         let is_programs_cache = is_python_cache(name) && self.path.join(name).is_dir();
         !self.is_own_link(name) && !is_programs_cache
@@ -104,6 +120,7 @@ impl FolderLayout {
         for name in names.iter().filter(|name| self.lacks_link(name)) {
             let path = self.path.join(name);
             let Ok(entry) = fs::symlink_metadata(&path) else { continue };
+            // A file can have replaced our link only if the present version has that name. A folder is always foreign.
             if entry.is_dir() || !self.path.join(DATA).join(name).exists() {
                 let advice = "is in the way: remove it, or follow into a folder of its own";
                 return Err(io::Error::other(format!("{} {advice}", path.display())));
@@ -137,6 +154,7 @@ impl FolderLayout {
         self.link_entries(names)?;
         for name in old_names {
             let path = self.path.join(&name);
+            // Our link to a removed entry dangles by now. A real folder, such as the program's `__pycache__`, stays.
             if !self.path.join(DATA).join(name).exists() && !path.is_dir() {
                 disk::remove(&path)?;
             }
@@ -144,10 +162,12 @@ impl FolderLayout {
         Ok(())
     }
 
-    /// Deletes a version in place, as the kubelet does. Files of another user go to the trash.
+    /// Deletes a version in place, as the kubelet does. If that fails, as with another user's files, the version goes
+    /// to the trash.
     fn delete_version(&self, name: &Path) -> io::Result<()> {
         let version = self.path.join(name);
-        // If slow readers are expected, move the version away first, so that no reader finds it half deleted.
+        // A link `..previous` shows that slow readers are expected. Then move the version away first, so that no reader
+        // finds it half deleted.
         if self.path.join(PREVIOUS).is_symlink() && disk::move_to_trash(&version, &self.trash).is_ok() {
             return Ok(());
         }
@@ -156,6 +176,7 @@ impl FolderLayout {
 }
 
 impl Layout for FolderLayout {
+    /// The intact version that an earlier run has left, if any.
     fn find(&self) -> io::Result<Option<FileSet>> {
         Ok(intact_version(&self.path))
     }
@@ -174,6 +195,7 @@ impl Layout for FolderLayout {
         disk::is_at(self.lock.file(), &self.path)
     }
 
+    /// Installs the files in `staging` as a new version. `previous` says whether the replaced version stays.
     fn switch(&self, staging: &Path, files: &FileSet, previous: Previous) -> io::Result<()> {
         let names = entry_names(staging)?;
         self.require_free(&names)?;
@@ -191,6 +213,8 @@ impl Layout for FolderLayout {
         link_target(&self.path, DATA).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    /// Switches back to the subfolder that `retain` has named, and returns its files. The replaced version becomes the
+    /// previous one.
     fn restore(&self, retained: &str) -> io::Result<Inventory> {
         let folder = self.path.join(retained);
         let names = entry_names(&folder)?;
@@ -204,6 +228,7 @@ impl Layout for FolderLayout {
         Ok(inventory)
     }
 
+    /// Removes only the link. The next `tidy` deletes the version, unless that is retained.
     fn release_previous(&self) -> io::Result<()> {
         disk::remove(&self.path.join(PREVIOUS))
     }

@@ -4,8 +4,15 @@
 //! Each key has a Secret with the *desired* key, which an administrator may replace. Daemons must trust a new key before
 //! it signs, so a third Secret has the *state* of the rotation: the keys that sign now, and the keys that are trusted.
 //!
+//! An ordinary rotation has three steps, which `trust::rotation` decides:
+//!
+//! - The new key becomes trusted. Each mesh writes it to its Secrets, and confirms that in `status.trust`.
+//! - Once all meshes have confirmed, and the Secrets have had time to reach the pods, the new key signs.
+//! - The old key is dropped when everything that it has signed has expired.
+//!
 //! An annotation on the desired key shortens its rotation, as after a leak. An *urgent* rotation drops the old keys at
-//! once. A *hurried* rotation first replaces the pods that still need the old CA.
+//! once. A *hurried* rotation first replaces the pods that still need the old CA. Those are pods with a certificate of
+//! their own, which their kubelet requests and renews.
 //!
 //! The operator creates missing keys only while no OverlayNode has a certificate. Later a new CA
 //! would split every mesh: daemons with certificates of the old CA and of the new one reject each
@@ -35,7 +42,7 @@ use crate::trust::{LeafInfo, RotationInput, TrustError, try_ca};
 
 /// How long the keys are cached.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// How often the Secrets are read without a reconciliation. The operator may not watch them.
+/// How often the Secrets are read without a reconciliation. The operator has no permission to watch them.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// Attempts to read or write the keys. Concurrent reconciliations may write them at the same
 /// time; all but the first then read them again.
@@ -52,7 +59,9 @@ pub(crate) struct Installation {
 }
 
 struct CachedKeys {
+    /// When the read of these keys began. It gives their age, and orders concurrent reads.
     read_started: Instant,
+    /// The private keys that sign, and the public keys that are trusted.
     keys: Arc<InstallationKeys>,
 }
 
@@ -108,10 +117,11 @@ impl Installation {
         Err(Problem { reason: Reason::ApplyFailed, message })
     }
 
-    /// As [`Self::keys`], for callers that may run before the cache of OverlayNodes is filled.
+    /// As [`Self::keys`], for callers that may run before the cache of OverlayNodes is filled: `follow`, and the signer
+    /// of pod certificates.
     ///
     /// # Errors
-    /// They are missing or invalid, or a request fails.
+    /// No OverlayNode is known, the keys are missing or invalid, or a request fails.
     pub(crate) async fn keys_if_needed(&self) -> Result<Arc<InstallationKeys>, Problem> {
         // With an empty cache, lost keys would look unused, and `keys` would create a new CA.
         if self.reader.caches.nodes.is_empty() {
@@ -120,9 +130,10 @@ impl Installation {
         self.keys().await
     }
 
-    /// Keeps rotations going, and tells `changed` whenever the meshes need other credentials. Reports when the
-    /// CA expires.
+    /// Keeps rotations going, and tells `changed` whenever the meshes need other credentials. A message on `changed`
+    /// reconciles every mesh, so one pending message is enough. Also sets the metric for the expiry of the CA.
     pub(crate) async fn follow(&self, mut changed: mpsc::Sender<()>, metrics: &Metrics) -> Infallible {
+        // The `status` of the keys that were last announced. It has their ids and the phase of their rotations.
         let mut announced = None;
         let mut last_rejection = None;
         let mut last_renew_before = None;
@@ -155,8 +166,10 @@ impl Installation {
     fn signing_keys(&self, state: &TrustState, rejection: Option<Problem>) -> Result<InstallationKeys, Problem> {
         let keys = state.keys().map_err(|error| self.invalid(TRUST_SECRET, &error))?;
         match rejection {
-            // The stored CA is no better, for instance because both are the same expired one.
+            // `try_ca` issues a certificate and verifies it as a daemon would. Here the stored CA is no better than the
+            // rejected key, for instance because both are the same expired one.
             Some(problem) if try_ca(&keys.ca, SystemTime::now()).is_err() => Err(problem),
+            // The stored keys go on signing, and carry the rejection to the meshes, which report it.
             other => Ok(InstallationKeys { rejection: other.map(|problem| problem.message), ..keys }),
         }
     }
@@ -168,8 +181,8 @@ impl Installation {
 
     /// Brings the stored state up to date. None if a Secret was created or has changed: the caller must try again.
     async fn advance(&self) -> Result<Option<Advanced>, Problem> {
-        // Check before reading: another reconciliation may create the keys and issue the
-        // first certificate in between.
+        // Missing keys are created only if none are in use. Check before reading: another reconciliation may create the
+        // keys and issue the first certificate in between, and a Secret that was read as missing would then look lost.
         let are_keys_in_use = self.reader.caches.any_has_certificate();
         // Keys can be in use without the state: an operator of version 0.1 writes `status.tls`, but no `status.trust`.
         let has_trust = |node: &OverlayNode| node.status.as_ref().is_some_and(|status| status.trust.is_some());
@@ -190,6 +203,7 @@ impl Installation {
         let stored = secret.as_ref().map(TrustState::parse).transpose().map_err(|e| self.invalid(TRUST_SECRET, &e))?;
         let mut state = match (&stored, desired.as_slice()) {
             (Some(stored), _) => stored.clone(),
+            // The first start: the desired keys sign at once.
             (None, [ca, root]) => TrustState::new(ca, root),
             // Not reached: a desired key is left out only if there is a stored state.
             (None, _) => return Ok(None),
@@ -224,7 +238,8 @@ impl Installation {
         Ok(Some(Advanced { state, rejection, is_hurried }))
     }
 
-    /// Reads the desired CA and token root. An invalid key is an error, unless `can_fall_back`.
+    /// Reads the desired CA and token root. An invalid key is an error, unless `can_fall_back`: the stored state then
+    /// has keys that go on signing. `CaInvalid` is the reason for either kind of key.
     async fn desired_keys(&self, are_keys_in_use: bool, can_fall_back: bool) -> Result<DesiredKeys, Problem> {
         let mut keys = DesiredKeys::default();
         for kind in KeyKind::ALL {
@@ -251,6 +266,7 @@ impl Installation {
     fn rotation_input<'a>(&self, key: &'a DesiredKey, state: &TrustState) -> RotationInput<'a> {
         RotationInput {
             desired: &key.public,
+            // A hurried rotation becomes urgent as soon as no pod needs the old keys.
             is_urgent: key.is_urgent || (key.is_hurried && self.may_drop_old_keys(key, state)),
             is_distributed: self.reader.caches.nodes.find(|node| lacks_key(node, key)).is_none(),
             propagation: Duration::from_secs(self.propagation.as_secs()),
@@ -266,6 +282,7 @@ impl Installation {
         }
         let is_signing = state.status().ca.signing == key.public.id;
         // Once the new CA has signed for long enough, the kubelets have renewed all certificates by themselves.
+        // `renew_before` is None from then on.
         let are_certificates_renewed = is_signing && state.renew_before(Timestamp::now()).is_none();
         are_certificates_renewed || self.reader.caches.nodes.find(|node| self.needs_old_ca(node, key)).is_none()
     }
@@ -294,6 +311,7 @@ impl Installation {
             None => {
                 let secret = kind.generate(now).map_err(|error| self.invalid(name, &error))?;
                 let created = self.writer.create_secret(&self.namespace, &secret).await;
+                // False means that somebody else has just created the Secret. The next attempt reads it in either case.
                 if created.map_err(|error| self.request_failed("create", name, &error))? {
                     tracing::info!(
                         target: log_target::TRUST_INSTALLATION,
@@ -330,7 +348,8 @@ impl Installation {
     }
 }
 
-/// Whether `node` has credentials, and does not trust `key` yet.
+/// Whether `node` has credentials, and does not trust `key` yet. Such a mesh delays the rotation to `key`, unless it is
+/// being deleted.
 fn lacks_key(node: &OverlayNode, key: &DesiredKey) -> bool {
     let Some(status) = &node.status else { return false };
     let trusts_key = status.trust.as_ref().is_some_and(|trust| key.kind.status(trust).trusted.contains(&key.public.id));

@@ -4,6 +4,9 @@
 //!
 //! The *follower* is the container that we add to a pod to write files from the mesh, in place of the kubelet. The
 //! *program* is the user's code that reads those files.
+//!
+//! In a *takeover*, the program's mounts of a ConfigMap are pointed at the follower's volume instead of the kubelet's.
+//! `ConfigMapVolume` helps to decide whether a volume can be taken over.
 
 use serde_json::Value;
 
@@ -19,7 +22,8 @@ pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     list(&pod["spec"]["containers"]).iter().chain(list(&pod["spec"]["initContainers"]))
 }
 
-/// The containers that run for as long as the pod does: the main ones and native sidecars.
+/// The containers that run for as long as the pod does: the main ones and native sidecars. A native sidecar is an init
+/// container with `restartPolicy: Always`.
 pub(crate) fn lasting_containers(pod: &Value) -> impl Iterator<Item = &Value> {
     let sidecars =
         list(&pod["spec"]["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
@@ -42,7 +46,7 @@ pub(crate) fn program_mounts<'a>(container: &'a Value, volume: &str) -> impl Ite
     mounts.iter().filter(move |mount| mount["name"] == volume)
 }
 
-/// A mount's path with a `/` at its end.
+/// A mount's path with a `/` at its end, so that `/etc/app` and `/etc/app/` compare as equal.
 pub(crate) fn folder(mount: &Value) -> String {
     let path = text(&mount["mountPath"]);
     format!("{}/", path.strip_suffix('/').unwrap_or(path))
@@ -58,7 +62,7 @@ pub(crate) fn sources(volume: &Value) -> impl Iterator<Item = &Value> {
     list(&volume["projected"]["sources"]).iter().chain([volume])
 }
 
-/// A volume that has one ConfigMap and nothing else.
+/// A volume that has one ConfigMap and nothing else. Only such a volume can be taken over.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConfigMapVolume<'a> {
     /// The name of the volume.
@@ -72,11 +76,13 @@ pub(crate) struct ConfigMapVolume<'a> {
 impl<'a> ConfigMapVolume<'a> {
     /// None unless `volume` is a `configMap` volume, or a projected volume whose only source is a ConfigMap.
     pub(crate) fn of(volume: &'a Value) -> Option<Self> {
+        // A projected volume with several sources takes the second arm too. It has no `configMap`, and so gives None.
         let (kind, pointer) = match list(&volume["projected"]["sources"]) {
             [_] => ("projected", "/projected/sources/0/configMap"),
             _ => ("configMap", "/configMap"),
         };
         let source = volume.pointer(pointer).filter(|source| source.is_object())?;
+        // 0644 is the default of Kubernetes.
         let default_mode = volume[kind]["defaultMode"].as_u64().unwrap_or(0o644);
         Some(Self { name: text(&volume["name"]), source, default_mode })
     }
@@ -87,7 +93,11 @@ impl<'a> ConfigMapVolume<'a> {
     }
 
     /// Whether the program could still read and run the files if they were the follower's, and no longer root's.
+    ///
+    /// The kubelet writes its files as root, and the follower as its own user. With a mode such as 0400, a takeover
+    /// could thus lock the program out. If this returns false, the volume stays with the kubelet.
     pub(crate) fn stays_readable(self, pod: &Value) -> bool {
+        // Without `items`, every key of the ConfigMap becomes a file with the default mode.
         let modes = match list(&self.source["items"]) {
             [] => vec![self.default_mode],
             items => items.iter().map(|item| self.mode_of(item)).collect(),

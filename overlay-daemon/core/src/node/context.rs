@@ -5,6 +5,9 @@
 //! A *configured peer* is a daemon that the peers file lists. A session with it begins with the request HELLO, and
 //! carries messages on *gossip streams*: one for each tenant and direction. Objects travel on a separate *transfer
 //! session*. An *incarnation* identifies one process of a daemon.
+//!
+//! A *tenant* is a separate set of topics and keys. Each side opens its outbound gossip streams with a token, which the
+//! other side checks. `SessionState::peer` is Some for a session that was recognized as a peer's.
 
 use std::collections::BTreeSet;
 
@@ -27,11 +30,14 @@ pub(super) struct Context {
     pub(super) config: DaemonConfig,
     /// The configured peers.
     pub(super) peers: PeerTable,
+    /// This daemon's own identity, as in its certificate.
     pub(super) identity: SpiffeId,
     /// How this daemon introduces itself in HELLO.
     pub(super) hello: DaemonHello,
     pub(super) sessions: SessionTable,
+    /// Spreads published messages among the daemons.
     pub(super) gossip: gossip::Engine,
+    /// The key-value store.
     pub(super) values: values::Engine,
     /// Whether writes are rejected because of overload, and why.
     pub(super) shedding: Shedding,
@@ -51,6 +57,8 @@ impl Context {
         let peer_names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
         let mut gossip =
             gossip::Engine::new(incarnation, name, config.gossip.clone(), &config.overlay.tenants, peer_names, now);
+        // *Newcomers* are daemons that are being added to a running mesh. They accept nothing until the mesh has met
+        // them, so their absence is no sign that this daemon misses messages.
         gossip.handle_newcomers(&peers.newcomers, now);
         Self {
             gossip,
@@ -87,7 +95,8 @@ impl Context {
         self.sessions.peers().any(|(id, state, other)| other.index == Some(peer) && self.is_exchanging(id, state))
     }
 
-    /// The configured peers without a session.
+    /// The configured peers without a session. The daemon reserves a session for each, so that others can't lock them
+    /// out.
     pub(super) fn missing_peers(&self) -> BTreeSet<PeerIndex> {
         let mut missing: BTreeSet<PeerIndex> = self.peers.iter().map(|(index, _)| index).collect();
         for connected in self.sessions.peers().filter_map(|(_, _, peer)| peer.index) {
@@ -96,11 +105,14 @@ impl Context {
         missing
     }
 
-    /// Whether a configured peer has this identity and may open another session.
+    /// Whether a configured peer has this identity and may open another session. Admission then exempts the new session
+    /// from the limits on sessions and memory. This happens before HELLO, when only the certificate is known.
     ///
     /// Each peer may have two sessions besides its transfer session, because it may redial before its old session is
     /// closed.
     pub(super) fn expects_peer(&self, identity: &SpiffeId) -> bool {
+        // Several peers may be configured with the same identity. A configured identity also *covers* those whose path
+        // continues it.
         let max_sessions = 2 * self.peers.iter().filter(|(_, peer)| peer.identity.covers(identity)).count();
         if max_sessions == 0 {
             return false;
@@ -112,22 +124,27 @@ impl Context {
         sessions.take(max_sessions).count() < max_sessions
     }
 
-    /// Whether a configured peer has a session.
+    /// Whether a configured peer has a session that is not closing. Unlike `is_peer_ready`, this needs no gossip
+    /// stream.
     pub(super) fn is_peer_connected(&self, index: PeerIndex) -> bool {
         self.sessions.peers().any(|(id, _, peer)| peer.index == Some(index) && !self.sessions.is_closing(id))
     }
 
     /// Whether a peer has an inbound gossip stream for the tenant, which proves that its token covers the tenant.
+    ///
+    /// This stands in for a token where the peer presents none for the tenant: on the transfer session, and for the
+    /// messages of other tenants in a page of its log.
     pub(super) fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
         self.sessions.get(id).is_some_and(|state| state.has_inbound_gossip(tenant))
     }
 
     /// Describes a link for the object engine. A link is the stream that carries objects to and from the peer `daemon`.
     pub(super) fn link_to(&self, daemon: Incarnation) -> Purpose {
-        // Here, "node" means the machine on which a daemon runs.
+        // Here, "node" means the machine on which a daemon runs. Two copies on one machine are lost together, so the
+        // object engine prefers other peers for an object's second copy.
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
-        // A large value is stored as an object. Older peers can't tell which part of an object's lifetime is only for
-        // such a value. `records` is the version of the peer's wire format.
+        // A large value is stored as an object. A *lease* is the part of an object's lifetime that is only for such a
+        // value, and peers before version 0.4 don't know leases. `records` is the version of the peer's wire format.
         let knows_leases =
             self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
         Purpose::Link { daemon, shares_node, knows_leases }

@@ -8,6 +8,12 @@
 //!
 //! The quota also limits the requests *in flight*: admitted, but not yet ended. Each takes a *slot*, and all shares
 //! have the same number of slots reserved.
+//!
+//! An *application* is a client identity that the configuration gives a name. Without any, the quota is not *divided*:
+//! only the daemon's total limits apply, and the single share just keeps the counters.
+//!
+//! A request passes `check_slot` and `take_rate`, as far as the rules for its kind demand. `enter` then takes its slot,
+//! and `leave` frees it.
 
 use crate::admission::{Backlog, Quota, RETRY_SOON_MS, Scope, TokenBucket};
 use crate::application::ApplicationName;
@@ -17,7 +23,8 @@ use crate::identity::SpiffeId;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
 
-/// Borrowing is allowed only while the utilization of the daemon's queues is below this.
+/// Borrowing is allowed only while the daemon's *utilization* is below this. That is the higher of two percentages: the
+/// slots that are taken, and the fill of the least full outbox of a peer.
 const BORROW_BELOW_PERCENT: u8 = 50;
 
 const SHARE_IN_FLIGHT: &str = "the application has too many requests in flight: raise the quota overlay.inflight \
@@ -61,10 +68,12 @@ struct Share {
 /// The quota of the whole daemon, and its shares.
 #[derive(Debug)]
 pub(super) struct SharedQuota {
+    /// The limits of the whole daemon on requests per second and in flight. They apply in addition to a share.
     total: Quota,
     /// Detects *stalled* requests, which stay in flight for a whole tick of one second.
     backlog: Backlog,
-    /// How many requests in flight made progress before the last tick. These don't count as stalled.
+    /// How many requests in flight made progress before the last tick. These don't count as stalled. They are uploads
+    /// of objects, which may take long, while the daemon is sending objects.
     progressing: u32,
     /// The share of the unnamed clients, followed by a share for each configured application.
     shares: Vec<Share>,
@@ -116,13 +125,16 @@ impl SharedQuota {
     }
 
     /// Finds the share of a session, and adds its requests in flight to it.
+    /// The session keeps the index for its later requests.
     pub(super) fn assign(&mut self, principal: &Principal, inflight: u32) -> ShareIndex {
         let index = match principal {
+            // A client on the Unix socket has no certificate, and so no identity that could name an application.
             Principal::Local => ShareIndex(Some(UNNAMED_SHARE)),
             Principal::Certificate(identity) if identity.is_client() => {
                 let position = self.shares.iter().position(|share| share.identity.as_ref() == Some(identity));
                 ShareIndex(Some(position.unwrap_or(UNNAMED_SHARE)))
             }
+            // The certificate is a daemon's.
             Principal::Certificate(_) => ShareIndex(None),
         };
         if let Some(share) = self.share_mut(index) {
@@ -136,7 +148,7 @@ impl SharedQuota {
         self.shares.len() > 1
     }
 
-    /// Checks that another request may be in flight. `utilization` is that of the daemon's queues.
+    /// Checks that another request may be in flight. For `utilization`, see `BORROW_BELOW_PERCENT`.
     ///
     /// # Errors
     /// 429, with the time to wait.
@@ -148,8 +160,8 @@ impl SharedQuota {
         self.total.check_slot()
     }
 
-    /// Takes one token from the daemon's rate limit, and `cost` tokens from the share. `utilization` is that of the
-    /// daemon's queues.
+    /// Takes one token from the daemon's rate limit, and `cost` tokens from the share. `cost` is the number of 64 KiB
+    /// chunks in the request, and at least 1. For `utilization`, see `BORROW_BELOW_PERCENT`.
     ///
     /// # Errors
     /// 429, with the time to wait.
@@ -179,12 +191,15 @@ impl SharedQuota {
             }
         }
         self.total.take_rate(now)?;
+        // The share pays only once the daemon's limit has admitted the request. A request that borrows takes what is
+        // left, and leaves no debt.
         for _ in 0..cost {
             share.bucket.take(now);
         }
         Ok(())
     }
 
+    /// Counts an admitted request for the application's metrics.
     pub(super) fn count_request(&mut self, index: ShareIndex) {
         if let Some(share) = self.share_mut(index) {
             share.stats.requests += 1;
@@ -193,6 +208,9 @@ impl SharedQuota {
 
     /// Admits a request that may stay in flight for long: within the share's reserve, or else while less than half of
     /// the daemon's slots are taken. The other half is kept for short requests.
+    ///
+    /// An example is a message in chunks, whose client decides how long it keeps the slot. `check_slot` applies as
+    /// well.
     pub(super) fn admit_long(&self, index: ShareIndex) -> Result<(), Rejection> {
         let is_reserved = self.share(index).is_some_and(|share| share.inflight < self.reserved_inflight);
         if self.is_divided() && is_reserved { Ok(()) } else { self.total.admit_long() }
@@ -223,6 +241,9 @@ impl SharedQuota {
 
     /// The utilization of the limit on requests in flight, in percent, or 0 unless some request has waited for a whole
     /// tick. Newer requests count too, so that the daemon can shed writes before it becomes unready.
+    ///
+    /// Taken slots alone show no overload: a fast client keeps them all taken, although each request is answered at
+    /// once. To *shed* writes is to reject them while reads are still served.
     pub(super) fn stalled_utilization(&self) -> u8 {
         if self.backlog.has_overdue() { self.total.utilization_without(self.progressing) } else { 0 }
     }

@@ -9,6 +9,11 @@
 //! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
 //! An *object* is a blob that the mesh stores at two daemons, its *keepers*.
 //! A *source* is a program that writes its values again after a loss.
+//! *Values* are the mesh's key-value store, and `value_gate` has the gate's rules for them.
+//! A *member* is one ordinal of the StatefulSet, with its pod and the report of its daemon.
+//!
+//! Each reconciliation takes at most one step. Its `Notes` carry the reason for a wait or a warning of a loss, and say
+//! when to reconcile again.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -25,7 +30,8 @@ use crate::controllers::dereference::Reader;
 use crate::controllers::problem::Problem;
 
 /// Decides the next step of a scale-down. If that step doesn't reach `spec.replicas` yet, this returns a copy of `node`
-/// with the number of replicas to apply for now.
+/// with the number of replicas to apply for now. None means that the spec can be applied as it is. `cached` is the
+/// mesh's StatefulSet from the watch cache.
 ///
 /// # Errors
 /// A request to the API server fails.
@@ -42,6 +48,7 @@ pub(crate) async fn step(
 
     // The cache may not show the previous step yet.
     let live = stateful_set::get_live(reader, node).await?;
+    // If the live StatefulSet has reached the target or is gone, `current` equals `target`, and no daemon is stopped.
     let current = live.as_ref().map_or(0, stateful_set::replicas).max(target);
     let members = survey::members(reader, node, current).await?;
     let value_settings = ValueSettings::of(node);
@@ -69,6 +76,8 @@ struct ScaleDown<'a> {
     members: &'a [Member],
     current: usize,
     target: usize,
+    /// The usual limit for the peers of a daemon. The gate computes from this and `first_newcomer` which sessions
+    /// should exist.
     fanout: u32,
     /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
     first_newcomer: Option<u32>,
@@ -82,6 +91,7 @@ struct ScaleStep {
 }
 
 impl ScaleDown<'_> {
+    /// Shrinks the mesh by one step if that is safe. Otherwise keeps its size, and says what it waits for.
     fn next_step(&self) -> ScaleStep {
         if self.target == 0 {
             return self.step_to_zero();
@@ -101,6 +111,8 @@ impl ScaleDown<'_> {
             return self.stay(Notes::poll_again());
         }
 
+        // The first obstacle counts: too few daemons, then objects and sessions, then values. The message names
+        // `highest_alive` as the daemon that is not stopped yet.
         let wait = self
             .check_enough_remain(size)
             .or_else(|| Gate::new(self.mesh(), self.fanout, self.first_newcomer).check(&stopping))
@@ -113,6 +125,7 @@ impl ScaleDown<'_> {
 
     /// Stops all daemons, unless one has values without a source, or doesn't answer and so may have some.
     fn step_to_zero(&self) -> ScaleStep {
+        // If no daemon is alive, waiting protects nothing.
         let Some(highest_alive) = self.mesh().iter().rfind(|member| member.is_alive()) else {
             return self.stop_at_once();
         };
@@ -129,6 +142,7 @@ impl ScaleDown<'_> {
     fn next_size(&self) -> usize {
         let surplus = self.mesh().iter().enumerate().skip(self.target);
         let mut keepers_from_the_top = surplus.rev().filter(|(_, member)| member.keeps_objects());
+        // Kubernetes removes the highest ordinals. The step may take everything above the second keeper from the top.
         match keepers_from_the_top.nth(1) {
             Some((second_keeper, _)) => second_keeper + 1,
             None => self.target,
@@ -155,11 +169,13 @@ impl ScaleDown<'_> {
         ScaleStep { replicas: self.target, notes }
     }
 
+    /// Takes a step. Unless it is the last one, the mesh is checked again soon.
     fn shrink_to(&self, replicas: usize) -> ScaleStep {
         let notes = if replicas > self.target { Notes::poll_again() } else { Notes::default() };
         ScaleStep { replicas, notes }
     }
 
+    /// Takes no step, and keeps the present number of replicas.
     fn stay(&self, notes: Notes) -> ScaleStep {
         ScaleStep { replicas: self.current, notes }
     }

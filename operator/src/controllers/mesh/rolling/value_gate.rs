@@ -11,6 +11,15 @@
 //! A *member* is one ordinal of the StatefulSet. Its `values()` are its daemon's report on values, or None if the
 //! daemon has not answered or its version has no values. The report is *complete* if the daemon has loaded its peers'
 //! values, is current, and has dropped none. *Static peers* are daemons outside the StatefulSet.
+//!
+//! A daemon is *current* if it has all writes that were accepted more than 10 s ago. A *tenant* is a separate set of
+//! keys, and a daemon has only those tenants with which it has started.
+//!
+//! | Check | Asked before |
+//! | --- | --- |
+//! | `check_stop` | a step of a scale-down |
+//! | `check_replacement` | the restart of a pod |
+//! | `check_evictions` | the operator lets Kubernetes stop pods by itself |
 
 use std::fmt;
 use std::ops::Range;
@@ -40,6 +49,7 @@ pub(super) enum Risk {
 }
 
 impl Risk {
+    /// The risk without its remedy. The warning about a loss uses this alone, since the daemons are stopped by then.
     pub(super) fn cause(&self) -> String {
         match self {
             Self::NoOtherDaemon { holder } => format!("{holder} has the only copy of values that may have no source"),
@@ -82,12 +92,13 @@ impl fmt::Display for Risk {
 pub(super) struct ValueSettings {
     /// The limits with which a new daemon starts.
     pub limits: ValueLimits,
+    /// Whether the spec lists static peers, which may keep the values while all members are stopped.
     pub has_static_peers: bool,
 }
 
 impl ValueSettings {
     pub(super) fn of(node: &OverlayNode) -> Self {
-        // Any layout will do, because the limits don't depend on it.
+        // A `Layout` says where a daemon finds its files. Any layout will do, because the limits don't depend on it.
         let config = build::daemon_config(node, &Layout::pod(node, TlsSource::SelfManaged));
         Self { limits: config.value_limits(), has_static_peers: !node.spec.peers.static_peers.is_empty() }
     }
@@ -97,8 +108,10 @@ impl ValueSettings {
     /// A daemon accepts up to twice its limits from its peers. But once it has dropped a value, it loads again only when
     /// the values have shrunk to one and a half times the limits. So only that much is safe.
     pub(super) fn check_room(&self, report: &ValueReport) -> Option<Risk> {
-        // `entries()` counts the keys that have a value, and the tombstones of deleted keys.
+        // Whether `used` exceeds one and a half times `limit`.
         let is_too_much = |used: u64, limit: u64| used.saturating_mul(2) > limit.saturating_mul(3);
+        // If every value has a source, a drop loses nothing for good. `entries()` counts the keys that have a value,
+        // and the tombstones of deleted keys.
         if !report.has_values_without_source() {
             None
         } else if is_too_much(report.bytes, self.limits.memory_bytes) {
@@ -133,6 +146,7 @@ impl ValueGate<'_> {
             }
         }
 
+        // One daemon at risk is enough to refuse. The rest only chooses the explanation for the user.
         let at_risk = stopping.iter().find(|member| !self.values_survive(member, &remaining))?;
         let holder = at_risk.name.clone();
         if remaining.is_empty() {
@@ -146,11 +160,15 @@ impl ValueGate<'_> {
 
     /// Checks that a new daemon can take the place of the one with this ordinal.
     pub(super) fn check_replacement(&self, ordinal: usize) -> Option<Risk> {
+        // A daemon without a report has no known values to lose: see `values_survive`.
         let values = self.members.get(ordinal)?.values()?;
         self.settings.check_room(&values).or_else(|| self.check_stop(&(ordinal..ordinal + 1)))
     }
 
     /// Checks that Kubernetes can replace pods without asking the operator: any single pod, or all unready pods at once.
+    ///
+    /// The disruption budget normally lets unready pods be evicted without limit. If there is a risk, `restart` blocks
+    /// evictions.
     pub(super) fn check_evictions(&self) -> Option<Risk> {
         let ready: Vec<&Member> = self.mesh().map(|(_, member)| member).filter(|member| member.is_ready).collect();
         for (ordinal, member) in self.mesh() {
@@ -171,6 +189,8 @@ impl ValueGate<'_> {
 
     /// Whether the values of `holder` survive if only the `remaining` members and the static peers go on running.
     fn values_survive(&self, holder: &Member, remaining: &[&Member]) -> bool {
+        // Without a report, no values are known to be at risk. Waiting for a daemon that doesn't answer is left to the
+        // callers.
         let Some(values) = holder.values() else { return true };
         if !values.has_values_without_source() {
             return true;

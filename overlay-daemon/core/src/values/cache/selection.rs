@@ -1,8 +1,11 @@
 //! Keeps a daemon informed of a mirror's interests, and tracks which of them it has sent in full.
 //!
+//! A *mirror* is a client's copy of the values that it uses. An *interest* is a key or prefix that the mirror wants.
+//! The daemon sends the entries in *updates*. It numbers its changes, and such a number is a *position*.
+//!
 //! Updates don't say which keys they answer, so the client sends one [`KeyChange`] at a time. The daemon flags the
-//! first update after it, and from then on sends the added keys. The next update that has nothing more to send ends the
-//! change.
+//! first update after it (`follows_change`), and from then on sends the added keys. The next update that has nothing
+//! more to send (`is_drained`) ends the change. An interest thus goes from `unsent` through `pending` to `listed`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +15,10 @@ use crate::values::records::client_record::{KeyChange, MAX_CHANGED_KEYS, Update}
 /// How a session tells its daemon the keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// It adds and removes them at any time. That needs version 0.4.
+    /// The session adds and removes keys at any time. That needs a daemon of version 0.4 or later.
     #[default]
     Changing,
-    /// It names them once, so a further one needs a new session.
+    /// The session names its keys once, in the START frame that opens its stream. A further key needs a new session.
     Fixed,
 }
 
@@ -32,7 +35,7 @@ pub enum Step {
 #[derive(Debug)]
 pub(crate) struct PendingChange {
     pub(crate) added: Vec<TopicFilter>,
-    /// The daemon sends only what has changed since an earlier session.
+    /// The daemon sends only what has changed since an earlier session. Otherwise it sends all entries of `added`.
     pub(crate) is_resumed: bool,
     /// The first update that answers it has come.
     has_begun: bool,
@@ -65,11 +68,14 @@ impl Selection {
         self.mode
     }
 
+    /// Queues an interest. With `after`, the mirror has its entries up to that position, and asks only for later
+    /// changes.
     pub(crate) fn add(&mut self, filter: &TopicFilter, after: Option<u64>) {
         self.removed.remove(filter);
         self.unsent.insert(filter.clone(), after);
     }
 
+    /// Drops an interest at whatever stage it is. If the daemon was told of it, a later change removes it there too.
     pub(crate) fn remove(&mut self, filter: &TopicFilter) {
         self.unsent.remove(filter);
         self.listed.retain(|other| other != filter);
@@ -81,6 +87,7 @@ impl Selection {
         }
     }
 
+    /// Whether the interest is queued, and the daemon has not been asked for it yet.
     pub(crate) fn is_unsent(&self, filter: &TopicFilter) -> bool {
         self.unsent.contains_key(filter)
     }
@@ -90,16 +97,20 @@ impl Selection {
         self.unsent.keys().chain(self.pending.iter().flat_map(|pending| &pending.added))
     }
 
+    /// The next step for the client. None while a change is unanswered, or if there is nothing to tell the daemon.
     pub(crate) fn poll_step(&mut self) -> Option<Step> {
         if self.pending.is_some() {
             return None;
         }
         match self.mode {
+            // Only an added interest is worth a new session. The daemon goes on sending the keys of a removed one.
             Mode::Fixed => (!self.unsent.is_empty()).then_some(Step::Restart),
             Mode::Changing => self.next_change().map(Step::Send),
         }
     }
 
+    /// Builds a change of at most `MAX_CHANGED_KEYS` interests, and records it as pending. The rest waits for later
+    /// changes.
     fn next_change(&mut self) -> Option<KeyChange> {
         if self.unsent.is_empty() && self.removed.is_empty() {
             return None;
@@ -113,7 +124,8 @@ impl Selection {
             self.unsent.remove(filter);
             self.sent.insert(filter.clone());
         }
-        // A key that counts as loaded because of a prefix must be added before that prefix is removed.
+        // Removals wait until no addition is left. The mirror may answer for an unsent key because a prefix has loaded
+        // it. If that prefix were removed first, the daemon would stop sending the key's changes.
         let room = if self.unsent.is_empty() { MAX_CHANGED_KEYS - added.len() } else { 0 };
         let removed: Vec<TopicFilter> = self.removed.iter().take(room).cloned().collect();
         for filter in &removed {
@@ -124,12 +136,16 @@ impl Selection {
         Some(KeyChange { after, added, removed })
     }
 
-    /// The change whose answer begins with this update.
+    /// The change whose answer begins with this update. The mirror asks before `handle_update`, to prepare for the
+    /// entries of the added interests.
     pub(crate) fn change_begun_by(&self, update: &Update) -> Option<&PendingChange> {
+        // A fixed session sends no `KeyChange`, so no update is flagged. Its first update answers the START.
         let is_answer = self.mode == Mode::Fixed || update.progress.follows_change;
         self.pending.as_ref().filter(|pending| is_answer && !pending.has_begun)
     }
 
+    /// Advances the pending change. An update from before the first answer can't end it, even if that update is
+    /// drained.
     pub(crate) fn handle_update(&mut self, update: &Update) {
         let is_first_answer = self.change_begun_by(update).is_some();
         let Some(pending) = &mut self.pending else { return };
@@ -142,6 +158,7 @@ impl Selection {
         }
     }
 
+    /// Takes the interests that have arrived in full. The mirror then marks them as loaded.
     pub(crate) fn take_listed(&mut self) -> Vec<TopicFilter> {
         std::mem::take(&mut self.listed)
     }

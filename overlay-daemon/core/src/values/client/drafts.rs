@@ -1,6 +1,16 @@
 //! A *draft* is an entry that a client is about to write. One write can have millions of tiny drafts, and an [`Entry`]
 //! for each would take several times their size. So they are packed into one buffer, and become entries only while they
 //! are sent.
+//!
+//! An *entry* is a key with its value, or with a tombstone that deletes it. Its `Kind` says which. A draft has no
+//! version yet. A packed draft has these parts, and exists only in the client's memory:
+//!
+//! | Part | Encoding |
+//! | --- | --- |
+//! | kind | one byte: its index in `Kind::ALL`, plus `HAS_TYPE` |
+//! | content type, only with `HAS_TYPE` | one byte for the length, then the text |
+//! | key | the same |
+//! | content | `LENGTH_BYTES` for the length, then the bytes |
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -10,13 +20,14 @@ use crate::values::model::wire::{Batch, decode_text, encode_text};
 /// The first byte of a packed draft holds its kind and this bit, which says that a content type follows. Otherwise the
 /// previous draft's type applies.
 const HAS_TYPE: u8 = 0x80;
-/// How many bytes encode the length of a draft's content.
+/// How many bytes encode the length of a draft's content. The maximum of 64 KiB just exceeds two bytes.
 const LENGTH_BYTES: usize = 3;
 
-/// A sequence of entries. Their lifetimes are given when they are read.
+/// The packed drafts of one write. Lifetimes are not stored: `iter` and `batches` give all drafts the same one.
 #[derive(Clone, Default)]
 pub struct Drafts {
     bytes: Vec<u8>,
+    /// The content type of the last draft, which the next draft need not repeat.
     last_type: String,
     len: usize,
 }
@@ -49,11 +60,13 @@ impl Drafts {
         self.len == 0
     }
 
-    /// The entries, each with this lifetime.
+    /// Unpacks the entries, each with this lifetime. With None, the daemon gives them the longest lifetime that it
+    /// allows.
     pub fn iter(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Entry> {
         let mut rest = &self.bytes[..];
         let mut content_type = "";
         std::iter::from_fn(move || {
+            // The iteration ends here. The later `?` don't fail, since `push` has packed only valid entries.
             let first_byte = rest.try_get_u8().ok()?;
             if first_byte & HAS_TYPE != 0 {
                 content_type = decode_text(&mut rest)?;
@@ -67,18 +80,20 @@ impl Drafts {
         })
     }
 
-    /// The payloads of the frames that carry the entries.
+    /// The payloads of the frames that carry the entries to the daemon. Each is a *batch* of about 64 KiB at most.
     pub(crate) fn batches(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Bytes> {
         let mut drafts = self.iter(ttl_ms).peekable();
         std::iter::from_fn(move || {
             let mut batch = Batch::default();
             while let Some(draft) = drafts.peek() {
+                // An empty batch takes an entry of any size, so a draft that doesn't fit here begins the next batch.
                 let fits = batch.push(draft);
                 if !fits {
                     break;
                 }
                 drafts.next();
             }
+            // The argument of `encode` is a header, which these frames don't have.
             (!batch.is_empty()).then(|| batch.encode(&[]))
         })
     }

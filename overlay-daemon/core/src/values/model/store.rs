@@ -3,6 +3,10 @@
 //! A queue of changes for each reader would grow without bound behind a slow one. So each arrival gets the next
 //! *position*, and a reader only remembers the position up to which it has read. An entry that is replaced gives up its
 //! old position. A slow reader therefore skips versions, and costs no memory.
+//!
+//! An *entry* is one version of a key: a value, or a *tombstone* for a deleted key. A `TopicFilter` is a key, or a
+//! prefix such as `flags/*`. A *mark* is an entry whose key is such a prefix, and which says that all keys of the
+//! prefix have been written. Marks are stored like other entries, but no filter matches them.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -14,7 +18,8 @@ use super::filters::stem;
 use super::targets::is_spared;
 use crate::identity::TopicFilter;
 
-/// An entry and its position, ordered by the key.
+/// An entry and its position, ordered by the key. With `Borrow`, a set of these works as a map that needs no second
+/// copy of the key.
 #[derive(Debug)]
 struct Keyed {
     entry: Entry,
@@ -71,6 +76,7 @@ impl Store {
         self.by_key.len()
     }
 
+    /// The memory that the entries take, including a fixed overhead for each.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -81,6 +87,9 @@ impl Store {
     }
 
     /// The highest position of an entry that was removed without a successor.
+    ///
+    /// A reader whose position is lower has not seen that entry. If it was a tombstone, the reader has missed a
+    /// deletion.
     pub(crate) fn last_removed_position(&self) -> u64 {
         self.last_removed_position
     }
@@ -102,7 +111,8 @@ impl Store {
         self.by_key.get(key).map(|keyed| keyed.position)
     }
 
-    /// Adds an entry, and returns the one that it replaces.
+    /// Adds an entry at the next position, and returns the one that it replaces. Unlike `merge`, this compares no
+    /// versions.
     pub(crate) fn insert(&mut self, entry: Entry) -> Option<Entry> {
         self.head += 1;
         self.bytes += entry.memory();
@@ -121,6 +131,8 @@ impl Store {
         is_new
     }
 
+    /// Removes the entry of a key, and leaves no tombstone. Readers get no change for that: see
+    /// `last_removed_position`.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Entry> {
         let old = self.by_key.take(key)?;
         self.last_removed_position = self.last_removed_position.max(old.position);
@@ -128,6 +140,7 @@ impl Store {
         Some(old.entry)
     }
 
+    /// Takes a replaced or removed entry out of `by_position` and `bytes`. It must have left `by_key` already.
     fn vacate_slot(&mut self, old: &Keyed) {
         self.bytes -= old.entry.memory();
         let index = self.by_position.partition_point(|slot| slot.position < old.position);
@@ -137,6 +150,7 @@ impl Store {
         while self.by_position.front().is_some_and(|slot| slot.entry.is_none()) {
             self.by_position.pop_front();
         }
+        // The 16 spares a small store frequent passes. The capacity that stays leaves room to grow until the next pass.
         if self.by_position.len() > 2 * self.by_key.len() + 16 {
             self.by_position.retain(|slot| slot.entry.is_some());
             self.by_position.shrink_to(3 * self.by_key.len());
@@ -159,17 +173,23 @@ impl Store {
         self.matching_after(filter, None).map(|(_, entry)| entry)
     }
 
-    /// The entries that a fill, replace or deletion of a prefix may delete.
+    /// The entries that a write to a whole prefix may delete: a fill, a replace or a deletion. A fill and a replace
+    /// write all keys of the prefix.
+    ///
+    /// *Targets*, the values in which the operator tells pods which files to have, are *spared* by a wider prefix such
+    /// as `*`.
     pub(crate) fn replaceable<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = &'a Entry> {
         self.matching(prefix).filter(|entry| !is_spared(entry.key_bytes(), prefix.as_str()))
     }
 
     /// Like [`Self::matching`], but only the entries after `last_key`, and each with its position.
+    /// A reader continues a listing with this, so `last_key` must be a key that the filter matches.
     pub(crate) fn matching_after<'a>(
         &'a self,
         filter: &'a TopicFilter,
         last_key: Option<&[u8]>,
     ) -> impl Iterator<Item = (u64, &'a Entry)> + use<'a> {
+        // The *stem* is the filter without its `*`. All matching keys are adjacent, and begin at the stem.
         let stem = stem(filter).as_bytes();
         let start = last_key.map_or(Bound::Included(stem), Bound::Excluded);
         let is_within = move |key: &[u8]| if filter.prefix().is_some() { key.starts_with(stem) } else { key == stem };

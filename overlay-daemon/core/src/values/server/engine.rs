@@ -5,6 +5,20 @@
 //!
 //! A client's stream has either a *writer* or a *watcher*. A watcher whose keys can change is a *copy*. A *large value*
 //! only names an object, which has its content. A *purge* is an agreement among all daemons to remove tombstones early.
+//!
+//! A *tenant* is a separate set of keys. Its *replica* has the table of its entries, and exchanges *records* with the
+//! peers over *links*, the sessions of gossip. A daemon is *current* if it has all writes that were accepted more than
+//! 10 s ago. A *report* is a value in which a pod says which version of a file it has applied.
+//!
+//! A write goes through these steps:
+//!
+//! - The client opens a stream with a START frame (`handle_start`).
+//! - It sends its entries and then a commit (`handle_request`). The writer *stages* the entries until the commit, and
+//!   then stores them all. If room is lacking, it first waits for a purge.
+//! - `flush` sends the entries to the peers, and answers the client once a peer has confirmed them.
+//!
+//! Objects belong to another state machine, the *object engine* in `transfer`. The node passes it the `Event`s of the
+//! `poll_*` methods, so that it keeps the objects that values name.
 
 use super::objects::NamedObjects;
 use super::report_eviction;
@@ -39,6 +53,7 @@ const PAUSED: Rejection = Rejection::unavailable("the daemon was paused, and doe
 #[derive(Debug)]
 pub struct Engine {
     tenants: Tenants,
+    /// The answers and rejections for clients' streams, until `take_commands`.
     commands: Vec<Command>,
     /// Something has changed since the last flush.
     has_news: bool,
@@ -46,9 +61,11 @@ pub struct Engine {
     is_blocked: bool,
     /// None before the first tick. Until then, the time of day is not known.
     ticked_at: Option<Millis>,
+    /// The objects that values named at the last `poll_object_events`.
     objects: NamedObjects,
     /// [`Self::poll_loaded`] has returned its event.
     has_reported_loaded: bool,
+    /// How many writes were refused because the limits left no room.
     capacity_refusals: u64,
 }
 
@@ -68,7 +85,8 @@ impl Engine {
         }
     }
 
-    /// Schedules a flush, and sets a tenant's clock. Returns that tenant, and the context for changing its table.
+    /// Schedules a flush, and sets a tenant's clock. Returns that tenant, and the context for changing its table: the
+    /// limits, what the other tenants use of them, and the time of the mesh. None if there is no such tenant.
     fn prepare_change(&mut self, id: TenantId, time: Time) -> Option<(&mut Tenant, TableContext<'_>)> {
         self.has_news = true;
         self.tenants.by_id.get_mut(&id)?.replica.handle_time(time);
@@ -111,7 +129,7 @@ impl Engine {
         }
     }
 
-    /// Handles a record of a peer. Returns false if it is not well-formed.
+    /// Handles a record of a peer. Returns false if it is not well-formed, or if the tenant is unknown.
     pub fn handle_record(&mut self, link: LinkId, id: TenantId, payload: &[u8], time: Time) -> bool {
         let Some(record) = PeerRecord::decode(payload) else { return false };
         let Some((tenant, _)) = self.prepare_change(id, time) else { return false };
@@ -134,13 +152,16 @@ impl Engine {
         caller: Caller<'_>,
         time: Time,
     ) -> Result<(), Rejection> {
-        // After a pause, a read could be answered before the timers have shown that the peers are silent.
+        // Ticks have been missing for several seconds, so the process was paused. A read could now be answered as
+        // current before the timers have shown that the peers are silent.
         let was_paused = self.ticked_at.is_some_and(|at| time.now.since(at) > PAUSE_MS);
         if was_paused && matches!(request, Request::Read { .. }) {
             return Err(PAUSED);
         }
         let (tenant, cx) = self.prepare_change(id, time).ok_or(NO_TENANT)?;
         let answer = tenant.handle_start(request, caller, cx, time.now)?;
+        // Only a read and the request for the clock of a replace are answered at once. The others get a writer or a
+        // watcher.
         self.commands.extend(answer);
         Ok(())
     }
@@ -175,6 +196,8 @@ impl Engine {
 
     /// Handles a frame that follows the START of a write.
     pub fn handle_request(&mut self, stream: StreamId, id: TenantId, payload: &[u8], time: Time) {
+        // The writer needs the total of all writers: if large writes don't fit into memory together, the smaller one
+        // yields.
         let all_staged_bytes = self.tenants.staged_bytes();
         let Some((Tenant { replica, writers, .. }, cx)) = self.prepare_change(id, time) else { return };
         let effect = match writers.get_mut(&stream) {
@@ -199,25 +222,34 @@ impl Engine {
         }
     }
 
+    /// Does for a writer what needs the commands or all tenants. After an error, the caller ends the writer's stream.
     fn carry_out(&mut self, stream: StreamId, id: TenantId, effect: WriterEffect, now: Millis) -> Result<(), Refusal> {
         match effect {
+            // An answer that is not the last, such as the offer of another clock.
             WriterEffect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
             WriterEffect::Stored { stamps } => {
+                // A write that replaces a whole prefix may leave more tombstones than the limits allow.
                 self.tenants.purge_excess(now);
+                // Only a client of version 0.3 gets *stamps*: the versions and expiry times of its stored entries.
                 if let Some(stamps) = stamps {
                     self.commands.push(Command::Send(stream, stamps));
                 }
             }
             WriterEffect::NeedsRoom(shortfall) => {
+                // `make_room` starts a purge, after which `review_writers` resumes the write. If no purge can help, a
+                // report may still be admitted at the expense of an application that uses more room for its reports.
+                // Any other write is refused.
                 if let Err(refusal) = self.tenants.make_room(shortfall, now) {
                     let resumed =
                         report_eviction::admit(&mut self.tenants, id, stream, shortfall, now).ok_or(refusal)?;
                     return self.carry_out(stream, id, resumed?, now);
                 }
+                // A client of version 0.3 would go on sending during the purge, so it is told to repeat its request.
                 if let Some(writer) = self.tenants.by_id.get(&id).and_then(|tenant| tenant.writers.get(&stream)) {
                     writer.check_can_await_purge()?;
                 }
             }
+            // The write alone exceeds the memory for values, so no purge can help.
             WriterEffect::TooLarge(excess) => {
                 return Err(capacity::no_room(excess, &self.tenants.limits, capacity::NO_REMARK));
             }
@@ -245,7 +277,8 @@ impl Engine {
         }
     }
 
-    /// Expires entries, and starts the comparisons that are due. Call it about once a second.
+    /// Expires entries, and starts the *comparisons* that are due, in which two peers look for entries that differ.
+    /// Call it about once a second.
     pub fn tick(&mut self, time: Time) {
         for id in self.tenants.ids() {
             if let Some((tenant, cx)) = self.prepare_change(id, time) {
@@ -268,6 +301,8 @@ impl Engine {
         }
         self.has_news = false;
         let ids = self.tenants.ids();
+        // All tenants come before any writer, because a write resumes only when no tenant is purging any more. Sending
+        // comes last, so that it includes the resumed writes.
         for &id in &ids {
             self.review_tenant(id, gossip, now, out);
         }
@@ -278,11 +313,16 @@ impl Engine {
         self.is_blocked = !has_sent_all;
     }
 
-    /// Exchanges a tenant's news with gossip. Then reviews its replica, and advances its purge.
+    /// Exchanges a tenant's news with gossip. Then decides whether its replica is current, and advances its purge.
+    ///
+    /// Each daemon numbers the writes that it accepts, and is their *origin*. Gossip spreads these numbers, so a
+    /// replica can learn of writes that it lacks.
     fn review_tenant(&mut self, id: TenantId, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) {
         let Some((tenant, cx)) = self.tenants.with_context(id, now) else { return };
         tenant.report_writes(gossip, now);
         tenant.take_announcements(gossip);
+        // The *situation* is gossip's view of the mesh, such as which links work. `reaches` says whether there is a
+        // path to an origin. Without the *overdue* writes, the replica is not current.
         let situation = gossip.situation(id, out);
         tenant.replica.review(situation, |origin| gossip.reaches(id, origin), gossip.overdue_writes(id), now);
         purging::advance(&mut tenant.replica, cx);
@@ -295,6 +335,7 @@ impl Engine {
             let has_served_peers = tenant.replica.flush(*id, now, out);
             has_sent_all &= has_served_peers;
             if !tenant.watchers.is_empty() {
+                // The *standing* tells clients how far they can trust the values, for example whether they are current.
                 let standing = tenant.replica.standing(&self.tenants.limits);
                 let has_served_watchers =
                     tenant.watchers.flush(&tenant.replica.table, standing, &mut self.commands, out);
@@ -307,6 +348,7 @@ impl Engine {
 
     /// Resumes the writes whose purge has ended, and refuses those that have waited too long.
     fn review_writers(&mut self, id: TenantId, now: Millis) {
+        // The tenants share the limits, so the purge of any tenant may free the room that a write waits for.
         let has_purge_ended = !self.tenants.is_any_purging();
         let Some(tenant) = self.tenants.by_id.get(&id) else { return };
         let mut due = Vec::new();
@@ -350,8 +392,8 @@ impl Engine {
         }
     }
 
-    /// What has changed about the objects that values name. Call it after each change, since a value that comes and
-    /// goes between two calls is not seen.
+    /// Tells the object engine which objects values have begun or ceased to name, and which belong only to writes that
+    /// have lost. Call it after each change, since a value that comes and goes between two calls is not seen.
     pub fn poll_object_events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         let changes = self.large_value_changes();
@@ -371,6 +413,7 @@ impl Engine {
 
     /// Takes the objects that clients' writes have named since the last call, but that no value names. Those writes
     /// have lost against later versions.
+    /// The daemons that keep such an object can stop waiting for its value.
     fn take_superseded_objects(&mut self) -> Vec<(TenantId, ObjectName)> {
         let mut superseded = Vec::new();
         for (id, tenant) in &mut self.tenants.by_id {
@@ -385,6 +428,7 @@ impl Engine {
 
     /// Returns an event the first time that the daemon has the values of the mesh. Call it about once a second, after
     /// [`Self::poll_object_events`].
+    /// From this event on, the object engine knows all objects that values use.
     pub fn poll_loaded(&mut self) -> Option<Event> {
         if self.has_reported_loaded || !self.is_current() {
             return None;
@@ -393,7 +437,7 @@ impl Engine {
         Some(Event::ValuesLoaded)
     }
 
-    /// Whether any value names an object.
+    /// Whether any value names an object. The node then opens the sessions that carry objects between peers.
     #[must_use]
     pub fn names_objects(&self) -> bool {
         !self.objects.is_empty()
@@ -412,7 +456,8 @@ impl Engine {
         }
     }
 
-    /// Whether a value that the token may read names this object.
+    /// Whether a value that the token may read names this object. The client may then read the object, even without a
+    /// permission for objects.
     #[must_use]
     pub fn shows_object(&self, name: ObjectName, grant: &Grant, id: TenantId) -> bool {
         let Some(tenant) = self.tenants.by_id.get(&id) else { return false };
@@ -432,7 +477,7 @@ impl Engine {
         self.tenants.replicas().any(Replica::is_loading)
     }
 
-    /// Whether every write has its answer, and peers have all values.
+    /// Whether every stored write has its answer, and peers have all values. A draining daemon waits for this.
     #[must_use]
     pub fn has_handed_over(&self) -> bool {
         let is_done = |tenant: &Tenant| {

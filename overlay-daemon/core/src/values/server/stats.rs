@@ -1,4 +1,8 @@
 //! The figures that metrics and `status` show about values, summed over all tenants.
+//!
+//! A *tenant* is a separate set of keys, and its `Replica` is this daemon's copy of them. A *source* is a program that
+//! writes the keys of a prefix again after the mesh has lost them. A *follower* writes a value to a file, and says in a
+//! *report*, itself a value, which version it has applied. Reports are not part of `values`, `tombstones` or `bytes`.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,33 +15,56 @@ use crate::values::storage::marks::FillState;
 #[serde(default)]
 #[allow(missing_docs, reason = "the help texts of the metrics describe them")]
 pub struct ValueStats {
+    /// Keys that have a value.
     pub values: u64,
+    /// Keys that were deleted or have expired, and still count against the limits.
     pub tombstones: u64,
+    /// The part of `values` that no source would write again.
     pub without_source: u64,
+    /// The part of `without_source` in which the operator tells followers which version to use.
     pub targets: u64,
+    /// Keys whose large value was stored as an object that no daemon has any more.
     pub lost_contents: u64,
+    /// The most keys for which the daemon accepts writes.
     pub max_keys: u64,
+    /// The memory that values and tombstones take.
     pub bytes: u64,
     pub tombstone_bytes: u64,
     pub report_bytes: u64,
+    /// The most `bytes` for which the daemon accepts writes.
     pub max_bytes: u64,
+    /// Open streams on which clients follow values.
     pub watchers: u64,
+    /// How many keys the clients of this daemon have set or deleted since its start.
     pub writes: u64,
+    /// The part of `writes` that were reports.
     pub reports: u64,
+    /// How many reports were evicted to make room for those of another application.
     pub report_evictions: u64,
+    /// How many keys have come from a peer although they are older than a removed tombstone. Such a key may have been
+    /// deleted before.
     pub returned: u64,
+    /// How often this daemon has concluded that the mesh may have lost accepted writes.
     pub losses: u64,
+    /// How many writes were refused because the limits left no room.
     pub capacity_refusals: u64,
+    /// The Unix time since which the mesh has lost no write of any tenant. 0 until a tenant has loaded its values.
     pub remembers_since_ms: u64,
+    /// Peers whose entries differed from this daemon's in the same way at two periodic comparisons in a row.
     pub differing_peers: u64,
+    /// Prefixes that wait for their source to write all keys and to mark the prefix as complete.
     pub unknown_sources: u64,
+    /// Whether the daemon has all writes that were accepted more than 10 s ago.
     pub is_current: bool,
+    /// Whether the daemon has dropped entries of its peers for lack of room, and still lacks them.
     pub is_full: bool,
+    /// Whether the daemon refuses writes because its clock is far from those of most peers.
     pub has_wrong_clock: bool,
 }
 
 impl ValueStats {
-    /// Adds the figures of one tenant.
+    /// Adds the figures of one tenant. The caller, `Engine::stats`, starts with `is_current` set, and fills in the
+    /// limits, `watchers` and `capacity_refusals` itself.
     pub(crate) fn add(&mut self, replica: &Replica, limits: &ValueLimits) {
         let table = &replica.table;
         let stats = table.stats();
@@ -58,6 +85,7 @@ impl ValueStats {
         self.differing_peers += differing.count() as u64;
         let unknown = limits.sources.iter().filter(|source| matches!(table.fill(source), FillState::Unknown { .. }));
         self.unknown_sources += unknown.count() as u64;
+        // A starting daemon knows how far back the mesh remembers only once its peers have sent their entries.
         if replica.is_loaded() {
             self.remembers_since_ms = self.remembers_since_ms.max(table.horizon.remembers_since_ms());
         }

@@ -6,6 +6,17 @@
 //! Besides entries, an update can carry two things. The daemon's *standing* says how far the client can trust it. A
 //! *cutoff* says that a prefix was replaced, so that all older keys under it are deleted. The table keeps cutoffs in
 //! its *notes*, which have positions of their own.
+//!
+//! The table numbers its entries in the order of their arrival, and such a number is a *position*. The watcher's
+//! `cursor` first *lists* the existing entries of its keys, and then follows later positions. A copy works like this:
+//!
+//! - The stream begins without keys. The first update has the standing.
+//! - The client sends a `KeyChange`, which adds and removes keys.
+//! - The next update has the flag `follows_change`, and the entries of the added keys begin there.
+//! - An update with `is_drained` says that nothing is left to send. The client may then send its next change. That
+//!   update also has the position, from which a later stream at this daemon can resume.
+//!
+//! `watchers` owns all watchers of a tenant, and polls them in its *flush*.
 
 use bytes::Bytes;
 
@@ -56,13 +67,15 @@ impl Heads {
 enum WatcherKind {
     Watch {
         keys: Vec<TopicFilter>,
+        /// Which parts of an update the client understands.
         client: ClientVersion,
     },
     Copy {
-        /// Each key that is added later is checked against it.
+        /// The permissions of the client's token. The tenant checks each key that is added later against them.
         grant: Grant,
         /// The keys have changed since the last update.
         has_changed: bool,
+        /// The memory for the names of the keys, as `bytes_for_name` counts it.
         name_bytes: u64,
     },
 }
@@ -78,16 +91,17 @@ pub(crate) struct Watcher {
     sent_standing: Option<Standing>,
     /// The last update said that there is nothing more to send.
     has_sent_all: bool,
-    /// The last flush could send it nothing, because its session was full.
+    /// The last flush could send this watcher nothing, because its session was full. The flush sets this field.
     pub(crate) is_blocked: bool,
 }
 
 impl Watcher {
+    /// A watch of `keys`. It is sent all their entries, and all cutoffs that concern them.
     pub(crate) fn watch(keys: &[TopicFilter], client: ClientVersion, table: &ValueTable) -> Self {
         Self::new(WatcherKind::Watch { keys: keys.to_vec(), client }, StoreCursor::new(keys, table.store()))
     }
 
-    /// A copy without keys.
+    /// A copy without keys. No existing note concerns it yet, and `handle_change` goes back to the notes of added keys.
     pub(crate) fn copy(grant: Grant, table: &ValueTable) -> Self {
         let kind = WatcherKind::Copy { grant, has_changed: false, name_bytes: 0 };
         let cursor = StoreCursor::new(&[], table.store());
@@ -114,7 +128,7 @@ impl Watcher {
         }
     }
 
-    /// The keys of a watch. None for a copy, whose keys change.
+    /// The keys of a watch, for the index that finds the watchers of a changed key. None for a copy, whose keys change.
     pub(crate) fn fixed_keys(&self) -> Option<&[TopicFilter]> {
         match &self.kind {
             WatcherKind::Watch { keys, .. } => Some(keys),
@@ -122,12 +136,14 @@ impl Watcher {
         }
     }
 
-    /// Moves past entries and notes that do not concern it.
+    /// Moves past entries and notes that do not concern this watcher. The flush polls a watcher only if a change may
+    /// concern it, and calls this to skip the changes in between.
     pub(crate) fn skip_to(&mut self, heads: Heads) {
         self.cursor.skip_to(heads.entries);
         self.notes_position = heads.notes;
     }
 
+    /// The permissions against which added keys are checked. None for a watch.
     pub(crate) fn grant_of_copy(&self) -> Option<&Grant> {
         match &self.kind {
             WatcherKind::Watch { .. } => None,
@@ -135,11 +151,14 @@ impl Watcher {
         }
     }
 
+    /// Whether a tombstone may have left the table before this watcher has read it. The client could then keep a
+    /// deleted key, so the flush ends the stream.
     pub(crate) fn may_have_missed_deletion(&self, table: &ValueTable) -> bool {
         self.cursor.may_have_missed_deletion(table.store())
     }
 
-    /// Whether the client will take itself for up to date, although there may be more to send.
+    /// Whether the client will take itself for up to date, although there may be more to send. The daemon then delays
+    /// its answer to the client's ping, which the client would take as proof that it is current.
     pub(crate) fn may_withhold_update(&self) -> bool {
         self.has_sent_all && self.is_blocked
     }
@@ -162,6 +181,8 @@ impl Watcher {
         if has_sent_all || self.checked_generation.is_none() {
             new_standing = self.take_new_standing(table, standing, generation);
         }
+        // An update without news is still sent once, to say that nothing is left. A `KeyChange` is always answered,
+        // because the client waits for that.
         let has_news = !batch.is_empty() || new_standing.is_some() || progress.follows_change;
         if !has_news && self.has_sent_all {
             return None;
@@ -188,13 +209,20 @@ impl Watcher {
     /// The part of the daemon's standing that concerns this stream's keys.
     fn own_part(&self, standing: &Standing, table: &ValueTable) -> Standing {
         match &self.kind {
+            // A large value only names an object with its content. `table.lost()` has the keys whose object no daemon
+            // has any more, and a watch learns of those in its standing.
             WatcherKind::Watch { keys, client } => standing.for_client(keys, table.lost(), *client),
-            // The client of a copy finds the keys whose content is lost among its entries.
+            // The client of a copy finds such keys among its entries. It needs only the state of its *sources*: whether
+            // the prefixes that overlap with its keys have been written in full.
             WatcherKind::Copy { .. } => standing.with_sources(|prefix| self.cursor.filters().overlaps(prefix)),
         }
     }
 
     /// Changes the keys of a copy. Their names may take `spare_bytes` more than they do now.
+    ///
+    /// # Errors
+    /// The last change is not answered yet, or the keys are too many. The change may be applied by then, so the caller
+    /// must end the stream.
     pub(crate) fn handle_change(
         &mut self,
         change: &KeyChange,
@@ -218,6 +246,7 @@ impl Watcher {
                 *name_bytes += bytes_for_name(filter);
             }
         }
+        // With `after`, the client resumes: it has these keys up to that position, so they are not listed again.
         self.cursor.add(&change.added, change.after);
         // The limit on bytes applies only above `MAX_TOPICS` keys, since a watch could have that many too.
         let count = self.cursor.filters().len();
@@ -229,6 +258,7 @@ impl Watcher {
             self.notes_position = self.notes_position.min(position - 1);
         }
         *has_changed = true;
+        // Other keys may have other sources, so the stream's part of the standing must be compared again.
         self.checked_generation = None;
         Ok(())
     }
@@ -238,6 +268,7 @@ impl Watcher {
     /// A client may hold keys that the mesh has lost. A replace leaves no tombstones for those, so the client
     /// needs the cutoff itself to delete them.
     fn add_cutoffs(&mut self, table: &ValueTable, batch: &mut Batch) -> bool {
+        // A client of version 0.3 doesn't understand cutoffs.
         if matches!(self.kind, WatcherKind::Watch { client: ClientVersion::BeforeCommits, .. }) {
             return true;
         }
@@ -253,9 +284,11 @@ impl Watcher {
         true
     }
 
-    /// The cutoff in a note, if it has one that concerns this stream's keys.
+    /// The cutoff in a note, if it has one that concerns this stream's keys. A cutoff travels as an entry whose key is
+    /// the prefix.
     fn cutoff_in(&self, note: &Note) -> Option<Entry> {
         let Note::Prefix(prefix, clocks) = note else { return None };
+        // 0 means that the note has no cutoff. It may only say that a replace has begun, for example.
         if clocks.cutoff == 0 || !self.cursor.filters().overlaps(prefix) {
             return None;
         }

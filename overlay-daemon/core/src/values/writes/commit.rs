@@ -9,6 +9,11 @@
 //!   limited in number, and the oldest cutoff may be evicted only when the fence refuses these writes anyway.
 //! - If the fence has passed its clock, it must be *lifted*: stored with a clock just above the fence. Only one of two
 //!   overlapping replaces may be lifted, so each first *claims* the lift in a note, and waits for the other claims.
+//!
+//! Before its commit, the client has sent its *drafts*, the entries without a version. The `StagedWrite` holds them,
+//! and its `scope` says whether the write concerns single keys or a whole prefix. A replace sets all keys of a prefix
+//! and deletes the rest. A *note* is a record beside the entries, which spreads to all daemons as they do. A `Stamping`
+//! has the version and the start of the lifetime that turn drafts into entries.
 
 use super::stage::StagedWrite;
 use super::storing;
@@ -41,10 +46,15 @@ pub(crate) enum Committed {
     Stored(Accepted),
     /// The commit is decided again when the purge that is under way has ended.
     AwaitsPurge,
-    /// The write does not fit, by this amount.
+    /// The write does not fit, by this amount. Nothing was stored, and the engine tries to free that much.
     NeedsRoom(Usage),
 }
 
+/// Decides about a commit, and acts on the decision. The stream's `Writer` calls this for each commit frame, and again
+/// with the same commit after a purge. `replica` has the table of the write's tenant.
+///
+/// # Errors
+/// A replace can no longer use its clock, or the write needs a purge while not all daemons can take part.
 pub(crate) fn carry_out(
     staged: &StagedWrite,
     commit: Commit,
@@ -54,29 +64,43 @@ pub(crate) fn carry_out(
 ) -> Result<Committed, Refusal> {
     let versioning = Versioning { table: &replica.table, cx };
     let decision = versioning.decide(staged, commit)?;
+    // A write is *overtaken* if a later replace or the fence has passed its clock. Its entries may then have lost
+    // without a trace, so the answer tells the client what has won.
     let is_overtaken = versioning.is_overtaken(staged, decision);
+    // Some if the note of this write would evict a cutoff that is still needed.
     let endangered_cutoff = staged.scope.replaced_prefix().and_then(|prefix| versioning.endangered_cutoff(prefix));
     let stamping = match (decision, endangered_cutoff) {
+        // The client has only asked for a clock, or its own clock can't be used.
         (Decision::Offer(clock), _) => return Ok(Committed::Offered(Offer { clock, now_ms: cx.now_ms })),
+        // An earlier attempt was stored, or the write has lost to later ones. Nothing is stored, but the client gets
+        // the usual answer.
         (Decision::Done(clock), _) => {
+            // A large value names an object with its content. The daemons that keep the object must stop waiting for
+            // this write's values.
             storing::record_written_objects(staged, replica);
             storing::stamping(staged, clock, cx)
         }
+        // The ordinary case.
         (Decision::Store(clocks), None) => match storing::store(staged, clocks, replica, cx) {
             Ok(stamping) => stamping,
             Err(shortfall) => return Ok(Committed::NeedsRoom(shortfall)),
         },
+        // The replace must be lifted, but the agreement for that could not end. The client has to begin again with a
+        // new clock.
         (Decision::Claim | Decision::Wait, _) if !purging::is_possible(replica) => {
             return Err(outdated("tombstones were purged since, and a daemon is missing"));
         }
+        // `Store`, `Claim` and `Wait` all lead to a note on the prefix, so room for that note comes first.
         (_, Some(cutoff)) => {
             raise_fence_past_cutoff(cutoff, replica, cx)?;
             return Ok(Committed::AwaitsPurge);
         }
+        // The replace must be lifted, and has not claimed that yet.
         (Decision::Claim, None) => {
             claim_lift(staged, commit.clock, replica, cx);
             return Ok(Committed::AwaitsPurge);
         }
+        // The replace must be lifted, but a purge is still under way.
         (Decision::Wait, None) => return Ok(Committed::AwaitsPurge),
     };
     let winners = is_overtaken.then(|| winners(staged, stamping, rights, &replica.table, cx));
@@ -89,7 +113,8 @@ fn raise_fence_past_cutoff(cutoff: u64, replica: &mut Replica, cx: TableContext<
     if !purging::is_possible(replica) {
         return Err(TOO_MANY_PREFIXES);
     }
-    // The fence rises to at least a second ago, so the same agreement lets the other old cutoffs be evicted too.
+    // The fence rises to at least a second ago (`TOLERANCE_MS`), so the same agreement lets the other old cutoffs be
+    // evicted too. A `Watermark` is the goal of a purge: the new fence, and the tombstones to remove.
     let version_ms = Version::ms_of(cutoff).max(cx.now_ms.saturating_sub(TOLERANCE_MS));
     purging::request(replica, Watermark::fence_only(version_ms), cx);
     Ok(())
@@ -97,6 +122,7 @@ fn raise_fence_past_cutoff(cutoff: u64, replica: &mut Replica, cx: TableContext<
 
 /// Tells the mesh that a replace wants to be lifted, and starts an agreement that brings all competing claims here.
 fn claim_lift(staged: &StagedWrite, clock: u64, replica: &mut Replica, cx: TableContext<'_>) {
+    // Only a replace gets here, and a replace always has a prefix.
     let Some(prefix) = staged.scope.prefix() else { return };
     let claim = PrefixClocks { claimed: clock, ..PrefixClocks::default() };
     replica.table.add_note(Note::Prefix(prefix.clone(), claim), cx);
@@ -106,6 +132,7 @@ fn claim_lift(staged: &StagedWrite, clock: u64, replica: &mut Replica, cx: Table
 }
 
 /// What the keys of an overtaken write have now, as far as the client may read them and one batch takes them.
+/// The client shows these entries to its readers instead of its own.
 fn winners(
     staged: &StagedWrite,
     stamping: Stamping,
@@ -116,11 +143,14 @@ fn winners(
     let mut batch = Batch::default();
     let mut winners = Vec::new();
     for (index, draft) in staged.drafts().iter().enumerate() {
+        // A replace of a wide prefix such as `*` *ignores* drafts for the operator's own keys, and has not written
+        // them.
         if !rights.may_read(draft.key()) || staged.scope.ignores(draft) {
             continue;
         }
         let own = stamping.entry(index, draft);
         let winner = match table.store().get(draft.key_bytes()) {
+            // The table has a value, or a tombstone that is no older than this write.
             Some(held) if !held.is_tombstone() || !own.supersedes(held) => held.clone(),
             // The tombstone that beat the write was purged, or a replace has deleted the key without leaving one.
             Some(_) | None => own.ended(Kind::Deleted, cx.now_ms),

@@ -1,5 +1,9 @@
 //! Installs, confirms and rolls back versions, in an order that survives a crash.
 //!
+//! A *follower* keeps a file or folder equal to the value of a key, and notifies the *program* that reads the files. It
+//! calls `install` for a new version, and then `confirm` if the program accepts the version, or `roll_back` if it
+//! refuses.
+//!
 //! For example, a follower installs version B and is killed before it notifies the program. The next run must still
 //! notify the program, and must be able to restore A. So an installation first saves A as the *fallback*, then writes B
 //! to the record as not yet accepted, and only then switches the files.
@@ -13,6 +17,11 @@
 //! | previous | the replaced version, which may stay in the view for slow readers, whether or not it is the fallback |
 //! | acceptance | whether the program was not notified of a version, was `Asked`, or has `Accepted` it |
 //! | listener | how the follower learns whether the program accepts a version |
+//! | content | the hash of a version |
+//! | present | the files that are in the view now, with an *inventory* of their sizes, times and permissions |
+//! | damaged | changed or deleted by somebody else. `forget_if_damaged` then clears `present.content` |
+//! | staging folder | where a version is prepared before the program can see it |
+//! | layout | arranges the view, and *switches* it to another version with one rename |
 
 use std::io;
 
@@ -28,16 +37,19 @@ use super::state_folder::Record;
 use crate::content::Revision;
 
 impl Store {
-    /// Puts the staged version in place.
+    /// Puts the version in the staging folder in place. `revision` is the write of the key that has brought this
+    /// version.
     pub(super) fn install(&mut self, revision: Revision) -> io::Result<()> {
         let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
         let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
         // By default, the replaced version stays for slow readers if either of the two versions is large.
         let previous = self.previous_policy(files.inventory.bytes().max(self.present.inventory.bytes()));
 
+        // Damaged files must not become the fallback.
         self.forget_if_damaged();
-        // This is the follower's own listener, with one exception. A canary that was pinned to a version of its own
-        // counts as notifying its program, so that it keeps a fallback: it may be unable to fetch that version again.
+        // The listener decides whether a fallback is needed. It is the follower's own, with one exception. A *pinned*
+        // pod keeps another version than the other pods, and may be unable to fetch that version again. As a canary,
+        // such a pod counts as notifying its program, so that it keeps a fallback.
         let listener = self.listener_for_fallback(revision);
         self.save_outgoing_if_needed(listener)?;
 
@@ -45,16 +57,19 @@ impl Store {
         let old_record = self.record.clone();
         self.save_record(Record {
             key: old_record.key.clone(),
+            // With this, an older write of the key can't undo this one after a restart.
             newest: Some(revision.key_version.to_string()),
             content: Some(files.content),
             acceptance: self.initial_acceptance(),
             is_on_trial: revision.is_on_trial,
+            // The state of the choice among a rollout's versions, such as a pin. An installation doesn't change it.
             selector_state: old_record.selector_state,
             // A program that is never notified refuses nothing, so it needs no fallback.
             fallback: if listener == Listener::Nobody { None } else { old_record.fallback.clone() },
         })?;
         if let Err(error) = self.layout.switch(&folder, &files, previous) {
-            // If the old files are still intact, the old record is still true.
+            // If the old files are still intact, the old record is still true, and is restored once `tidy` has removed
+            // what the switch has left. Otherwise the new record stays.
             self.forget_if_damaged();
             if self.present.content.is_some() && self.layout.tidy(self.retained()).is_ok() {
                 self.save_record(old_record)?;
@@ -79,12 +94,15 @@ impl Store {
             None => self.restore_archive(content),
         };
         let inventory = restored.inspect_err(|_| self.forget_if_damaged())?;
+        // A version on trial never becomes the fallback, so the restored version is not on trial.
         self.record.is_on_trial = false;
         // A fallback that the program has never accepted is restored only once. An accepted one stays the fallback.
         if acceptance != Acceptance::Accepted {
             self.record.fallback = None;
+            // The files are in place already, so a failed write must not fail the rollback.
             let _ = self.state.write(&self.record);
         }
+        // A fallback is retained only where replaced versions may stay. `restore_archive` has switched with `Delete`.
         let previous = if retained.is_some() { Previous::Keep } else { Previous::Delete };
         self.finish_switch(FileSet { content, inventory }, previous);
         Ok(())
@@ -117,7 +135,8 @@ impl Store {
         }
     }
 
-    /// Explains once why the previous version stays, unless the user has asked for that.
+    /// Explains once why the previous version stays, unless the user has asked for that. Without that setting, it stays
+    /// only because a version has more than 1 MiB.
     fn log_kept_previous(&mut self) {
         if self.kind == PathKind::Folder && self.options.keep_previous.is_none() && !self.notices.has_mentioned_previous
         {
@@ -145,6 +164,8 @@ impl Store {
         if self.record.is_on_trial {
             return self.state.write(&self.record);
         }
+        // The old fallback is obsolete now. A small version is saved as the new one at once, and a large one before the
+        // next installation.
         self.renew_fallback(content)
     }
 }

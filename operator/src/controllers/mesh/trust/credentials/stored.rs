@@ -1,4 +1,10 @@
 //! Reads credentials from a Secret, and decides whether the stored certificate can be reused.
+//!
+//! Every reconciliation builds the Secrets of a mesh and of its clients again. Reusing the certificate keeps a Secret
+//! unchanged, so nothing has to be written. If the certificate can't be reused, the caller issues a new one.
+//!
+//! `InstallationKeys` are the keys that all meshes of the operator share. Their `ca` is the *signing CA*. Their
+//! `ca_bundle` has all trusted CAs, which during a rotation include the next CA or earlier ones.
 
 use std::time::SystemTime;
 
@@ -14,10 +20,13 @@ pub(super) struct Certificate {
     pub(super) certificate: String,
     pub(super) key: Zeroizing<String>,
     pub(super) not_after: SystemTime,
+    /// When renewal is due: after a third of the lifetime. Renewal can then fail for long before the certificate
+    /// expires.
     pub(super) renew_at: SystemTime,
 }
 
 impl Certificate {
+    /// Creates a private key, and a certificate for it with the identity `id`.
     pub(super) fn issue(ca: &Ca, id: &SpiffeId, now: SystemTime) -> Result<Self, TrustError> {
         let leaf = ca.issue_leaf(id, now, LEAF_LIFETIME)?;
         Ok(Self {
@@ -31,6 +40,8 @@ impl Certificate {
 
 /// The certificate in `secret`, if the signing CA has issued it for `id`, and it is not due for renewal. The
 /// Secret must also have the matching private key, and the current bundle of trusted CAs.
+///
+/// A missing or unreadable part gives None too, and is no error: a new certificate repairs the Secret.
 pub(super) fn reusable_certificate(
     secret: &Secret,
     keys: &InstallationKeys,
@@ -54,6 +65,7 @@ pub(super) fn reusable_certificate(
     })
 }
 
+/// Whether the private `key` belongs to the public key in `certificate`. False if either is not valid PEM.
 fn is_key_of(key: &str, certificate: &str) -> bool {
     let Ok(key) = rcgen::KeyPair::from_pem(key) else { return false };
     let key = Zeroizing::new(key);
@@ -61,10 +73,12 @@ fn is_key_of(key: &str, certificate: &str) -> bool {
     block.parse_x509().is_ok_and(|cert| *cert.public_key().subject_public_key.data == *key.public_key_raw())
 }
 
+/// The content of the Secret's data under the name `key`.
 pub(super) fn bytes<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
     secret.data.as_ref()?.get(key).map(|b| b.0.as_slice())
 }
 
+/// Like `bytes`, but None also if the content is not UTF-8.
 pub(super) fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
     std::str::from_utf8(bytes(secret, key)?).ok()
 }

@@ -4,9 +4,14 @@
 //! becomes the second init container, because it reads the mesh through the sidecar. The user's containers mount the
 //! volumes read-only.
 //!
-//! `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
+//! `ApplicationFiles` comes from the OverlayNode's status, and has that container, the volumes and the mounts. Its
+//! `entries` are the items of `files`, each with one key of the mesh. `Injection::apply` calls `refusal` and
+//! `missing_group` before it changes the pod, then `add`, and last `warnings`.
 //!
-//! In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
+//! The *admission policy* in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
+//!
+//! In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume. In a *rollout*, canary pods
+//! try a changed ConfigMap first, and the change is rolled back if they fail.
 
 use k8s_openapi::api::core::v1::VolumeMount;
 use overlay_core::identity::TopicFilter;
@@ -39,6 +44,7 @@ pub(super) fn refusal(pod: &Value, files: &ApplicationFiles) -> Option<String> {
     if let Some(conflict) = mount_conflict(pod, files) {
         return Some(conflict);
     }
+    // With `signal`, the pod's containers see each other's processes, so that the follower can signal the program.
     if files.signal.is_some() && pod["spec"]["hostPID"] == true {
         let reason = "with hostPID, a signal could reach any process of the node: remove that, or use notify in files";
         return Some(reason.to_owned());
@@ -51,12 +57,15 @@ pub(super) fn refusal(pod: &Value, files: &ApplicationFiles) -> Option<String> {
 pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicFilter]) -> Vec<String> {
     let mut found = Vec::new();
     for (index, entry) in files.entries.iter().enumerate() {
+        // With `notify`, the follower asks the program to load a version, and the program's answer can refuse it.
         let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
         let runs_to_completion = pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always");
         // Pods that are meant to end, such as those of a Job, take no part in a rollout.
         if safeguards.has_rollout && !runs_to_completion {
+            // These warn that a rollout could miss a broken version, for example because the pod has no probe.
             found.extend(rollout_warnings(pod, index, safeguards));
         }
+        // The remaining checks concern the pod's ConfigMap volume, so they apply only to an item with a takeover.
         let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
         // An obstacle is a reason why the program would not see the follower's updates.
         let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
@@ -77,6 +86,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
             "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),
         );
     }
+    // Warn if `signal` has overridden the manifest's `shareProcessNamespace: false`.
     found.extend(overridden_isolation(pod));
     found.sort();
     found.dedup();
@@ -92,6 +102,7 @@ fn mount_conflict(pod: &Value, files: &ApplicationFiles) -> Option<String> {
             let used = mount["mountPath"].as_str().unwrap_or_default();
             let contains_mount =
                 |new_mount: &VolumeMount| format!("{used}/").starts_with(&format!("{}/", new_mount.mount_path));
+            // A mount of the same volume is no conflict: `add` replaces a mount at the same path.
             if files.volume_mounts.iter().any(|new_mount| mount["name"] != new_mount.name && contains_mount(new_mount))
             {
                 let name = container["name"].as_str().unwrap_or_default();
@@ -112,6 +123,8 @@ fn mount_conflict(pod: &Value, files: &ApplicationFiles) -> Option<String> {
 pub(super) fn missing_group(pod: &Value, files: &ApplicationFiles) -> Option<String> {
     let context = &pod["spec"]["securityContext"];
     let mut container_groups = containers(pod).map(|container| &container["securityContext"]["runAsGroup"]);
+    // The follower and the program share a group if no container overrides the pod's `runAsGroup`, or if the pod has an
+    // `fsGroup`, which all its containers join.
     let runs_as_one_group = !context["runAsGroup"].is_null()
         && container_groups.all(|group| group.is_null() || *group == context["runAsGroup"]);
     let has_group = !context["fsGroup"].is_null() || runs_as_one_group;
@@ -127,6 +140,7 @@ pub(super) fn missing_group(pod: &Value, files: &ApplicationFiles) -> Option<Str
 pub(super) fn add(pod: &mut Value, files: &ApplicationFiles) -> Result<(), serde_json::Error> {
     let mounts = serde_json::to_value(&files.volume_mounts)?;
     for_each_container(pod, |container| {
+        // The sidecar doesn't read the files. The follower is added only below, and comes with its own mounts.
         if container["name"] != names::SIDECAR_CONTAINER {
             upsert(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
         }

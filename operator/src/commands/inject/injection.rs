@@ -11,6 +11,10 @@
 //! - The *offer* is the sidecar and the other additions that an OverlayNode publishes in `status.sidecar`.
 //! - The *follower* is the injected container that writes an application's `files` from the mesh into volumes.
 //! - In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
+//! - An *application* is an item of `spec.sidecar.applications`, with its own credentials and `files`. It is named
+//!   after its pods' ServiceAccount. Other pods may get the *shared credentials* of `spec.sidecar`.
+//! - The *admission policy* of the chart makes the same changes when a pod is created. `inject` is for clusters without
+//!   that policy, and changes manifests. So a "pod" here is the JSON of a pod or of a pod template.
 
 use overlay_service::stderr::print_line;
 use serde_json::Value;
@@ -39,6 +43,7 @@ impl<'a> Injection<'a> {
     pub(super) fn prepare(pod: Pod<'a>) -> Option<Self> {
         let previous = PreviousInjection::take_from(pod.value);
         let had_sidecar = previous.sidecar.is_some();
+        // The *owner* is the manifest's object that contains the pod, and `title` is its name in messages.
         let title = &pod.owner.title;
         match workload::mesh_label(pod.value).map(str::to_owned) {
             // An injected sidecar has just been removed, so the user has written this container.
@@ -55,9 +60,11 @@ impl<'a> Injection<'a> {
                 print_line(format_args!(
                     "note: {title}: a pod for OverlayNode {label} gets no sidecar, because it uses hostNetwork"
                 ));
+                // This tells the operator and the command `check` why a labelled pod has no sidecar.
                 pod::annotate(pod.value, labels::NO_SIDECAR_ON_HOST_NETWORK);
             }
             Some(label) => return Some(Self { pod, label, previous }),
+            // The user has removed the label since the last run.
             None if had_sidecar => {
                 print_line(format_args!(
                     "note: {title}: its sidecar is removed, because it has no label {}",
@@ -93,10 +100,13 @@ impl<'a> Injection<'a> {
 
         // Conflicts and takeovers depend on the user's own fields, so find them before the pod changes.
         let mut warnings = conflicts::warnings(pod, &sidecar, previous.history());
+        // Warn if the pod gets the shared credentials, but seems meant for an application, as after a typo.
         if is_in_mesh_namespace {
             warnings.extend(conflicts::missed_application(pod, &owner.name, &sidecar));
         }
         let unchanged_pod = pod.clone();
+        // A plan says which of the pod's volumes a takeover replaces. An item with a `mountPath` at which the pod has
+        // no such volume gets no plan, and keeps its new mount.
         let takeovers = files.as_ref().map(|files| files.takeovers.clone()).unwrap_or_default();
         let plans: Vec<_> =
             takeovers.iter().filter_map(|takeover| TakeoverPlan::new(&unchanged_pod, takeover)).collect();
@@ -110,7 +120,8 @@ impl<'a> Injection<'a> {
             warnings.extend(files::missing_group(pod, files));
         }
 
-        // All pods of an application get the same offer, so adapt it to this pod.
+        // All pods of an application get the same offer, so adapt it to this pod. `fit` changes the cpu and memory in
+        // `sidecar` and `files`, so that the pod keeps its QoS class and obeys the namespace's LimitRanges.
         let injected = injected_resources(&offer, &mut sidecar, files.as_mut(), &plans);
         resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
         warnings.extend(previous.resource_warning(&sidecar)?);
@@ -122,6 +133,7 @@ impl<'a> Injection<'a> {
         if let Some(files) = &files {
             files::add(pod, files)?;
         }
+        // The offer is the same as in the last run, so the user's edits of the injected containers survive.
         if previous.hash == sidecar.hash {
             previous.restore_edits(pod);
         }
@@ -141,7 +153,8 @@ impl<'a> Injection<'a> {
 struct PreviousInjection {
     sidecar: Option<Value>,
     follower: Option<Value>,
-    /// The pod's annotation [`labels::SIDECAR_STATUS`]. Null if there was no earlier run.
+    /// The pod's annotation [`labels::SIDECAR_STATUS`]: the hash of the offer that the pod got, or why it got none.
+    /// Null if there was no earlier run.
     hash: Value,
 }
 
@@ -152,11 +165,13 @@ impl PreviousInjection {
         if !hash.is_null() {
             undo::restore(pod);
         }
+        // This also removes the annotation. Without the annotation, containers with our names are the user's, and stay.
         let sidecar = pod::take_sidecar(pod);
         let follower = if sidecar.is_some() { files::take_follower(pod) } else { None };
         Self { sidecar, follower, hash }
     }
 
+    /// Tells `conflicts` whether the pod still has an earlier sidecar's variables and volumes, which are no conflict.
     fn history(&self) -> History {
         if self.sidecar.is_some() { History::InjectedBefore } else { History::FirstInjection }
     }
@@ -184,6 +199,8 @@ impl PreviousInjection {
 
 /// Collects the input of [`resources::fit`].
 ///
+/// `resources` borrows the resources of the sidecar and the follower, which `fit` changes in place.
+///
 /// `load` selects the default limits. `is_configured` means that the OverlayNode sets cpu or memory for either
 /// container. Those amounts apply even in a BestEffort pod.
 fn injected_resources<'a>(
@@ -198,7 +215,8 @@ fn injected_resources<'a>(
         load: Load::Any,
     };
     if let Some(files) = files {
-        // The offer has separate resources for a sidecar whose only client is the follower.
+        // The offer has separate resources for a sidecar whose only client is the follower. Their presence selects
+        // a `Load` with lower default limits.
         let serves_only_small_files = files.sidecar_resources.is_some();
         if serves_only_small_files {
             // With a takeover, the first files come from the ConfigMap's volume. Without one, they come from the mesh,
@@ -220,6 +238,7 @@ async fn inherit_pull_secrets(
     namespace: &str,
     lookup: &mut Lookup,
 ) -> Option<String> {
+    // Nothing is displaced if the sidecar has no pull secrets, or if the pod already has its own.
     if sidecar.image_pull_secrets.is_empty() || !list(&pod["spec"]["imagePullSecrets"]).is_empty() {
         return None;
     }

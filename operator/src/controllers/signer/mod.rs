@@ -1,6 +1,10 @@
 //! The signer `overlay.rustyonions.io/mesh`: answers the PodCertificateRequests that kubelets create
 //! for the pods of OverlayNodes.
 //!
+//! If each daemon has its own certificate, the daemon's pod has a projected volume that names this signer. The kubelet
+//! generates a key, and creates a request with the public key. The signer answers in the request's status, with a
+//! certificate or a denial. The kubelet puts the certificate into the volume, and later renews it with a new request.
+//!
 //! A pod does not start before its request is answered. This module watches the requests and writes the answers, and
 //! `approval` decides. It decides on live reads of the pod and its owners. Only the CA is cached.
 
@@ -60,9 +64,9 @@ pub(crate) struct Signer {
     pub reader: Reader,
     /// Writes the answers, and publishes events.
     pub writer: Writer,
-    /// The installation's trust domain.
+    /// The SPIFFE trust domain of the identities in the certificates.
     pub trust_domain: String,
-    /// The CA that signs.
+    /// The keys that this operator uses for all its meshes, among them the CA that signs.
     pub installation: Arc<Installation>,
     /// The operator's metrics.
     pub metrics: Arc<Metrics>,
@@ -70,7 +74,9 @@ pub(crate) struct Signer {
 
 /// A certificate that may be issued.
 struct Approved {
+    /// The public key from the request.
     key: RequestedKey,
+    /// The identity of the pod's mesh.
     id: SpiffeId,
     lifetime: Duration,
 }
@@ -85,6 +91,7 @@ impl Signer {
         let config = watcher::Config::default().fields(&format!("spec.signerName={SIGNER}"));
         let (store, writer) = reflector::store();
         let watch = |api: Api<PodCertificateRequest>| retry::watch(api, config.clone());
+        // `scope` joins the watches of all namespaces that the operator manages into one stream.
         let requests = self
             .reader
             .scope
@@ -102,6 +109,7 @@ impl Signer {
         let controller = Controller::for_stream(requests, store)
             .with_config(controller::Config::default().concurrency(CONCURRENCY))
             .graceful_shutdown_on(stop.cancelled_owned())
+            // `handle` schedules its own retries and can't fail, so the error policy is an empty match.
             .run(handle, |_, error, _| match *error {}, Arc::new(self))
             .for_each(|result| {
                 if let Err(controller::Error::QueueError(error)) = result {
@@ -147,6 +155,9 @@ impl Signer {
     }
 
     /// Verifies the pod and its owners, as the API server has them now.
+    ///
+    /// Any pod can name this signer, and a certificate lets its holder join a mesh as a daemon. So the pod must belong
+    /// to a StatefulSet, and that to an OverlayNode. Each check returns the reference to the next owner.
     async fn approve(&self, namespace: &str, request: &PodCertificateRequest) -> Result<Approved, Rejection> {
         let key = approval::requested_key(request)?;
         let pod = self.get::<Pod>(namespace, &request.spec.pod_name).await?;
@@ -158,6 +169,7 @@ impl Signer {
         Ok(Approved { key, id, lifetime: approval::lifetime(request) })
     }
 
+    /// Reads an object from the API server. A failed read leaves the request pending, because a denial is final.
     async fn get<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, Rejection>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + std::fmt::Debug,
@@ -181,6 +193,8 @@ impl Signer {
     }
 
     /// Publishes a warning about the request's pod, and about the OverlayNode that the pod is named after.
+    ///
+    /// The name has to do, because the pod's owners may be the very thing that could not be verified.
     async fn publish_warning(&self, request: &PodCertificateRequest, reason: &str, note: &str) {
         let namespace = request.namespace().unwrap_or_default();
         let pod = &request.spec.pod_name;
@@ -220,6 +234,8 @@ impl Signer {
 
 /// Answers one request, or schedules a retry.
 async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Result<Action, Infallible> {
+    // An answer is final, and writing it triggers this function again. The watch already filters by the signer's name,
+    // so that condition is only a safeguard.
     if request.is_answered() || request.spec.signer_name != SIGNER || request.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
     }
@@ -245,8 +261,11 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
             let condition = condition(&request, "Denied", reason.as_str(), message);
             signer.answer(&request, RequestResult::Denied, json!({ "conditions": [condition] })).await
         }
+        // The request may still become valid, for example when a restored pod gets its owner.
         Err(Rejection::Pending(cause)) => Err(cause),
     };
+    // Only a request without an answer goes on: it is pending, or signing or writing has failed. `Failed` is only the
+    // label of a metric, and is not written to the request.
     let Err(cause) = answered else { return Ok(Action::await_change()) };
     signer.metrics.count_certificate_request(RequestResult::Failed);
     let delay = retry_delay(age(&request));
@@ -280,6 +299,7 @@ fn issued_status(
         "certificateChain": leaf.cert_pem,
         "notBefore": time(leaf.not_before)?,
         "notAfter": time(leaf.not_after)?,
+        // From this time on, the kubelet requests the next certificate.
         "beginRefreshAt": time(renew_at(leaf.not_before, leaf.not_after))?,
         "conditions": [condition(request, "Issued", "Issued", format!("issued for {id}"))],
     }))
@@ -301,7 +321,8 @@ fn age(request: &PodCertificateRequest) -> Duration {
     Duration::try_from(Timestamp::now().duration_since(created)).unwrap_or_default()
 }
 
-/// Grows with the age of the request. The API server deletes old requests in the end.
+/// The delay before the next attempt. It grows with the request's age, so the backoff needs no state. The signer never
+/// gives up, because the API server deletes old requests in the end.
 fn retry_delay(age: Duration) -> Duration {
     (age / 2).clamp(SHORTEST_RETRY, LONGEST_RETRY)
 }

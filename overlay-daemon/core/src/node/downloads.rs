@@ -8,6 +8,15 @@
 //! part of the free memory below the *shed threshold*, at which the daemon starts to reject writes. When memory is
 //! short, readers take turns with one piece each. A *round* is one such distribution of the free memory.
 //!
+//! A download goes as follows:
+//!
+//! 1. The client opens a stream. The engine answers with an *offer*, which describes the object.
+//! 2. The client sends `Read` records with the indexes of pieces. `handle_read` queues those indexes.
+//! 3. Whenever the engine takes its events, `poll_reads` makes new `Read` records for as many pieces as fit in memory.
+//! 4. The engine sends each piece, and `handle_sent` counts it. The piece is *unsent* until the session has written it.
+//!
+//! A reader's *window* is the 16 pieces that may be under way. A reader is *idle* if none is, and otherwise *busy*.
+//!
 //! The threshold is a percentage of the *working memory*, the part of the budget that stored objects and values leave.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,6 +28,7 @@ use crate::object::{ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
 use crate::status::{Rejection, Status};
 use crate::transfer::{Event, StreamId, to_ranges};
 
+/// The rejection for a client that asks for more than its window. This bounds `Download::wanted`.
 const BEYOND_WINDOW: Rejection = Rejection::new(Status::BadRequest, "a reader may wait for at most 16 pieces");
 
 /// The memory that a piece may take. While the piece is sent, TLS holds an encrypted copy.
@@ -41,7 +51,8 @@ struct Download {
 }
 
 impl Download {
-    /// Whether no piece is on its way to the client. `unsent_bytes` is the backlog of the client's session.
+    /// Whether no piece is on its way to the client. `unsent_bytes` is the backlog of the client's session, which is
+    /// taken for other frames if it is smaller than a piece.
     fn is_idle(&self, unsent_bytes: u64) -> bool {
         self.requested == 0 && unsent_bytes < PIECE_BYTES
     }
@@ -64,6 +75,7 @@ impl Allowance {
     /// Takes the memory for the next piece of an idle reader. Returns false if there is not enough. Either way, this
     /// uses up one of `spare_readers`, if any is left.
     fn take_first_piece(&mut self) -> bool {
+        // Beyond the reserve, readers leave a quarter of `below_shedding` free, so they don't cause shedding.
         let limit = if self.spare_readers > 0 { self.below_limit } else { self.below_shedding / 4 * 3 };
         self.spare_readers = self.spare_readers.saturating_sub(1);
         self.take_within(limit)
@@ -105,7 +117,7 @@ impl Downloads {
         Some(self.streams.get(&stream)?.name)
     }
 
-    /// Queues the pieces that a client asks for.
+    /// Queues the pieces that a client asks for. The caller has checked with `object_of` that the stream is a download.
     pub(super) fn handle_read(&mut self, stream: StreamId, ranges: Vec<Range<u32>>) -> Result<(), Rejection> {
         let Some(download) = self.streams.get_mut(&stream) else { return Ok(()) };
         for index in ranges.into_iter().flatten() {
@@ -120,6 +132,7 @@ impl Downloads {
     /// Notes that the engine has sent a record. On a download, every record after the initial offer is a piece.
     pub(super) fn handle_sent(&mut self, stream: StreamId) {
         if let Some(download) = self.streams.get_mut(&stream) {
+            // The offer comes while `requested` is still 0.
             download.requested = download.requested.saturating_sub(1);
         }
     }
@@ -143,11 +156,14 @@ impl Downloads {
 
         let limit = cx.sessions.memory_limit();
         let shed_at = limit / 100 * u64::from(cx.config.readiness.shed_at_percent);
+        // The unsent bytes of the readers' sessions count in `taken` instead. Pieces that the engine has yet to send
+        // are not in the budget at all.
         let used_by_others = cx.sessions.memory_used().saturating_sub(unsent);
         Allowance {
             taken: unsent + requested * PIECE_COST,
             below_shedding: shed_at.saturating_sub(used_by_others),
             below_limit: limit.saturating_sub(used_by_others),
+            // The reserve has room for one piece for each of this many readers. A busy reader uses up its share.
             spare_readers: (limit / RESERVE_DIVISOR / PIECE_COST).saturating_sub(busy_readers),
         }
     }
@@ -167,8 +183,10 @@ impl Downloads {
         for (stream, download) in waiting {
             let own_unsent = cx.sessions.unsent_bytes(SessionId(stream.session));
             let mut pieces = Vec::new();
+            // At most a window may be at the engine, and a session that already has a window unsent gets nothing.
             while download.requested < WINDOW_PIECES && own_unsent < MAX_UNSENT_BYTES {
                 let Some(&index) = download.wanted.front() else { break };
+                // The first piece makes the reader busy, so any further piece of this round is read-ahead.
                 let has_memory = if download.is_idle(own_unsent) {
                     allowance.take_first_piece()
                 } else {

@@ -1,5 +1,8 @@
 //! The queue of events for the object engine, [`crate::transfer`].
 //!
+//! The `Node` queues what happens on streams of objects, and its own news, such as a changed configuration.
+//! `Node::poll_object_events` takes the events for the engine in batches.
+//!
 //! That engine runs on another thread, and may fall behind. The queue therefore counts its bytes: in total for the
 //! memory budget, and by session, so that the caller can close a session that exceeds [`MAX_WAITING_BYTES`].
 
@@ -25,7 +28,7 @@ pub(super) struct ObjectQueue {
     bytes_of_session: BTreeMap<u64, u64>,
     /// The last [`Event::Peers`] that was queued.
     peers: Option<Peers>,
-    /// The statistics that the engine reported last.
+    /// The statistics that came with the engine's last commands. The queue only stores them for the node.
     pub(super) stats: ObjectStats,
 }
 
@@ -40,7 +43,8 @@ impl ObjectQueue {
         *session_bytes
     }
 
-    /// Notifies the engine if the summary of the peers has changed.
+    /// Notifies the engine if the summary of the configured peers has changed. The summary tells the engine, for
+    /// example, whether an object needs a second copy at a peer.
     pub(super) fn set_peers(&mut self, peers: Peers) {
         if self.peers != Some(peers) {
             self.peers = Some(peers);
@@ -48,7 +52,7 @@ impl ObjectQueue {
         }
     }
 
-    /// The next events for the engine.
+    /// Takes the next events for the engine. They no longer count in the memory budget or for their sessions.
     pub(super) fn take_batch(&mut self) -> Vec<Event> {
         std::iter::from_fn(|| self.pop()).take(BATCH_EVENTS).collect()
     }
@@ -66,16 +70,21 @@ impl ObjectQueue {
         Some(event)
     }
 
+    /// The bytes of all queued events, for the memory budget.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
 /// Returns the session that an event is charged to, and the event's size in bytes.
+///
+/// `FRAME_BYTES`, the overhead of a queued frame, also serves as the overhead of an event.
 fn cost(event: &Event) -> (u64, u64) {
     match event {
         Event::Record(stream, payload) => (stream.session, FRAME_BYTES + payload.len() as u64),
         Event::Opened(stream, ..) | Event::Closed(stream) => (stream.session, FRAME_BYTES),
+        // A large value is stored as an object, which the value *names*. The next three events list the objects that
+        // values have begun to name, that no value names any more, and whose write has lost to a later write.
         Event::Named(namings) => (NO_SESSION, FRAME_BYTES + size_of_val(namings.as_slice()) as u64),
         Event::Unnamed(keys) | Event::Superseded(keys) => {
             (NO_SESSION, FRAME_BYTES + size_of_val(keys.as_slice()) as u64)
@@ -84,7 +93,7 @@ fn cost(event: &Event) -> (u64, u64) {
     }
 }
 
-/// The id by which the object and value engines know a stream.
+/// The id by which the object and value engines know a stream. `corr_id` identifies the stream within its session.
 pub(super) fn stream_id(id: SessionId, corr_id: u64) -> StreamId {
     StreamId { session: id.0, corr_id }
 }

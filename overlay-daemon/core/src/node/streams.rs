@@ -5,6 +5,10 @@
 //! through [`Streams::close_stream`], so that no table keeps a stale entry.
 //!
 //! A stream is identified by its session's `id`, and the `corr_id` that all its frames carry.
+//!
+//! The engines don't know frames. They get events, and answer with commands: `Send` continues a stream, `Finish` ends
+//! it with success, and `Reject` ends it with an error. A request is *pending* while an engine has yet to answer it,
+//! and counts against the limits on requests in flight.
 
 use bytes::Bytes;
 
@@ -28,9 +32,12 @@ use crate::transfer::{Command, Event};
 /// The tables that refer to open streams. The streams themselves are stored in their sessions.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
+    /// When the token of each stream expires.
     pub(super) tokens: StreamTokens,
     pub(super) subscriptions: Subscriptions,
+    /// The events that wait for the object engine, which runs on another thread.
     pub(super) objects: ObjectQueue,
+    /// The streams on which clients read an object, with their requests for pieces that wait for memory.
     pub(super) downloads: Downloads,
 }
 
@@ -49,13 +56,16 @@ impl Streams {
         // A template with the stream's header fields, for the frames below.
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
-            // The side that opened a stream sends requests, and the other side sends responses.
+            // The side that opened a stream sends requests, and the other side sends responses. This daemon opens
+            // streams to exchange objects with its peers.
             Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
             // The daemon already uses more than 100% of the memory that stored objects and values leave.
             Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
             Command::Send(_, payload) => {
+                // `PARTIAL` is the status 206, after which the stream continues. `false` leaves out the flag END.
+                // `push_last` queues behind all earlier frames, so that no answer overtakes another.
                 cx.sessions.push_last(id, Frame::response(&request, PARTIAL, false, payload));
                 self.downloads.handle_sent(to);
                 handle_interim_answer(cx, id, &request);
@@ -93,6 +103,7 @@ impl Streams {
                 self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
             }
             StreamKind::Publish { upload, publisher, .. } => {
+                // An upload is a large message whose chunks are still arriving. Its memory and request are released.
                 cx.sessions.abandon_upload(id, std::mem::replace(upload, Upload::None));
                 // End the requests of messages that still wait for a peer's confirmation. The stream is closed, so the
                 // client is never told that they were accepted.
@@ -102,9 +113,11 @@ impl Streams {
             }
             StreamKind::Objects => {
                 self.downloads.close(stream_id(id, corr_id));
+                // Each engine has its own state for a stream. The value engine runs on this thread, and is called.
                 self.objects.push(Event::Closed(stream_id(id, corr_id)));
             }
             StreamKind::Values { .. } => cx.values.handle_closed(stream_id(id, corr_id), stream.tenant),
+            // No further table here has gossip streams. `gossip_streams` tracks the outbound stream of each peer.
             StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
         }
         Some(stream)
@@ -124,7 +137,10 @@ impl Streams {
         Some(stream.app)
     }
 
-    /// During the drain, ends a session's subscriptions once all their messages are queued.
+    /// During the drain (the graceful shutdown), ends a session's subscriptions once all their messages are queued.
+    ///
+    /// `Subscriptions::end_subscriptions` has listed them in `draining_subscriptions`. Outside a drain, that list is
+    /// empty. The rejection `STOPPING` tells the client that the daemon shuts down.
     pub(super) fn finish_subscriptions(&mut self, cx: &mut Context, id: SessionId) {
         // A session is behind while one of its subscriptions has messages that are not queued yet.
         if self.subscriptions.is_behind(id) {
@@ -150,7 +166,8 @@ impl Streams {
 /// Updates a stream's pending request after an engine has sent a frame without END.
 ///
 /// - A read counts as answered by the first such frame.
-/// - A write of values now waits for the client to continue.
+/// - A write of values now waits for the client to continue. `return_turn` records that, because a long write holds a
+///   slot of the requests in flight only while it waits for the daemon.
 /// - An object's upload is unaffected, because the frame only grants credit for more pieces.
 fn handle_interim_answer(cx: &mut Context, id: SessionId, request: &Frame) {
     let Some(kind) = cx.sessions.pending_kind(id, request.corr_id) else { return };

@@ -11,6 +11,10 @@
 //! *position*, from which it could resume. So a session counts as behind while any of that is due, even if it has every
 //! message. The same holds while a subscription *waits*, because the daemon can't say yet where in the log it begins.
 //! That happens mainly after the daemon's start, while it still fetches earlier messages from its peers.
+//!
+//! The gossip engine, `cx.gossip`, owns the log. All reading goes through `cx.sessions.serve`, which calls a closure
+//! with the subscription's cursor and the outbox's free `capacity`. The closure returns a `Step`, and `serve` queues
+//! the step's events.
 
 use std::collections::BTreeMap;
 
@@ -45,13 +49,15 @@ enum Wakeup {
 pub(super) enum ReviewTrigger {
     /// A second has passed.
     Tick,
-    /// [`crate::gossip::Engine::poll_news`] has asked for a review.
+    /// [`crate::gossip::Engine::poll_news`] has asked for a review, because the daemon's knowledge of which messages
+    /// exist has changed. The review must run before the next delivery.
     GossipNews,
 }
 
 /// The subscribers of each topic, and the sessions that have to catch up.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
+    /// The subscribers of each tenant and topic. A subscriber is a session's id with the `corr_id` of its stream.
     pub(super) topics: TopicTable,
     /// The sessions that are behind, in the wide sense of the module's header, and what resumes each.
     behind: BTreeMap<SessionId, Wakeup>,
@@ -62,6 +68,7 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
+    /// Forgets that a session is behind, because it has closed or caught up. `Streams` removes its `topics`.
     pub(super) fn remove_session(&mut self, id: SessionId) {
         self.behind.remove(&id);
     }
@@ -99,6 +106,7 @@ impl Subscriptions {
         for subscriber in of_topic.chain(of_any) {
             let step = cx.sessions.serve(subscriber, |cursor, capacity| cursor.offer(delivery, log_end, capacity));
             // The subscriber's session has fallen behind. A deadline of zero makes the timer due at once.
+            // A cursor that was behind already, or waits to begin, returns `Done` and reads the entry later.
             if matches!(step, Step::Full) {
                 self.behind.entry(subscriber.0).or_insert(Wakeup::Timer);
                 self.timer.by(Millis(0));
@@ -142,8 +150,9 @@ impl Subscriptions {
             }
         }
 
-        // If no subscription had to pause, the session has caught up.
+        // If no subscription had to pause, the session has caught up, and leaves `behind`.
         let Some(pause_ms) = pause_ms else { return self.remove_session(id) };
+        // An idle writer finishes no batch, so only the timer can resume its session.
         if cx.sessions.is_idle(id) {
             self.behind.insert(id, Wakeup::Timer);
             self.timer.by(now.after(pause_ms));
@@ -152,7 +161,8 @@ impl Subscriptions {
         }
     }
 
-    /// Asks each subscription of a session to send its position to the client. Called when the client pings.
+    /// Asks each subscription of a session to send its position to the client, in an event called a *progress*. Called
+    /// when the client pings.
     pub(super) fn tell_progress(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
         for (_, cursor) in state.cursors() {
@@ -164,7 +174,8 @@ impl Subscriptions {
     }
 
     /// Lets the gossip engine check which subscribers must be told their position again, for example because the daemon
-    /// has stopped being current. Schedules the sessions that now have something to receive.
+    /// has stopped being *current*, that is, sure that it has missed no message. Schedules the sessions that now have
+    /// something to receive.
     pub(super) fn review_subscriptions(&mut self, cx: &mut Context, trigger: ReviewTrigger, now: Millis) {
         let has_news = trigger == ReviewTrigger::GossipNews;
         for (id, state) in cx.sessions.iter_mut() {
@@ -217,6 +228,7 @@ impl Subscriptions {
         for (id, state) in cx.sessions.iter_mut() {
             let streams = state.protocol.streams();
             let subscriptions = streams.filter(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_)));
+            // `Streams::finish_subscriptions` ends the streams in this list once the session is not behind.
             state.draining_subscriptions = subscriptions.map(|(corr_id, _)| corr_id).collect();
             for (_, cursor) in state.cursors() {
                 cursor.handle_drain(cx.gossip.log_end());

@@ -14,6 +14,7 @@
 //!
 //! A round downloads the files, puts them in place, and notifies the program. It then records that the program has
 //! accepted them, or restores earlier files after a refusal. `Inspect` checks that the files in place are intact.
+//! `Tidy` ends the round, and deletes what is left over.
 //!
 //! This file decides when a round begins. `round` has the steps within a round, `refusal` and `repair` handle its
 //! failures, and `completion` ends a run with `--once`.
@@ -51,19 +52,22 @@ pub(crate) use reporting::Setback;
 /// is no action, wait for the watch or until [`Self::poll_timeout`].
 #[derive(Debug)]
 pub(crate) struct Applier {
-    /// The watch's latest value, which may not be believed yet.
+    /// The latest value from the *watch*, the stream of the key's changes from a daemon. It may not be believed yet.
     watched: Watched,
     /// The key version of the last write that was believed, perhaps by an earlier run. See `freshness`.
     newest_believed: Option<Version>,
-    /// The revision that should be in place. None while the watch has no value that is believed.
+    /// The revision that should be in place, with its download timer and its counts of failures. None while the watch
+    /// has no value that is believed.
     wanted: Option<Attempts>,
     /// What is at the path, and when to inspect it or notify the program next.
     files: PathState,
     /// The next action of the round that is under way.
     next: Option<Action>,
-    /// The program's refusal in this round. It is reported at the end, when the good version is in use again.
+    /// The program's refusal in this round. It is reported at the end, when the good version is in use again. A
+    /// *setback* is any reason why a version is not applied.
     refusal: Option<Setback>,
-    /// The outcome to report to the mesh, and the failure to log.
+    /// The failure to log, and the outcome for the follower's *report*: the value in the mesh that says which version
+    /// the follower has applied.
     reporting: Reporting,
     seed: u64,
 }
@@ -94,6 +98,7 @@ impl Applier {
         if believed == self.wanted_revision() {
             return;
         }
+        // The attempts at the previous write end here. Without a believed value, the files in place simply stay.
         self.wanted = None;
         if let Some(revision) = believed {
             self.set_wanted(revision, now);
@@ -116,6 +121,7 @@ impl Applier {
     /// The action that is due now.
     pub(crate) fn poll_action(&self, now: Duration) -> Option<Action> {
         let is_due = |time: Option<Duration>| time.is_some_and(|time| time <= now);
+        // A round that is under way goes first. A download precedes a notification, since it replaces the files.
         if self.next.is_some() {
             self.next
         } else if is_due(self.fetch_at()) {
@@ -123,6 +129,7 @@ impl Applier {
         } else if is_due(self.notify_at()) || self.files.inspect_at <= now {
             // A repeated notification begins with an inspection, so that the program is not asked to load damaged
             // files.
+            // If the inspection finds the files of the wanted revision, they count as that write.
             Some(Action::Disk(DiskAction::Inspect(self.wanted_revision())))
         } else {
             None
@@ -131,6 +138,7 @@ impl Applier {
 
     /// When the next action is due, if the watch stays as it is.
     pub(crate) fn poll_timeout(&self) -> Duration {
+        // A value that is not believed yet needs a timer, so that `handle_watch` runs again when its time has come.
         let believed_from = if self.wanted.is_none() { self.believed_from() } else { None };
         let timers = [self.fetch_at(), self.notify_at(), believed_from];
         timers.into_iter().flatten().fold(self.files.inspect_at, Ord::min)
@@ -138,11 +146,13 @@ impl Applier {
 
     /// Reports that the program is slow to answer [`Action::Notify`]. Nothing is logged.
     pub(crate) fn handle_slow_answer(&mut self) {
+        // A report names the write that has the problem. Files that a rollback has restored have no key version.
         if let Some(key_version) = self.files.key_version {
             self.reporting.handle_slow_answer(key_version);
         }
     }
 
+    /// Whether the path has an intact version, whether or not the program has accepted it.
     pub(super) fn has_files(&self) -> bool {
         self.files.in_place.is_some()
     }
@@ -157,7 +167,8 @@ impl Applier {
         self.reporting.take_warning()
     }
 
-    /// Whether the watch shows an older write than this path has already seen.
+    /// Whether the watch shows an older write than this path has already seen. The caller then logs why the path is
+    /// left as it is.
     pub(crate) fn is_ahead_of_watch(&self) -> bool {
         self.watched.value.is_some_and(|value| Some(value.key_version) < self.newest_believed)
     }
@@ -171,6 +182,9 @@ impl Applier {
         let value = self.watched.value?;
         // A stale value must not replace newer files. Without a saved key version, the age of the files is unknown.
         // That is irrelevant if there is nothing to lose: the path has no files, or has the value's files.
+        // Undated files are replaced once the watch is *current*: its daemon has no reason to think that it lacks a
+        // write. A value that is older than the saved key version needs a watch that stays current for a while. The
+        // mesh has then lost the newer write.
         let files_age = match self.newest_believed {
             Some(key_version) => FilesAge::Version(key_version),
             None if !self.has_files() || self.files.has(value.content) => FilesAge::Irrelevant,
@@ -179,17 +193,19 @@ impl Applier {
         self.watched.believed_from(files_age)
     }
 
-    /// When the next download is due.
+    /// When the next download is due. None if no other files are wanted, the follower has given up on them, or a retry
+    /// waits for the program.
     fn fetch_at(&self) -> Option<Duration> {
         let wanted = self.wanted.as_ref().filter(|wanted| !self.files.has(wanted.revision.content))?;
         let due = wanted.fetch.due()?;
-        // After the program has refused this version, a retry waits until it has accepted the restored files. If it has
-        // never run those, it may never accept them, so the retry waits only until it has had time to start.
+        // After the program has refused this version, a retry waits until the program has accepted the restored files.
+        // If the program has never run those files, it may never accept them. The retry then waits only until the
+        // program has had time to start.
         let is_after_rollback = wanted.refusals > 0 && self.files.awaits_acceptance();
         if is_after_rollback { self.retry_time_after_rollback(due) } else { Some(due) }
     }
 
-    /// When the next notification is due.
+    /// When the next notification is due. A notification is repeated until the program accepts the files in place.
     fn notify_at(&self) -> Option<Duration> {
         // Files that an earlier run left unaccepted may have crashed the program. So wait for the watch's first state,
         // which may replace them.

@@ -13,6 +13,16 @@
 //! operator raises the partition only for risks that readiness doesn't cover, because `kubectl rollout status` reports
 //! success as soon as an update reaches the partition.
 //!
+//! Draining a node stops pods too. So `pace` also tightens the PodDisruptionBudget while an eviction could lose data,
+//! even if no restart is under way. Two kinds of data are at risk:
+//!
+//! - An *object* is a blob that two daemons normally keep.
+//! - *Values* are the key-value store, which every daemon normally has in full. Only values without a *source*, a
+//!   program that writes them again, count as a risk.
+//!
+//! A pod is *outdated* if it has an old template, or a certificate that must be renewed. A *survey* asks each daemon
+//! for its state, and returns a *member* for each ordinal, with or without a pod.
+//!
 //! This file reads and writes the Kubernetes objects, and `order` makes the decisions.
 
 use std::time::Duration;
@@ -57,6 +67,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Step {
     /// The outdated pods to delete now.
     pub delete: Vec<Pod>,
+    /// The messages for the status and the events, and when to reconcile again.
     pub notes: Notes,
 }
 
@@ -100,6 +111,7 @@ struct Pacer<'a> {
     renewal: Option<CaRenewal<'a>>,
     /// What the daemons said about their values in the last poll.
     values: &'a Answers,
+    /// The spec's settings for values, with which a replacement would start.
     value_settings: ValueSettings,
     /// The existing disruption budget allows no eviction.
     blocked_evictions: bool,
@@ -111,6 +123,7 @@ struct Plan {
     partition: usize,
     /// Somebody else has started this restart, for example with `kubectl rollout restart`.
     is_foreign: bool,
+    /// The disruption budget must allow no eviction, because an eviction could lose objects or values.
     blocks_evictions: bool,
     /// Every ordinal has a pod, and none of these pods is outdated.
     is_complete: bool,
@@ -126,11 +139,13 @@ impl Pacer<'_> {
         if !cached.is_some_and(|set| self.needs_attention(set)) {
             return Ok(idle);
         }
+        // A StatefulSet that is gone is created anew, and has no restart to pace.
         let Some(set) = stateful_set::get_live(self.reader, self.node).await? else { return Ok(idle) };
 
         // Pods that this reconciliation adds or removes need no restart.
         let replicas = stateful_set::replicas(&set).min(self.desired_replicas);
         let notes = Notes { next: Some(POLL_INTERVAL), ..Notes::default() };
+        // This plan deletes no pod, and checks again later.
         let polling = Plan { step: Step { delete: Vec::new(), notes }, ..idle };
         if self.will_change_template(&set) {
             // A restart begins, with a partition that protects every pod.
@@ -139,6 +154,7 @@ impl Pacer<'_> {
 
         let partition = stateful_set::partition(&set).min(replicas);
         let is_foreign = is_in_foreign_restart(&set);
+        // The revision is unknown until the StatefulSet's controller has seen the latest spec.
         let Some(revision) = stateful_set::latest_revision(&set) else {
             // Without the revision, the operator can't tell which pods are outdated.
             return Ok(Plan { partition, is_foreign, ..polling });
@@ -153,20 +169,28 @@ impl Pacer<'_> {
         };
         let restart = Restart {
             members: &members,
+            // `members` also has the pods that a scale-down has yet to remove.
             updated: members.iter().enumerate().take(replicas).map(is_updated).collect(),
             partition,
             is_foreign,
             blocked_evictions: self.blocked_evictions,
+            // On a disk, objects survive while their daemon is down.
             has_storage: self.node.spec.storage.is_some(),
+            // From these two, the gate derives which sessions to expect. A *newcomer* is a daemon that a scale-up has
+            // added, and that has yet to join the mesh.
             fanout: self.node.spec.gossip.fanout,
             first_newcomer: growth::stored_first_newcomer(&set),
             value_settings: &self.value_settings,
+            // With this setting, the user accepts a loss of data so that a blocked restart goes on.
             stop_regardless: self.node.spec.stop_regardless,
         };
         Ok(plan_next_step(&restart, &set))
     }
 
     /// Whether the mesh has to be surveyed. Most reconciliations can tell from the cache that it doesn't.
+    ///
+    /// The first three conditions mean that pods may have to be replaced. The others mean that evictions may have to be
+    /// blocked, or allowed again.
     fn needs_attention(&self, set: &StatefulSet) -> bool {
         self.will_change_template(set)
             || is_restarting(set)
@@ -182,6 +206,7 @@ impl Pacer<'_> {
         if set.annotations().get(TEMPLATE_DIGEST) != Some(&self.template_digest) {
             return true;
         }
+        // `taken_over` returns Some if `managedFields` lists such fields. The operator's next apply removes them.
         let object = json!({ "metadata": set.metadata });
         foreign_fields::taken_over(ObjectKind::StatefulSet, &object).is_some()
     }
@@ -206,6 +231,7 @@ impl Pacer<'_> {
     /// Whether a pod has the latest template, and a certificate that doesn't have to be renewed.
     fn is_updated(&self, pod: &Pod, latest_revision: &str) -> bool {
         let has_latest_template = pod.labels().get(REVISION).is_some_and(|revision| revision == latest_revision);
+        // A pod gets its certificate when it starts, so one from before `renew_before` may have that of an older CA.
         let has_old_certificate = match (self.renewal, pod.creation_timestamp()) {
             (Some(renewal), Some(created)) => created.0 < renewal.renew_before,
             _ => false,
@@ -217,7 +243,8 @@ impl Pacer<'_> {
     fn write_stateful_set(&self, plan: &Plan, set: &mut StatefulSet) {
         let annotations = set.annotations_mut();
         annotations.insert(TEMPLATE_DIGEST.to_owned(), self.template_digest.clone());
-        // Partition 0 is the sign of a foreign restart. The annotation remembers it while the partition is raised.
+        // The operator's own restarts begin with a raised partition, so outdated pods at partition 0 show a foreign
+        // restart. The annotation remembers that while the operator has raised the partition.
         if plan.is_foreign {
             annotations.insert(FOREIGN_RESTART.to_owned(), "true".to_owned());
         }
@@ -262,6 +289,7 @@ fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
 
     let mut notes = next.notes;
     // A single daemon may accept an object at any time, and no Kubernetes event says that it now needs protection.
+    // Nor does an event say that the gate has opened, or that evictions are safe again.
     let keeps_polling = !next.is_done || next.blocks_evictions || is_single_daemon(set);
     if keeps_polling && notes.next.is_none() {
         notes.next = Some(POLL_INTERVAL);
@@ -281,11 +309,13 @@ fn template_digest(set: &StatefulSet) -> Result<String, Problem> {
     Ok(digest(&template))
 }
 
+/// Whether the cached disruption budget has the block that `write_budget` sets.
 fn budget_blocks_evictions(reader: &Reader, node: &OverlayNode) -> bool {
     let budget = reader.caches.object(ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
     budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0)
 }
 
+/// Whether a restart is under way, or has left a raised partition or its annotation, which must be reset.
 fn is_restarting(set: &StatefulSet) -> bool {
     let pods = PodCounts::of(set);
     stateful_set::partition(set) > 0 || pods.updated < pods.existing || is_in_foreign_restart(set)

@@ -2,6 +2,12 @@
 //!
 //! Without renewal, the running daemons would stop within a day. But they run an earlier spec: for example, a paused edit
 //! may have changed the tenants. So renewal follows the stored objects wherever the daemons depend on them.
+//!
+//! A reconciliation that has not applied the spec calls `renew`. One that applies the spec uses only `credentials_for`.
+//!
+//! The *keys* are the CAs and token keys that the operator uses for all its meshes. A *client* is a program in other
+//! pods that gets its credentials in a Secret of its own. A `MeshProfile` has the properties of a mesh that go into its
+//! certificates and tokens.
 
 use std::time::SystemTime;
 
@@ -26,7 +32,7 @@ use crate::k8s::owners::is_controlled_by;
 use crate::key_secrets::InstallationKeys;
 use crate::trust::{ClientToken, TrustError};
 
-/// Reuses or issues credentials, and counts the new ones.
+/// Reuses the credentials in the `existing` Secrets or issues new ones, and counts the new ones in the metrics.
 ///
 /// # Errors
 /// A token would be too long, or signing fails.
@@ -37,6 +43,7 @@ pub(crate) fn credentials_for(
     profile: MeshProfile<'_>,
 ) -> Result<ValidCredentials, Problem> {
     let credentials = reuse_or_issue(existing, keys, profile, SystemTime::now()).map_err(|error| match error {
+        // A token lists its client's permissions, so the spec has given that client too many.
         TrustError::TokenTooLong { .. } => Problem::invalid_spec(&error),
         _ => Problem { reason: Reason::CaInvalid, message: format!("cannot issue certificate and tokens: {error}") },
     })?;
@@ -50,7 +57,8 @@ pub(crate) fn credentials_for(
 pub(crate) struct Renewed {
     /// When the certificate expires that the pods share, if they do.
     pub not_after: Option<SystemTime>,
-    /// The keys for which the credentials were written.
+    /// What the status says about the keys in use, and about the Secrets in other namespaces. A rotation of the CA
+    /// reads that status to learn when the mesh trusts the new CA.
     pub distributed: Distributed,
 }
 
@@ -77,6 +85,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let keys = context.installation.keys().await?;
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let uid = node.uid().unwrap_or_default();
+    // The mode says whether the daemons share one certificate in a Secret, or each pod gets its own.
     let mode = CertificateMode::new(source, set);
     // Early releases read only one format of tokens, so the oldest running daemon decides the format.
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
@@ -87,12 +96,14 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     // token cannot be signed must not block the others.
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
+    // The identities of the clients in the daemons' stored configuration.
     let accepted: Vec<SpiffeId> = existing.stored_setting("clients").unwrap_or_default();
     // A client that the daemons accept gets its Secret back, even if somebody has deleted it.
     clients.retain(|client| secrets.clients.contains_key(&client.secret) || accepted.contains(&client.client.id));
     let mut renewable = Vec::new();
     for client in clients {
-        // This token is only a trial, and is discarded.
+        // `credentials_for` fails as a whole if one token fails. So each token is first minted as a trial, and
+        // discarded.
         match ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now()) {
             Ok(_) => renewable.push(client),
             Err(error) => problems.push(Problem::invalid_spec(&error)),
@@ -103,13 +114,15 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     // Each Secret is written separately, so that a failed write does not block the others.
     for secret in build::secrets(node, &valid.credentials) {
         let desired = [DesiredObject::new(ObjectKind::Secret, &secret)?];
+        // `apply_changes` fills in these counts only for a StatefulSet.
         let unused_counts = &mut PodCounts::default();
         let applied = apply_changes(&context.reader, &context.writer, node, secrets, &desired, unused_counts).await;
         if let Err(problem) = applied {
             problems.push(problem);
         }
     }
-    // The ConfigMap may have the trusted CAs too, and must follow a rotation.
+    // The ConfigMap may have the trusted CAs too, and must follow a rotation. `replace_file` changes only that file, so
+    // the daemons keep their configuration. It does nothing if the ConfigMap has no such file.
     if let Some(config) = existing.config_map.as_deref().filter(|config| is_controlled_by(*config, node)) {
         let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
         if let Err(error) = replaced {

@@ -5,6 +5,10 @@
 //! [`SessionTable::has_memory_for`].
 //!
 //! The limit is the *working memory*: the part of the budget that stored objects and values leave.
+//!
+//! An *upload* is a large message that a publisher announces with its size, and then sends in chunks. The *outbox* has
+//! a session's unsent frames, and the *batch* has those that the session's writer task is sending. The methods here do
+//! nothing for a session that is gone, because its whole reservation went with it.
 
 use super::{Entry, SessionTable, Usage};
 use crate::frame::Frame;
@@ -14,7 +18,7 @@ use crate::node::session_state::{StreamKind, Upload};
 use crate::session::Stream;
 
 impl SessionTable {
-    /// Reserves the size of an upload that has started.
+    /// Reserves the whole announced size of an upload, before its chunks arrive.
     pub(in crate::node) fn start_upload(&mut self, id: SessionId, size: u32) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.usage.uploads += u64::from(size);
@@ -32,6 +36,7 @@ impl SessionTable {
 
     /// Releases the size of an upload that will not be completed, and ends its request.
     pub(in crate::node) fn abandon_upload(&mut self, id: SessionId, upload: Upload) {
+        // The other variants stand for no upload and for a rejected one. Neither has memory or a request.
         if let Upload::Open(upload) = upload {
             self.finish_upload(id, upload.announcement.size);
             self.end_request(id, upload.request);
@@ -47,10 +52,11 @@ impl SessionTable {
         self.update_memory_usage(id);
     }
 
-    /// Removes a stream from its session, and releases its memory. Only inbound streams are accounted for.
+    /// Removes a stream from its session, and releases its memory. `corr_id` identifies the stream in the session.
     pub(in crate::node) fn remove_stream(&mut self, id: SessionId, corr_id: u64) -> Option<Stream<StreamKind>> {
         let entry = self.entries.get_mut(&id)?;
         let stream = entry.state.protocol.close_stream(corr_id)?;
+        // A stream that this daemon has opened did not pass through `add_stream`, and so has no memory to release.
         if !stream.opened_here {
             entry.usage.streams = entry.usage.streams.saturating_sub(stream.kind.memory());
             entry.update_memory_usage(&mut self.memory);
@@ -76,31 +82,37 @@ impl SessionTable {
         self.memory.has_room(self.other_memory, bytes, percent)
     }
 
-    /// Whether a writer may be given another full batch.
+    /// Whether there is memory for the bytes that a writer encodes at a time. If not, subscriptions and gossip see no
+    /// capacity in the outboxes, and writers get smaller batches.
     pub(in crate::node) fn has_memory_to_send(&self) -> bool {
         self.has_memory_for(WRITE_BYTES as u64, 100)
     }
 
+    /// Bytes of the working memory that are in use, inside and outside sessions.
     pub(in crate::node) fn memory_used(&self) -> u64 {
         self.memory.reserved() + self.other_memory
     }
 
+    /// The size of the working memory.
     pub(in crate::node) fn memory_limit(&self) -> u64 {
         self.memory.limit()
     }
 
+    /// The percentage of the working memory that is in use.
     pub(in crate::node) fn memory_utilization(&self) -> u8 {
         self.memory.utilization(self.other_memory)
     }
 
-    /// Bytes of sessions that are about to close.
+    /// Bytes of sessions that are about to close. The eviction of idle clients counts these bytes as free already, so
+    /// that it closes no more sessions than necessary.
     pub(in crate::node) fn closing_memory(&self) -> u64 {
         // A session with a `rejection` was not admitted. It stays open only until its HELLO is answered.
         let closing = |entry: &Entry| entry.closing || entry.state.rejection.is_some();
         self.entries.values().filter(|entry| closing(entry)).map(|entry| entry.usage.reserved).sum()
     }
 
-    /// Bytes of the budget that a session's outbox and writer take.
+    /// Bytes of the budget that a session's outbox and current batch take. `Downloads` uses this backlog to pace the
+    /// clients that read objects.
     pub(in crate::node) fn unsent_bytes(&self, id: SessionId) -> u64 {
         self.entries.get(&id).map_or(0, |entry| entry.outbox.cost() + entry.usage.writing)
     }
@@ -110,6 +122,7 @@ impl Entry {
     /// Replaces the session's reservation with its current usage.
     pub(super) fn update_memory_usage(&mut self, memory: &mut MemoryBudget) {
         let Usage { transport, writing, uploads, streams, reserved } = &mut self.usage;
+        // `SESSION_BYTES` is the fixed cost of an idle session. `transport` is its buffers, and `writing` its batch.
         let used = SESSION_BYTES + *transport + self.outbox.cost() + *writing + *uploads + *streams;
         memory.release(*reserved);
         *reserved = used;

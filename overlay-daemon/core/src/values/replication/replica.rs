@@ -1,5 +1,11 @@
 //! Keeps the table of one tenant equal to those of the peers, and knows how far it can be trusted.
 //!
+//! A *link* is the session with one peer. In each of its directions, the exchange is:
+//!
+//! 1. A daemon sends `Hello`, and then a *comparison*, which has the digests of its table.
+//! 2. The peer answers with numbered `Entries` records: first the entries that differ, and then every change.
+//! 3. The daemon acknowledges them with `Ack`. If a number is missing, it sends a new comparison.
+//!
 //! Records of peers come in through [`Replica::handle_record`]. Before anything is sent, [`Replica::review`] gathers
 //! the evidence on whether the values are current. [`Replica::flush`] then sends each peer what it lacks.
 //!
@@ -9,6 +15,12 @@
 //!   entries don't show, such as a *cutoff*, which deletes all older keys of a prefix.
 //! - A *write count* says up to which number a daemon has the writes of one *origin*, which is a daemon process.
 //! - A *purge* removes tombstones early, and the *horizon* says how far back the mesh has lost no write.
+//! - A daemon is *current* if it has every write that was accepted more than 10 s ago.
+//! - *Gossip* is the other protocol on the links. Its `Situation` says which links work, and whether a part of the mesh
+//!   is out of reach. Gossip also *announces* the number of each write, which may overtake the write's entries.
+//! - After a start or a partition, a daemon *catches up*: in a numbered *round*, it counts from how many *hops* away it
+//!   has all entries, until that covers the mesh.
+//! - A daemon is *full* if it has dropped entries of peers for lack of memory. Otherwise it *has room*.
 
 use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
 use super::inbound::Arrival;
@@ -54,10 +66,13 @@ pub(crate) struct Replica {
     origin: Incarnation,
     pub(crate) table: ValueTable,
     pub(crate) write_counts: WriteCounts,
-    /// The objects that clients' writes have named. The engine takes them before anything is sent.
+    /// The objects that clients' writes have named. A large value is stored as an object, and its entry has the name.
+    /// The engine takes this list, and tells the object engine which of the objects no value names any more.
     pub(crate) written_objects: Vec<ObjectName>,
+    /// How many keys the clients of this daemon have set or deleted, for the metrics.
     pub(crate) written_keys: WrittenKeys,
     peers: Peers,
+    /// The *time of the mesh*: the median of this daemon's clock and those of its peers.
     clock: MeshClock,
     capacity: Capacity,
     /// The daemon has had the entries of all its connected peers once.
@@ -67,7 +82,8 @@ pub(crate) struct Replica {
     awaited_position: u64,
     next_comparison_at: Millis,
     catch_up: CatchUpRound,
-    /// Whether entries were queued anywhere in the mesh at the last review.
+    /// Whether entries were queued anywhere in the mesh at the last review. A missing write may be among them. Daemons
+    /// pass this flag on as a number that falls with each hop, so that it can't keep itself set in a cycle.
     backlog: HopCountdown,
     /// Why the values were not current at the last review.
     doubt: Option<Doubt>,
@@ -131,7 +147,8 @@ impl Replica {
         self.losses
     }
 
-    /// What readers are told about the values.
+    /// What readers are told about the values. A *source* is a program that writes all keys of a prefix, and the
+    /// prefix's `fill` says whether it is complete.
     pub(crate) fn standing(&self, limits: &ValueLimits) -> Standing {
         let sources = limits.sources.iter().map(|prefix| SourceState::new(prefix, self.table.fill(prefix))).collect();
         Standing { doubt: self.doubt, is_full: self.is_full(), horizon: self.table.horizon, sources }
@@ -147,7 +164,11 @@ impl Replica {
         }
     }
 
-    /// Takes what a record shows of its sender's clock.
+    /// Takes what a record shows of its sender's clock. Call it before `handle_record`, so that the record's entries
+    /// don't expire by a wrong clock.
+    ///
+    /// A record may be delayed, so its time is only a lower bound. The first answer to a comparison completes a round
+    /// trip, and so gives an upper bound too. An `Ack` has no time.
     pub(crate) fn read_peer_clock(&mut self, id: LinkId, record: &PeerRecord, now: Millis) {
         let link = self.peers.link(id);
         match record {
@@ -167,12 +188,15 @@ impl Replica {
     /// Computes the time of the mesh again. `answering` is a link whose peer has just answered a comparison. Its clock
     /// counts even if gossip doesn't report the link as working yet.
     fn update_clock(&mut self, answering: Option<LinkId>) {
+        // Without configured peers, the daemon returns to its own clock. If they are only disconnected, the last median
+        // stays.
         if !self.peers.situation.has_peers {
             self.clock.forget_peers();
         }
         self.clock.update(self.peers.clocks(answering));
     }
 
+    /// Begins the exchange with a peer that has accepted this daemon's stream. Earlier records may have been lost.
     pub(crate) fn handle_stream_up(&mut self, id: LinkId) {
         self.peers.link(id).handle_stream_up();
     }
@@ -181,6 +205,7 @@ impl Replica {
         self.peers.remove(id);
     }
 
+    /// Begins the graceful shutdown. The daemon waits for `has_handed_over` before it exits.
     pub(crate) fn handle_drain(&mut self) {
         self.is_draining = true;
         self.request_acks();
@@ -193,6 +218,7 @@ impl Replica {
             PeerRecord::Compare(comparison) => link.outbound.handle_comparison(comparison),
             PeerRecord::Entries(record) => self.handle_entries(id, record, cx, now),
             PeerRecord::Ack { number, availability } => {
+                // The peer says whether it is full or draining. Its `Ack` then doesn't count as a write's second copy.
                 link.availability = availability;
                 link.outbound.handle_ack(number, availability);
             }
@@ -208,6 +234,8 @@ impl Replica {
         let arrival = inbound.handle_record(&record, now);
         let mut entries = Vec::new();
         for entry in record.entries {
+            // A mark must not overtake the keys of its prefix, so it waits for the peer's next progress. The tombstone
+            // of a mark only says that the prefix is no longer complete, and need not wait.
             let completes_prefix = entry.is_mark() && !entry.is_tombstone();
             if !completes_prefix {
                 entries.push(entry);
@@ -215,6 +243,8 @@ impl Replica {
                 inbound.hold_mark(entry);
             }
         }
+        // The *extension*, which daemons send from version 0.4 on, has the state of a purge. A purge that is *released*
+        // has the agreement of all daemons. It is applied first, since it may make room for this record's entries.
         // A daemon that is loading must not purge: it lacks the notes that say which tombstones have to stay.
         if self.is_loaded
             && let Some(extension) = record.extension
@@ -234,6 +264,8 @@ impl Replica {
     }
 
     fn merge_entries(&mut self, from: LinkId, entries: Vec<Entry>, cx: TableContext<'_>) {
+        // Each change of the table gets the next position, and the *head* is the last one. So the positions between the
+        // two heads are the changes that these entries have caused. Notes and write counts have heads of their own.
         let head_before = self.table.store().head();
         let mut has_new_tombstones = false;
         for entry in entries {
@@ -251,10 +283,13 @@ impl Replica {
 
     fn merge_notes(&mut self, from: LinkId, notes: Vec<Note>, cx: TableContext<'_>) {
         // A cutoff would delete the keys whose new values this daemon has dropped.
+        // The peer sends these notes again after the next comparison, because it ignores the `Ack` of a full daemon.
         if self.capacity == Capacity::Exceeded {
             return;
         }
         let head_before = self.table.notes().head();
+        // A *receipt* is a note that a request was stored, by which a daemon recognises a retry. It is kept unchanged,
+        // so it need not go back to its sender.
         let has_only_receipts = notes.iter().all(|note| matches!(note, Note::Receipt { .. }));
         for note in notes {
             self.table.add_note(note, cx);
@@ -265,8 +300,9 @@ impl Replica {
         }
     }
 
-    /// Takes the write counts of a peer. Those of a full peer are valid too, since it took them while it had room.
+    /// Takes the write counts of a peer. A full peer's counts are valid too, because they stop rising while it is full.
     fn merge_write_counts(&mut self, from: LinkId, counts: Vec<Serial>, progress: ReplicaStatus) {
+        // A higher count would claim writes whose entries this daemon has dropped.
         if self.capacity == Capacity::Exceeded {
             return;
         }
@@ -285,6 +321,7 @@ impl Replica {
         link.availability = progress.availability;
         let marks = link.inbound.handle_progress(progress);
         let head_before = self.table.store().head();
+        // The horizon and the held marks vouch for entries. If either daemon has dropped some, that would be false.
         if !progress.availability.is_full && self.capacity != Capacity::Exceeded {
             self.table.horizon.merge(progress.horizon);
             self.merge_entries(id, marks, cx);
@@ -300,6 +337,10 @@ impl Replica {
         }
     }
 
+    /// Stores a peer's extension, and joins the purge that the peer is agreeing on.
+    ///
+    /// A peer's part in that agreement counts only after all its entries have come. So the caller waits for a progress,
+    /// and a full peer, which may lack entries, is ignored.
     fn handle_extension(&mut self, id: LinkId, extension: Option<Extension>, cx: TableContext<'_>) {
         let link = self.peers.link(id);
         link.extension = extension;
@@ -311,7 +352,8 @@ impl Replica {
     }
 
     /// Decides whether the values are current. `reaches` says whether gossip has a path to an origin. `overdue_writes`
-    /// are those without which the daemon is not current, however recently it has heard of them.
+    /// are those without which the daemon is not current, however recently it has heard of them. Other announced writes
+    /// have 5 s to arrive, but the announcement of an overdue write may itself have been delayed.
     pub(crate) fn review(
         &mut self,
         situation: Situation,
@@ -319,6 +361,8 @@ impl Replica {
         mut overdue_writes: impl Iterator<Item = Serial>,
         now: Millis,
     ) {
+        // A confirmed write has two *holders*. Gossip counts a loss when two peers go out of reach together, and those
+        // may have had the only copies of a write.
         let has_gossip_lost_holders = situation.losses > self.peers.situation.losses;
         self.peers.situation = situation;
         self.update_clock(None);
@@ -326,6 +370,7 @@ impl Replica {
         self.review_loading(now);
         self.backlog = self.peers.backlog(now);
 
+        // A part of the mesh is hidden while the daemon loads, or while gossip suspects that daemons are out of reach.
         let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
         // An announced write is lost if its origin is out of reach, and no reachable daemon can still bring it.
         let has_all_there_is = sees_whole_mesh && self.is_nothing_on_its_way();
@@ -338,14 +383,17 @@ impl Replica {
 
         let mut has_announced_writes = false;
         if sees_whole_mesh {
+            // The daemon keeps up if it has the writes that had been announced 5 s ago.
             let keeps_up = self.write_counts.update_lag(now);
             has_announced_writes = keeps_up && overdue_writes.all(|write| self.write_counts.has(write));
             let progress_of_peers = self.peers.with_room().map(|link| link.inbound.progress());
             self.catch_up.advance(progress_of_peers, situation.daemons);
         } else {
+            // The hidden part may have writes that were not even announced here, so both checks must begin again.
             self.write_counts.reset_lag();
             self.catch_up.restart();
         }
+        // `fetch_dropped_entries` has restarted the round, so its end shows that the dropped entries are back.
         if self.capacity == Capacity::Recovering && self.catch_up.is_complete() {
             self.capacity = Capacity::Sufficient;
         }
@@ -363,16 +411,19 @@ impl Replica {
 
     /// Ends the start of the daemon once its peers have sent their entries.
     fn review_loading(&mut self, now: Millis) {
+        // `Starting` means that gossip still fetches the messages from before the start. Loading ends only after that.
         if self.is_loaded || self.peers.situation.cause == Some(Cause::Starting) {
             return;
         }
         // The first peers may have just started too. That they have nothing doesn't show that the mesh has lost its data.
+        // So if the mesh ran before this daemon, the daemon waits until `joins_until` for a peer that brings a horizon.
         let is_joining = self.peers.situation.joins_until.is_some_and(|until| now < until);
         if is_joining && !self.table.horizon.has_begun() {
             return;
         }
         if self.peers.have_sent_their_entries() {
             self.is_loaded = true;
+            // If no peer has brought a horizon, the mesh is new or has lost its data, and remembers only from now on.
             self.table.horizon.begin_if_unset(self.clock.mesh_ms(now));
         }
     }
@@ -385,22 +436,26 @@ impl Replica {
     /// Expires entries, and starts the comparisons that are due. Call it about once a second.
     pub(crate) fn tick(&mut self, cx: TableContext<'_>, now: Millis) {
         self.table.expire(cx);
+        // All tenants share the limits. `cx.others` is what the other tenants use.
         let has_room_again =
             self.capacity == Capacity::Exceeded && capacity::has_recovered(self.table.usage() + cx.others, cx.limits);
         if has_room_again {
             self.fetch_dropped_entries(now);
         } else if self.table.is_empty() {
+            // An empty table is not compared routinely. Its interval begins with its first entry.
             self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
         } else if now >= self.next_comparison_at {
             self.compare_routinely(now);
         }
         for link in self.peers.all_mut() {
+            // Only the round trip of a comparison can tell whether a peer's clock differs, or its records are late.
             if self.clock.is_unsure_of(link.clock) && link.inbound.is_idle_for(MEASURE_INTERVAL_MS, now) {
                 link.inbound.compare_again();
             }
         }
     }
 
+    /// Compares with every peer again. The dropped entries are among the differences, so the peers send them again.
     fn fetch_dropped_entries(&mut self, now: Millis) {
         self.capacity = Capacity::Recovering;
         self.catch_up.restart();
@@ -420,11 +475,12 @@ impl Replica {
         }
     }
 
-    /// Sends each peer what it is owed. Returns false if a lane was too full for something.
+    /// Sends each peer what it is owed. Returns false if a *lane*, one of the queues of a link's outbox, was too full
+    /// for a record. The engine then flushes again when a session has sent something.
     pub(crate) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
         let progress = ReplicaStatus {
             round: self.catch_up.round(),
-            // Each link fills in the round of its own peer.
+            // Each link fills in the round of its own peer. That echo proves to the peer that `hops` is not stale.
             echo: 0,
             hops: self.catch_up.hops(),
             backlog: self.backlog,
@@ -432,6 +488,7 @@ impl Replica {
             // Unlike in `is_full`, a daemon that is recovering does not count as full here: it has room again.
             availability: Availability { is_full: self.capacity == Capacity::Exceeded, is_draining: self.is_draining },
         };
+        // `older_daemon` tells the mesh that it has a daemon of version 0.3, with which no purge can be agreed.
         let extension = Extension { purge: self.table.purge(), older_daemon: self.peers.older_daemon() };
         let outgoing = Outgoing {
             table: &self.table,
@@ -443,12 +500,16 @@ impl Replica {
         self.peers.flush(tenant, outgoing, now, out)
     }
 
-    /// Gives a number to the write that was just stored.
+    /// Gives a number to the write that was just stored. Gossip announces the number, so that other daemons notice if
+    /// the write's entries don't arrive.
     pub(crate) fn number_write(&mut self) -> Serial {
         self.write_counts.number_write(self.origin)
     }
 
-    /// Asks peers to acknowledge everything that is here now. Returns its total position.
+    /// Asks peers to acknowledge everything that is here now, to confirm a write or to end the drain.
+    ///
+    /// Returns the *total position*, a number that grows with each change of the entries, notes and write counts. A
+    /// peer that has acknowledged this position has everything that is here now.
     pub(crate) fn request_acks(&mut self) -> u64 {
         self.awaited_position = total_position(&self.table, &self.write_counts);
         self.awaited_position

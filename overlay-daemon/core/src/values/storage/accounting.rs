@@ -3,6 +3,13 @@
 //!
 //! Two daemons compare their digests to find the entries in which they differ. A *mark* is an entry that holds no
 //! value, and only says that a prefix is complete. A *source* is a program that can write all keys of its prefix again.
+//!
+//! - A *table* has the entries of one tenant at one daemon. An *entry* is a key's value or its tombstone.
+//! - An entry's *version* has a *clock*, which is a timestamp with a counter, and a *tag*, which is a hash.
+//! - A *large value* only names an object, which has the content. If no daemon has that object any more, the object is
+//!   *lost*. The value then becomes a tombstone for which readers see the key as unknown, and not as absent.
+//! - A *report* is a value in which a follower of files says which version it has applied. Reports have a capacity of
+//!   their own, so that they can't crowd out other values.
 
 use super::marks::has_source;
 use super::report_shares::ReportShares;
@@ -15,7 +22,8 @@ use crate::values::model::store::Store;
 /// Daemons compare their entries in this many buckets.
 pub(crate) const BUCKETS: usize = 1_024;
 
-/// The bucket of an entry. Two versions of a key are mostly in different buckets, and then both buckets differ.
+/// The bucket of an entry. The tag selects it, and not the key. So if two daemons have different versions of a key,
+/// mostly two buckets differ.
 pub(crate) fn bucket(entry: &Entry) -> usize {
     (entry.version().tag % BUCKETS as u64) as usize
 }
@@ -24,6 +32,7 @@ pub(crate) fn bucket(entry: &Entry) -> usize {
 fn hash(entry: &Entry) -> u64 {
     let Version { clock, tag } = entry.version();
     let of_version = tag ^ clock.rotate_left(32);
+    // A value that expires becomes a tombstone of the same version, so the version alone is not enough.
     let factor = if entry.is_tombstone() { 3 } else { 1 };
     of_version.wrapping_mul(factor) | 1
 }
@@ -32,9 +41,10 @@ fn hash(entry: &Entry) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TableStats {
     pub(crate) values: u64,
-    /// The values that no source would write again.
+    /// The values that no source would write again. The operator reads this number before it stops a daemon.
     pub(crate) without_source: u64,
-    /// Those among them in which the operator tells followers which files to have. The operator writes them again.
+    /// The *targets* among `without_source`: values in which the operator tells followers which files to have. The
+    /// operator writes them again, so it doesn't count them as a risk.
     pub(crate) targets: u64,
     pub(crate) tombstones: u64,
     pub(crate) tombstone_bytes: u64,
@@ -42,13 +52,14 @@ pub(crate) struct TableStats {
     pub(crate) report_entries: u64,
     pub(crate) report_bytes: u64,
     pub(crate) report_tombstone_bytes: u64,
-    /// How many reports were evicted for those of another application.
+    /// How many reports were evicted for those of another application. The table counts this itself.
     pub(crate) report_evictions: u64,
-    /// How often a large value has come or gone.
+    /// How often a large value has come or gone. A reader of `Accounting::objects` can tell from it when to look again.
     pub(crate) object_changes: u64,
-    /// How often the tombstone of a value whose object is lost has come or gone.
+    /// How often the tombstone of a value whose object is lost has come or gone. Watches are updated when this changes.
     pub(crate) lost_changes: u64,
-    /// How many keys have come from a peer although they are older than a purged tombstone.
+    /// How many keys have come from a peer although they are older than a *purged* tombstone, one that was removed
+    /// early. Each may be a deleted key that has returned. The table counts this itself.
     pub(crate) returned: u64,
 }
 
@@ -57,8 +68,9 @@ pub(crate) struct Accounting {
     /// The sum of the hashes in each bucket. It is empty until the first entry comes.
     pub(crate) digests: Vec<u64>,
     pub(crate) stats: TableStats,
+    /// The bytes that each application's reports use. They decide whose reports are evicted when capacity runs out.
     pub(crate) report_shares: ReportShares,
-    /// The values that name an object.
+    /// The large values. A `Store` is a set of entries, ordered by key.
     pub(crate) objects: Store,
     /// The tombstones of the values whose object is lost.
     pub(crate) lost: Store,
@@ -76,6 +88,7 @@ impl Accounting {
     fn update(&mut self, entry: &Entry, direction: Direction, limits: &ValueLimits) {
         self.digests.resize(BUCKETS, 0);
         direction.update_sum(&mut self.digests[bucket(entry)], hash(entry));
+        // Marks are replicated, so they count in the digests, but in nothing else.
         if entry.is_mark() {
             return;
         }
@@ -111,9 +124,11 @@ impl Accounting {
 
     /// Counts the values without a source again, after the sources have changed.
     pub(crate) fn handle_limits(&mut self, store: &Store, limits: &ValueLimits) {
+        // No entry counts twice, because the configuration refuses sources that overlap. `matching` skips marks.
         let under_sources = limits.sources.iter().flat_map(|source| store.matching(source));
         let with_source = under_sources.filter(|entry| !entry.is_tombstone() && !is_report(entry)).count() as u64;
         self.stats.without_source = self.stats.values.saturating_sub(with_source);
+        // The text is a constant and a valid filter, so parsing doesn't fail.
         if let Ok(prefix) = format!("{TARGET_PREFIX}*").parse() {
             let targets = store.matching(&prefix).filter(|entry| !entry.is_tombstone() && !has_source(entry, limits));
             self.stats.targets = targets.count() as u64;
@@ -128,6 +143,7 @@ enum Direction {
 }
 
 impl Direction {
+    /// Adds or subtracts `amount`. The arithmetic wraps, because a digest is a sum of 64-bit hashes.
     fn update_sum(self, sum: &mut u64, amount: u64) {
         *sum = match self {
             Self::Added => sum.wrapping_add(amount),

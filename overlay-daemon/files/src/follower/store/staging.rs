@@ -1,8 +1,15 @@
 //! The *staging folder*, in which the next version is downloaded and checked.
 //!
+//! A *follower* writes each *version* of a key's value to a file or folder. The *view* is the folder in which the
+//! user's *program* reads those files. The *check* is the user's command that may refuse a version before it is
+//! installed. The *state folder* has the follower's own files, and normally the staging folder too.
+//!
 //! The program must not see a version that is incomplete or unchecked. But a check such as `nginx -t` must see the
 //! files as the program will. So the staged files get their final permissions, and a single file gets links to its
-//! future neighbours. `view` is the folder that the program reads.
+//! future *neighbours*, the other entries of the view and of its parent.
+//!
+//! The store creates the folder. After the download, it calls `set_permissions`, and also `link_neighbours` if a
+//! single file is to be checked.
 
 use std::fs;
 use std::io;
@@ -31,6 +38,7 @@ impl StagingFolder {
     /// Creates an empty folder for a value of this size. It is private until the files have their permissions.
     pub(super) fn create(state: &StateFolder, size: u64) -> io::Result<Self> {
         disk::require_space(state.path(), size)?;
+        // Clear the leftovers of an earlier version. If another user's files prevent that, they go to the trash folder.
         disk::remove_or_move(&state.staging(), &state.trash())?;
         Self::create_at(&state.staging())
     }
@@ -41,11 +49,14 @@ impl StagingFolder {
     /// This is for a follower whose state folder is inside the view, where the program could load unchecked files.
     /// `path` is the file or folder that the follower keeps up to date.
     pub(super) fn create_temporary(path: &Path, size: u64) -> io::Result<Self> {
+        // After any error, the caller stages in the state folder after all.
         if size > MAX_TEMPORARY_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         let parent = std::path::absolute(std::env::temp_dir())?;
         disk::require_space(&parent, MAX_TEMPORARY_BYTES)?;
+        // Others can write to `$TMPDIR`. If a link or another user's folder has this name, `own_folder` returns another
+        // name. That folder is removed with any leftovers, and then created again.
         let folder = disk::own_folder(&parent.join(unique_name(path)), 0o700)?;
         disk::remove(&folder)?;
         Self::create_at(&folder)
@@ -57,13 +68,14 @@ impl StagingFolder {
         Ok(staging)
     }
 
-    /// The folder that holds the staged files.
+    /// The folder that holds the staged files. "Candidate" is the older term for a staging folder.
     pub(super) fn folder(&self) -> PathBuf {
         self.root.join("candidate")
     }
 
     /// Gives each staged file the permissions of the file that it replaces. If that file was deleted, the inventory
-    /// `present` still has its permissions.
+    /// `present` still has its permissions. An *inventory* lists files with their metadata, and `present` is that of
+    /// the installed version.
     pub(super) fn set_permissions(
         &self,
         view: &Path,
@@ -73,6 +85,7 @@ impl StagingFolder {
     ) -> io::Result<()> {
         let files = Inventory::scan(&self.folder());
         let group = inherited_group(view);
+        // Only the last warning is logged, so a version with many files causes one line.
         let mut warning = None;
         for name in files.names() {
             let Some(staged) = files.permissions(name) else { continue };

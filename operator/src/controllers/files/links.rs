@@ -1,4 +1,6 @@
-//! Starts, replaces and stops the links of all meshes. A *link* is the task that syncs the ConfigMaps of one mesh.
+//! Starts, replaces and stops the links of all meshes. A *link* is the task in which the operator is a client of one
+//! mesh. It writes ConfigMaps to the mesh, runs their rollouts, and computes the status of both. Its *plan* lists the
+//! mesh's addresses, the ConfigMaps to write, and the applications whose pods get them as files.
 //!
 //! A link outlasts the reconciliation that has started it. Each reconciliation calls [`Links::update`] with the current
 //! [`Plan`], and gets the link's latest status back. A link is never reconfigured: if the user adds a ConfigMap, for
@@ -38,6 +40,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// A link for each OverlayNode that needs one.
 pub(crate) struct Links {
     cluster: kube::Client,
+    /// The watches, connections and quotas for ConfigMaps that all links share.
     config_maps: ConfigMapPool,
     trust_domain: String,
     reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
@@ -48,15 +51,21 @@ pub(crate) struct Links {
 struct RunningLink {
     plan: Plan,
     status: watch::Receiver<FilesStatus>,
+    /// What the link has seen so far. Used here only to learn which stable copies exist: see `missing_copies`.
     observed: watch::Receiver<Observed>,
+    /// When the link started. The wait for its stable copies counts from here.
     started: Instant,
     /// Has one task. Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
     task: JoinSet<Infallible>,
+    /// The files with the link's certificate and tokens. Reconciliations renew them, and the task only reads them.
     credentials: Credentials,
 }
 
 impl Links {
     /// Creates an empty set. Each link asks for a reconciliation through `reconcile` when its status changes.
+    ///
+    /// `content_client` reads and writes whole ConfigMaps. It must not share connections with `cluster`, because a
+    /// connection keeps the buffer of its largest response.
     pub(crate) fn new(
         cluster: kube::Client,
         content_client: kube::Client,
@@ -70,7 +79,7 @@ impl Links {
         Self { cluster, config_maps, trust_domain, reconcile, running: Mutex::default() }
     }
 
-    /// Ends the link of a mesh that no longer needs one.
+    /// Ends the link of a mesh that no longer needs one, because it has neither ConfigMaps nor files.
     pub(crate) fn remove(&self, node: &OverlayNode) {
         self.lock().remove(&ObjectRef::from_obj(node));
     }
@@ -90,9 +99,11 @@ impl Links {
 
         // Stop a link that no longer fits.
         if let Some(link) = running.get_mut(&plan.node) {
+            // The task never returns, so it has ended only if it has panicked.
             let has_crashed = link.task.try_join_next().is_some();
-            // A link starts only with a ready daemon, but stays while any daemon exists. With a rollout it needs none,
-            // because it also keeps the copy of the stable version that new pods mount.
+            // A link starts only with a ready daemon, but stays while any daemon exists. If pods follow a key with a
+            // rollout (`works_without_mesh`), the link needs no daemon, because it also maintains the ConfigMap with
+            // the stable version, which new pods mount.
             let has_no_work = daemons.existing == 0 && !plan.works_without_mesh();
             if has_crashed || link.plan != *plan || has_no_work {
                 // The link's own status may be newer than the status of the cached OverlayNode.
@@ -136,7 +147,8 @@ impl Links {
     }
 
     /// Returns the keys with a rollout whose *stable copy*, the operator's ConfigMap with the stable version, does not
-    /// exist. New pods cannot mount such a copy. Waits briefly for a new link to create its copies.
+    /// exist. A pod that had to mount a missing copy could not start, so the reconciliation makes new pods mount the
+    /// user's ConfigMap for these keys. Waits briefly for a new link to create its copies.
     pub(crate) async fn missing_copies(&self, plan: &Plan, status: &FilesStatus) -> BTreeSet<TopicFilter> {
         // `Observed` is what the link has seen so far. A ConfigMap's `destination` is its key in the mesh.
         let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
@@ -152,8 +164,10 @@ impl Links {
                 .collect()
         };
         let link = self.lock().get(&plan.node).map(|link| (link.observed.clone(), link.started));
+        // Without a link, nothing is observed, so the status alone decides.
         let Some((mut observed, started)) = link else { return missing(&Observed::default()) };
         let created = observed.wait_for(|observed| missing(observed).is_empty()).map(drop);
+        // The deadline counts from the link's start, so later reconciliations don't wait.
         timeout_at(started + FIRST_COPY_TIMEOUT, created).await.ok();
         missing(&observed.borrow())
     }
@@ -167,6 +181,7 @@ impl Links {
         initial: FilesStatus,
     ) -> Result<RunningLink, CredentialsError> {
         let mut credentials = Credentials::new(names::identity(node, &self.trust_domain)?, plan.tenant)?;
+        // `Link::new` adds the tokens that it needs to `credentials`. The first renewal then issues them.
         let link = Link::new(plan.clone(), self.cluster.clone(), &self.config_maps, &mut credentials)?;
         credentials.renew_if_due(keys, SystemTime::now())?;
         let (status_sender, status) = watch::channel(initial);
@@ -177,7 +192,7 @@ impl Links {
         Ok(RunningLink { plan: plan.clone(), status, observed, started: Instant::now(), task, credentials })
     }
 
-    /// Ends the links of the OverlayNodes that leave `nodes`.
+    /// Runs forever, and ends the links of OverlayNodes that are being deleted or have left the cache `nodes`.
     pub(crate) async fn sweep(&self, nodes: &Store<OverlayNode>) -> Infallible {
         loop {
             sleep(SWEEP_INTERVAL).await;
@@ -196,6 +211,7 @@ impl Links {
 /// leader. Otherwise the status is unknown, because an earlier spec may have had other applications.
 fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> FilesStatus {
     let unknown = FilesStatus::unknown(plan, previous, "the operator is connecting to the mesh");
+    // `unknown` has an entry for each ConfigMap and each key of the plan. `previous` must have as many.
     let is_complete =
         previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();
     // The spec is "explicitly applied" if `status.appliedGeneration` names its generation.

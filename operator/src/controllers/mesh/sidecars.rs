@@ -2,6 +2,11 @@
 //!
 //! A pod keeps the sidecar with which it was created. If a typo in `spec.image` reached new pods, they would never start,
 //! not even after the spec is corrected. So an image is handed out only once it is *proven*: a daemon was ready with it.
+//!
+//! The sidecar runs the same image as the daemons. *Injection* copies the sidecar from the status into each new pod
+//! whose label asks for it, and annotates the pod with the sidecar's hash. That annotation later shows whether the pod
+//! is outdated. An *application* that the spec lists has its own variant of the sidecar, with its own credentials and
+//! hash. All other pods get the mesh's common sidecar.
 
 use std::sync::Arc;
 
@@ -18,7 +23,9 @@ use crate::controllers::problem::Problem;
 /// What a pod's annotation says about its sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
+    /// The pod has the sidecar that new pods get.
     Current,
+    /// The pod has an earlier sidecar, and keeps it until the pod is replaced.
     Outdated,
     /// The pod was created without injection.
     Missing,
@@ -45,12 +52,14 @@ pub(super) fn for_new_pods(
     Ok(status.map(|status| with_counts(reader, node, status)))
 }
 
-/// The sidecar that the status has already, with current counts.
+/// The sidecar that the status has already, with current counts. For a mesh whose spec is not applied, because the mesh
+/// is paused or waits for its turn to upgrade.
 pub(super) fn unchanged(reader: &Reader, node: &OverlayNode) -> Option<SidecarStatus> {
     let status = node.status.as_ref()?.sidecar.clone()?;
     Some(with_counts(reader, node, status))
 }
 
+/// Counts the pods of the mesh's applications into `status`. The pods come from a cache of their metadata.
 fn with_counts(reader: &Reader, node: &OverlayNode, mut status: SidecarStatus) -> SidecarStatus {
     let pods = reader.caches.applications(node);
     count_pods(&mut status, pods.iter().map(Arc::as_ref));
@@ -64,6 +73,7 @@ fn handed_out(
     latest: SidecarStatus,
     is_proven: bool,
 ) -> Result<Option<SidecarStatus>, serde_json::Error> {
+    // A wrong pull policy or pull secret can keep a pod from starting too, so a change of either also needs proof.
     let image_source = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
         (container.image.clone(), container.image_pull_policy.clone(), image_pull_secrets.clone())
     };
@@ -74,8 +84,10 @@ fn handed_out(
             // Keep the previous container, but for the applications of the current spec.
             Some(build::sidecar_with_users_of(previous, node)?)
         }
+        // The image is proven, or is the one that new pods get already.
         Some(_) => Some(latest),
-        // No daemon will try the image of a mesh without replicas. The default image needs no proof.
+        // This is the mesh's first sidecar. A mesh without replicas has no daemon that could prove an image. Such a
+        // mesh gets a sidecar only with the operator's default image, which can't have a typo from the spec.
         None => (is_proven || (node.spec.replicas == 0 && is_default_image)).then_some(latest),
     })
 }
@@ -86,6 +98,7 @@ fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a Par
     let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
     // Injection annotates a pod with the hash of its sidecar, or with the reason why it got none.
     let annotations: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
+    // An application's own count has only the pods with its latest sidecar.
     for application in &mut status.applications {
         let current = annotations.iter().flatten().filter(|hash| hash.as_str() == application.latest_hash()).count();
         application.pods = to_i32(current);
@@ -119,7 +132,8 @@ fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a Par
     status.message = (!message.is_empty()).then_some(message);
 }
 
-/// A pod is up to date if it has the hash of the mesh's sidecar, or the latest hash of a listed application.
+/// Classifies a pod by its annotation. A pod is up to date if it has the hash of the mesh's common sidecar, or the
+/// latest hash of a listed application.
 fn state(annotation: Option<&String>, status: &SidecarStatus) -> State {
     match annotation {
         None => State::Missing,

@@ -1,13 +1,22 @@
 //! Connects streams to the object engine, [`crate::transfer`].
 //!
 //! The engine runs on another thread and knows nothing of tokens or quotas. So the node authorizes and admits each
-//! stream, and queues its frames as events. The shell carries events to the engine ([`Node::poll_object_events`]), and
-//! brings commands back ([`Node::handle_object_commands`]).
+//! stream, and queues its frames as events. The *shell*, the tokio code around the node, carries events to the engine
+//! ([`Node::poll_object_events`]), and brings commands back ([`Node::handle_object_commands`]).
 //!
 //! A client's stream is one request, such as a put or a get. A peer's stream is a *link*, which stays open and carries
 //! all transfers of a tenant.
 //!
-//! The payload of each frame after the START is a *record*, such as a piece of an object or a request for pieces.
+//! A START is the frame that opens a stream, and its `Purpose` says what the stream is for. The payload of each later
+//! frame is a *record*, such as a 64 KiB *piece* of an object. In a put, the client sends each piece as `Data`, and
+//! then `Done`. In a get, the client asks for pieces with `Read`.
+//!
+//! Three parts of the node are involved:
+//!
+//! - `streams.objects` is the queue of events for the engine.
+//! - `streams.downloads` holds back the `Read` records of clients until there is memory for the pieces.
+//! - `transfers` maintains the sessions that carry links. They are separate from the gossip sessions, so that messages
+//!   don't queue behind pieces. None is opened before `enable` is called.
 
 use bytes::Bytes;
 
@@ -28,6 +37,7 @@ use crate::transfer::{Command, Event, ObjectStats, Purpose};
 impl Node {
     /// Takes the next events for the object engine. Events count in the memory budget until they are taken.
     pub fn poll_object_events(&mut self) -> Vec<Event> {
+        // Add the held `Read` records for which there is memory now.
         for read in self.streams.downloads.poll_reads(&self.cx) {
             self.streams.objects.push(read);
         }
@@ -36,9 +46,10 @@ impl Node {
 
     /// Carries out the object engine's commands, and stores its latest statistics.
     pub fn handle_object_commands(&mut self, commands: Vec<Command>, stats: ObjectStats) {
+        // The statistics include the memory of stored objects, which shrinks the budget that is left for sessions.
         self.streams.objects.stats = stats;
         self.update_other_memory();
-        // The sessions that carry links are opened only once objects are in use.
+        // Objects are in use if this daemon has any copy, as a keeper or in its cache. It then needs links.
         if stats.kept + stats.cached > 0 {
             self.transfers.enable();
         }
@@ -47,8 +58,10 @@ impl Node {
         }
     }
 
-    /// Opens a stream of objects, and accepts its START. The engine sends all further answers. Returns which side acts
-    /// next.
+    /// Opens a stream of objects, and accepts its START. The engine sends all further answers.
+    ///
+    /// Returns which side acts next: the client if it has pieces to upload, and otherwise the daemon. A request that
+    /// waits long for its client stops counting against the quota of requests in flight.
     pub(super) fn open_object_stream(
         &mut self,
         id: SessionId,
@@ -61,15 +74,18 @@ impl Node {
             return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
         }
         self.permit_objects(&purpose, grant, start.tenant)?;
+        // Rejects the stream if there is no memory for its state.
         let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
         let stream = stream_id(id, start.corr_id);
         match purpose {
+            // Fails unless `daemon` is a peer, or if the session has a link for this tenant already.
             Purpose::Link { daemon, .. } => self.transfers.accept_link(&mut self.cx, id, daemon, start.tenant)?,
             Purpose::Get(name) => self.streams.downloads.open(stream, name),
             _ => {}
         }
         let is_upload = matches!(purpose, Purpose::Put(_) | Purpose::Upload(_));
         self.cx.sessions.add_stream(id, start, kind);
+        // The stream ends when its token expires.
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
         self.cx.sessions.push_last(id, Frame::response(start, 200, false, Bytes::new()));
         self.streams.objects.push(Event::Opened(stream, start.tenant, purpose));
@@ -82,16 +98,19 @@ impl Node {
     fn permit_objects(&self, purpose: &Purpose, grant: &Grant, tenant: TenantId) -> Result<(), Rejection> {
         let permit = |action| grant.permit(action, tenant);
         match purpose {
+            // `Has` asks whether any daemon has a whole copy of the object.
             Purpose::Get(name) | Purpose::Has(name) => match permit(Action::Get) {
                 // The token may read a value that refers to this object.
                 Err(_) if self.cx.values.shows_object(*name, grant, tenant) => Ok(()),
                 result => result,
             },
             // `WriteLarge` is the right to store the objects of large values. `Upload` stores such an object, `Claim`
-            // keeps an existing one for a value, and `Capacity` asks how large an object may be.
+            // keeps an existing one for a value, and `Capacity` asks how large an object may be. `Put` stores an
+            // ordinary object, and `Extend` prolongs an object's lifetime.
             Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
                 permit(Action::WriteLarge).or_else(|_| permit(Action::Put))
             }
+            // `WriteLarge` is not enough to remove an object.
             Purpose::Remove(_) => permit(Action::Put),
             // A list reveals names, and a name is all that it takes to read an object.
             Purpose::List => permit(Action::Admin).and_then(|()| permit(Action::Get)),
@@ -99,7 +118,7 @@ impl Node {
         }
     }
 
-    /// Handles a frame after the START, on a stream that a client or a peer has opened.
+    /// Handles a frame after the START, on a stream that a client or a peer has opened. A rejection ends the stream.
     pub(super) fn handle_object_request(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
         let corr_id = frame.corr_id;
         if let Err(rejection) = self.accept_object_record(id, frame, arrival) {
@@ -107,7 +126,8 @@ impl Node {
         }
     }
 
-    /// Admits a record, notes the progress of its request, and queues the record.
+    /// Admits a record, notes the progress of its request, and queues the record. The node looks only at the records
+    /// that affect memory or quotas. All others go to the engine unchecked.
     fn accept_object_record(&mut self, id: SessionId, frame: Frame, arrival: Arrival) -> Result<(), Rejection> {
         let stream = stream_id(id, frame.corr_id);
         match ObjectRecord::decode(frame.payload.clone()) {
@@ -117,6 +137,7 @@ impl Node {
             }
             // A put sends each piece as `Data`, and ends with `Done`. From then on, the client waits for the daemon.
             Some(ObjectRecord::Data(piece)) => {
+                // Rejects the piece if memory is short.
                 admission::admit_piece(&self.cx, piece.len() as u64)?;
                 self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Client, arrival.received_at);
             }
@@ -147,7 +168,8 @@ impl Node {
         self.cx.sessions.count_useless(id, 1);
     }
 
-    /// Queues a record for the engine. Closes the session if it has too much queued, or if memory is used up.
+    /// Queues a record for the engine. Closes the session if it has too much queued, or if memory is used up. The
+    /// *working memory* is the part of the budget that stored objects and values leave.
     fn queue_object_record(&mut self, id: SessionId, frame: Frame) {
         let waiting = self.streams.objects.push(Event::Record(stream_id(id, frame.corr_id), frame.payload));
         self.update_other_memory();

@@ -6,10 +6,12 @@
 //! that it is up to date. So the pong is held until the missing messages and values are in the outbox, and is queued
 //! behind them.
 //!
-//! A peer's pong is not held. It is queued behind all announcements, which tell the peer what it still lacks.
+//! A pong for a peer is not held. It is queued behind all gossip announcements, which tell the peer what it still
+//! lacks.
 //!
 //! The *log* is the daemon's sequence of recent messages, which each subscription reads at its own pace. The *outbox*
-//! has the frames that wait to be sent on a session. A *watch* is a stream that delivers the updates of values.
+//! has the frames that wait to be sent on a session. The session's writer takes them from there in *batches*. A *watch*
+//! is a stream that delivers the updates of values.
 
 use std::collections::BTreeMap;
 
@@ -27,13 +29,15 @@ use crate::time::Millis;
 /// A pong that waits until the session's subscriptions and watches have caught up.
 #[derive(Debug)]
 struct HeldPong {
+    /// The ping as an admitted request. Ending the request records its latency.
     request: Request,
     frame: Frame,
     /// The end of the log when the ping came.
     log_end: u64,
 }
 
-/// The held pongs, at most one for each session. If a client pings again, the earlier pong is sent at once.
+/// The held pongs, at most one for each session, which bounds their memory. If a client pings again, the earlier pong
+/// is sent at once, even if its data is not queued yet.
 #[derive(Debug, Default)]
 pub(super) struct HeldPongs(BTreeMap<SessionId, HeldPong>);
 
@@ -49,6 +53,7 @@ impl Node {
     /// Answers a ping at once, or holds the pong if it could overtake messages or values.
     pub(super) fn handle_ping(&mut self, id: SessionId, ping: &Frame, arrival: Arrival) {
         let now = arrival.time.now;
+        // 0 is the size of the payload to admit, and `true` sets the flag END on the rejection.
         let request = match admission::begin_request(&mut self.cx, id, RequestKind::Ping, 0, arrival) {
             Ok(request) => request,
             Err(rejection) => return self.cx.sessions.reject(id, ping, &rejection, true),
@@ -59,29 +64,32 @@ impl Node {
             self.cx.sessions.push(id, earlier.frame);
             self.cx.sessions.end_request(id, earlier.request);
         }
-        // A copy, since a slice would keep the whole read buffer alive.
+        // The pong echoes the ping's payload. It gets a copy, since a slice would keep the whole read buffer alive.
         let frame = Frame::response(ping, 200, true, Bytes::copy_from_slice(&ping.payload));
         if !self.cx.sessions.get(id).is_some_and(has_reading_stream) {
             self.cx.sessions.push(id, frame);
             return self.cx.sessions.end_request(id, request);
         }
-        // A ping also asks each subscription to tell the client its position.
+        // A ping also asks each subscription to tell the client its *position*, from which the client can resume.
         self.streams.subscriptions.tell_progress(&mut self.cx, id, now);
         self.held_pongs.0.insert(id, HeldPong { request, frame, log_end: self.cx.gossip.log_end() });
         self.release_pong(id, now);
     }
 
-    /// Handles the answer to a ping that this daemon sent at `asked_at`.
+    /// Handles the answer to a ping that this daemon sent at `asked_at`. If a peer has answered, gossip learns that the
+    /// peer's link was fresh at that time.
     pub(super) fn handle_pong(&mut self, id: SessionId, asked_at: Millis, now: Millis) {
         self.cx.sessions.count_useless(id, 1);
-        // The session's deadline was its idle timeout. Now the next ping is due before that.
+        // While the ping was unanswered, the session's timer was set to its idle timeout. Set the timer again, because
+        // the next ping is due before that.
         self.cx.sessions.schedule(id);
         if let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer) {
             self.cx.gossip.handle_pong(peer.link, asked_at, now);
         }
     }
 
-    /// Queues a session's held pong, if all data that must precede the pong is queued.
+    /// Queues a session's held pong, if all data that must precede the pong is queued. The node retries this whenever
+    /// the session has sent a batch, or its subscriptions have resumed reading the log.
     pub(super) fn release_pong(&mut self, id: SessionId, now: Millis) {
         if !self.held_pongs.0.contains_key(&id) {
             return;
@@ -106,8 +114,8 @@ impl Node {
         }
     }
 
-    /// Retries all held pongs. Normally a finished batch triggers the retry, but a session that waits for memory sends
-    /// no batch.
+    /// Retries all held pongs, at each tick. Normally a finished batch triggers the retry, but a session that waits for
+    /// memory sends no batch.
     pub(super) fn release_pongs(&mut self, now: Millis) {
         let ids: Vec<SessionId> = self.held_pongs.0.keys().copied().collect();
         for id in ids {
@@ -122,6 +130,8 @@ impl Node {
         state.protocol.streams().any(|(corr_id, stream)| match &stream.kind {
             // `behind_at` is the next position to read in the log, or None if the subscription is not behind.
             StreamKind::Subscribe(cursor) => cursor.behind_at().is_some_and(|next| next < log_end),
+            // True if the watcher was told that it has everything, and the last flush had no room to send it more. A
+            // watcher that was not told so knows that it is behind, and the pong can't mislead it.
             StreamKind::Values { .. } => self.cx.values.may_withhold_update(stream_id(id, corr_id), stream.tenant),
             _ => false,
         })

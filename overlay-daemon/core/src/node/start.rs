@@ -8,6 +8,10 @@
 //!
 //! A stream ends when its token expires. To avoid that, the other end sends a *renewal*: a START with a new token,
 //! which takes over the state of an open stream.
+//!
+//! In this file, `id` names the session, and a frame's `corr_id` names its stream within the session. `app` is the
+//! stream's protocol, such as gossip or objects. A frame with the flag END is the last that its sender sends on the
+//! stream. A *grant* is the verified content of a token. `streams.tokens` tracks when the token of each stream expires.
 
 use bytes::Bytes;
 
@@ -34,8 +38,10 @@ pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
 /// The outcome of an accepted START.
 enum Started {
+    /// The START has its answer, so the request is over.
     Answered,
-    /// The engine of values or of objects will answer.
+    /// The engine of values or of objects will answer, and the request stays open until then. `Turn` says whether the
+    /// client has more to send first.
     Pending(Turn),
 }
 
@@ -86,7 +92,8 @@ impl Node {
         // The trusted keys may have changed since the reader verified the token.
         self.streams.tokens.check_key(grant.expiry().signed_by)?;
 
-        // If HELLO did not state the client's version, the first token decides.
+        // `records` is the format in which the client sends and receives records. It depends on the client's version.
+        // If HELLO, the session's first request, did not state that version, the first token decides.
         if let Some(state) = self.cx.sessions.get_mut(id) {
             state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), &self.cx.identity));
         }
@@ -112,13 +119,15 @@ impl Node {
             StartRequest::Objects(purpose) => {
                 return self.open_object_stream(id, start, purpose, grant, time).map(Started::Pending);
             }
-            // Unlike a client's stream of objects, a peer's stream awaits no result, so it is not pending.
+            // The peer `daemon` opens a stream that carries objects between the two daemons. Unlike a client's stream
+            // of objects, it awaits no result, so it is not pending.
             StartRequest::Transfer(daemon) => {
                 self.open_object_stream(id, start, self.cx.link_to(daemon), grant, time)?;
             }
             StartRequest::Publish { topic, nonce, after } => {
                 grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
                 let publisher = self.new_publisher(id, start.corr_id, nonce, after)?;
+                // `upload` is for a large message that arrives in chunks. None is under way yet.
                 let kind = StreamKind::Publish { topic, validity: grant.validity(), publisher, upload: Upload::None };
                 let kind = admission::admit_stream(&self.cx, kind)?;
                 self.accept_stream(id, start, kind, Bytes::new(), grant, time);
@@ -134,7 +143,8 @@ impl Node {
         Ok(Started::Answered)
     }
 
-    /// Opens a stream unless its START has END, and answers with 200 and `answer`.
+    /// Answers a START with 200 and `answer`, and registers its stream. If the START has END, no frames will follow, so
+    /// the answer has END too, and no stream is kept.
     fn accept_stream(
         &mut self,
         id: SessionId,
@@ -159,13 +169,16 @@ impl Node {
             return Err(NOT_A_PEER);
         }
         self.accept_stream(id, start, StreamKind::GossipIn, Bytes::new(), grant, time);
-        // The new stream may change how the two engines see the mesh, so both look again.
+        // The new stream may change whether this daemon is current, so the engines of gossip and values both review
+        // their state.
         self.cx.gossip.handle_streams(time.now);
         self.cx.values.handle_gossip_news();
-        // The peer evidently lists this daemon now, so it should accept the streams that it rejected earlier.
+        // A daemon gossips only with those in its peers file, and rejects the streams of others. This peer evidently
+        // lists this daemon now, so retry the outbound streams that it rejected earlier.
         self.peering.streams.retry_gossip(&mut self.cx, id);
         self.peering.health.handle_gossip_accepted(&mut self.cx, id);
         // This stream proves that the peer's token covers the tenant, so the tenant's objects may be exchanged too.
+        // `transfers` opens the missing streams for that.
         self.transfers.check_soon();
         Ok(())
     }
@@ -186,6 +199,7 @@ impl Node {
             return Err(Rejection::new(Status::BadRequest, "a renewal must not have END"));
         }
         let Some(state) = self.cx.sessions.get_mut(id) else { return Ok(()) };
+        // The other end can renew only a stream that it has opened.
         let stream = state.protocol.stream_mut(old).filter(|stream| !stream.opened_here);
         let stream = stream.ok_or(Rejection::new(Status::NotFound, "the stream to renew is not open"))?;
         let tenant = stream.tenant;
@@ -204,6 +218,7 @@ impl Node {
                 for topic in topics {
                     grant.permit(Action::Subscribe(topic), tenant)?;
                 }
+                // The index from topics to subscriptions names each stream by its `corr_id`, which changes.
                 self.streams.subscriptions.topics.remove(tenant, topics, (id, old));
                 self.streams.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
             }
@@ -214,8 +229,9 @@ impl Node {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
             }
         }
-        // A client of version 1 expects the answers to all its messages before the renewal's answer. So its messages
-        // are accepted now, even if no peer has confirmed them.
+        // A published message is normally answered once a peer has confirmed that it has a copy. But a client of
+        // protocol version 1 expects all answers before the renewal's answer. So its messages are accepted now, even if
+        // they are unconfirmed.
         answers::answer_version1(&mut self.cx, id, old);
 
         // Move the stream's state and its queued frames to the new `corr_id`.
@@ -233,8 +249,9 @@ impl Node {
 
     /// Creates the publisher of a new stream.
     ///
-    /// With a nonce, the publisher's id derives from the client's identity, so the client can resume `after` a message
-    /// of an earlier stream. Without a nonce, the id is unique to this stream.
+    /// A publisher numbers its messages, so that they stay in order. With a nonce, the publisher's id derives from the
+    /// client's identity and that nonce, so the id is the same on the client's next stream. `after` then names the last
+    /// accepted message, which the next message follows. Without a nonce, the id is unique to this stream.
     fn new_publisher(
         &self,
         id: SessionId,
@@ -248,6 +265,7 @@ impl Node {
         let publisher = match (nonce, self.cx.sessions.get(id)) {
             (Some(nonce), Some(state)) => PublisherId::new(&state.principal.to_string(), nonce),
             (None, _) | (_, None) => {
+                // The incarnation identifies this daemon process, and the two ids identify the stream within it.
                 let stream = u128::from(id.0) << 64 | u128::from(corr_id);
                 PublisherId::new(&String::from(self.cx.hello.incarnation), PublisherNonce(stream))
             }
@@ -277,6 +295,7 @@ impl Node {
             grant.permit(Action::Subscribe(topic), start.tenant)?;
         }
 
+        // The *cursor* tracks how far the subscription has read the log, and `progress` is where it begins.
         let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
         // A `Follower` here is not a follower of files, but a subscriber that is told its position among the messages,
         // starting with this answer.
@@ -287,7 +306,8 @@ impl Node {
         let kind = admission::admit_stream(&self.cx, StreamKind::Subscribe(cursor))?;
         if let StreamKind::Subscribe(subscription) = &kind {
             self.streams.subscriptions.topics.add(start.tenant, subscription.topics(), (id, start.corr_id));
-            // New messages are pushed to a subscription. It has to read earlier messages, gaps and its position.
+            // New messages are pushed to a subscription. Earlier messages, notices of missed messages and its position
+            // are not: a session gets those by catching up, which `add_behind` schedules.
             if subscription.needs_reading() {
                 self.streams.subscriptions.add_behind(id, now);
             }
@@ -296,7 +316,7 @@ impl Node {
         Ok(())
     }
 
-    /// Answers with the status report, split into frames of at most [`CHUNK_BYTES`].
+    /// Answers with the daemon's status report, split into frames of at most [`CHUNK_BYTES`]. The last frame has END.
     fn send_report(&mut self, id: SessionId, start: &Frame, time: Time) -> Result<(), Rejection> {
         if self.cx.sessions.get(id).is_none_or(|state| state.principal != Principal::Local) {
             return Err(Rejection::new(Status::Forbidden, "only on the Unix socket"));

@@ -1,4 +1,7 @@
-//! The engine's view of its peers, and its queue of commands for the node.
+//! The object engine's view of its peers, and its queue of commands for the node.
+//!
+//! The *engine* stores objects and exchanges them with peers, on a thread of its own. The *node* is the daemon's main
+//! state machine, not a Kubernetes node. A *record* is one message of the protocol for objects.
 //!
 //! The node owns all sessions, so the engine can neither see nor write to a connection. The engine knows a peer only by
 //! its *links*: one stream for each tenant, which the node opens and closes. To send a record, the engine queues a
@@ -59,7 +62,8 @@ impl Link {
 /// The open links of all tenants, and the commands that wait for the node.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// The peers that this daemon should have links to.
+    /// What the node says about the configured peers: their number, whether any has no session, and whether the second
+    /// copy of an object must be on another Kubernetes node.
     configured: Peers,
     by_stream: BTreeMap<StreamId, Link>,
     /// The daemons that have sent a piece of an object with a wrong hash, newest first.
@@ -72,16 +76,18 @@ impl Links {
         Self { configured: peers, ..Self::default() }
     }
 
+    /// Stores the node's latest description of the configured peers. Open links are not affected.
     pub(super) fn set_peers(&mut self, peers: Peers) {
         self.configured = peers;
     }
 
-    /// Whether any peer is configured, connected or not.
+    /// Whether any peer is configured, connected or not. If so, a new object is accepted only once a peer has it too.
     pub(super) fn has_peers(&self) -> bool {
         self.configured.count > 0
     }
 
-    /// Whether a new object's second copy must be on another Kubernetes node.
+    /// Whether a new object's second copy must be on another Kubernetes node. That is so if there are peers on at least
+    /// two other Kubernetes nodes.
     pub(super) fn excludes_own_node(&self) -> bool {
         self.configured.excludes_own_node
     }
@@ -91,7 +97,8 @@ impl Links {
         self.matching(|link| link.tenant == tenant && !link.is_leaving())
     }
 
-    /// Whether peers are configured, but every peer is disconnected or leaving.
+    /// Whether peers are configured, but every peer is disconnected or leaving. A search for an object at other daemons
+    /// would then find nothing.
     pub(super) fn is_cut_off(&self, tenant: TenantId) -> bool {
         self.has_peers() && self.staying(tenant).is_empty()
     }
@@ -105,8 +112,11 @@ impl Links {
 
     /// Whether a tenant's links lead to exactly the configured peers, and every peer stays and answers roll calls.
     ///
-    /// A *roll call* asks all daemons which of some objects they have. This check is stricter than
-    /// [`Self::reaches_all_peers`], where the open link of a former peer can hide that a configured peer is missing.
+    /// A *roll call* asks all daemons which of some objects they have, to find the values whose object is lost. A roll
+    /// call can show a loss only if the links are settled.
+    ///
+    /// This check is stricter than [`Self::reaches_all_peers`], where the open link of a former peer can hide that a
+    /// configured peer is missing.
     pub(super) fn are_settled(&self, tenant: TenantId) -> bool {
         let tenant_links = || self.by_stream.values().filter(|link| link.tenant == tenant);
         let daemons: BTreeSet<Incarnation> = tenant_links().map(|link| link.daemon).collect();
@@ -117,7 +127,7 @@ impl Links {
     }
 
     /// Adds a link, unless its daemon is banned. Returns false if the daemon is banned or the stream was a link
-    /// already.
+    /// already. The engine then tells the peer that this daemon is leaving, so that the peer does not rely on the link.
     pub(super) fn insert(&mut self, id: StreamId, link: Link) -> bool {
         if self.banned.contains(&link.daemon) {
             return false;
@@ -166,7 +176,8 @@ impl Links {
         }
     }
 
-    /// Refuses new links to a daemon until that daemon restarts. The caller removes the existing links.
+    /// Refuses new links to a daemon that has sent a piece with a wrong hash, until that daemon restarts. The caller
+    /// removes the existing links.
     pub(super) fn ban(&mut self, daemon: Incarnation) {
         self.banned.push_front(daemon);
         self.banned.truncate(MAX_BANNED);

@@ -1,6 +1,7 @@
 //! The *driver* is the main loop of a [`Group`]: followers that switch their files together, usually just one.
 //!
-//! The group only decides, and the driver adds I/O and the real clock. Each follower, or *member*, has these parts:
+//! A *follower* keeps a file or folder equal to the value of a key, and tells the program that reads it to reload. The
+//! group only decides, and the driver adds I/O and the real clock. Each follower, or *member*, has these parts:
 //!
 //! | Part | Does |
 //! | --- | --- |
@@ -12,6 +13,13 @@
 //!
 //! Each pass gives the chosen versions to the group, runs one task of the group, and hands the result back. Without a
 //! task, the loop sleeps until a tracker has news or a timer expires.
+//!
+//! A new version takes the actions `Fetch`, `Install`, `Notify`, `Confirm` and `Tidy`. `Confirm` records that the
+//! program has accepted the version. If the program refuses it, `RollBack` and a second `Notify` follow the first
+//! `Notify`.
+//!
+//! The *reporter* writes each member's outcome to the mesh, as a *report*. The *kubelet's volume* is the pod's own
+//! volume of the same ConfigMap, from which a version can be copied without the mesh.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -48,13 +56,15 @@ pub(super) enum Until {
     Stopped,
     /// When the path has a version, or the version is refused.
     FirstVersion,
-    /// Like `FirstVersion`, and also when a current daemon has no value for the key.
+    /// Like `FirstVersion`, and also when the key has no value at a *current* daemon, one that has missed no write.
     FirstVersionIfSet,
 }
 
 /// How a member is connected to its tracker and its reporter.
 pub(super) struct Channels {
+    /// The tracker publishes the key's value and the selector here.
     pub(super) tracked: watch::Sender<Tracked>,
+    /// The reporter reads here which version is applied, and any problem.
     pub(super) outcomes: watch::Receiver<ApplyOutcome>,
 }
 
@@ -94,8 +104,10 @@ impl<'a> Driver<'a> {
         options: &'a FollowOptions,
         log: &'a Log,
     ) -> Result<Channels, FollowError> {
-        // The store needs this to decide which version to save for a rollback. A run with `--once` may notify nobody,
-        // but a later follower of the path may still ask the program, and need that version.
+        // The `Listener` says how the follower learns whether the program accepts a version. The *store*, the
+        // executor's part that owns the disk, needs this to decide which version to save for a rollback. A run with
+        // `--once` may notify nobody, but a later follower of the path may still ask the program, and need that
+        // version.
         let listener = match options.reload {
             Some(Reload::Exec(_)) => Listener::Command,
             Some(Reload::Notify(_) | Reload::Signal(_)) => Listener::Endpoint,
@@ -105,11 +117,15 @@ impl<'a> Driver<'a> {
         let executor = Executor::open(values, options, listener, log, self.turns).await?;
         // Opening a large folder takes long, and must not use up the program's time to start.
         self.began = Instant::now();
+        // `stored` describes what is on the disk. The random seed spreads the retries of many followers.
         let applier = Applier::new(executor.stored(), fastrand::u64(..));
         let mut journal = Journal::new(options, log);
         journal.publish(applier.outcome());
         self.group.add(applier, options.retry_policy());
 
+        // `own_volume` is the kubelet's volume. With its ConfigMap's name, the selector notices if the operator's
+        // instructions are about another ConfigMap. `template` is the hash of the pod's template. With `newTemplates:
+        // Latest`, it decides whether the pod starts with the stable or the latest version.
         let config_map = options.own_volume.as_ref().map(|own| own.config_map.clone());
         let template = options.latest_volumes().and_then(|latest| latest.template);
         let snapshot = Tracked::new(VersionSelector::new(config_map, template, executor.stored()));
@@ -123,6 +139,7 @@ impl<'a> Driver<'a> {
         self.began
     }
 
+    /// Runs the loop until the condition `until` holds, or an error ends it.
     pub(super) async fn run(&mut self) -> Result<(), FollowError> {
         let mut turn = None;
         loop {
@@ -140,7 +157,8 @@ impl<'a> Driver<'a> {
                 continue;
             }
             let task = self.group.poll_task(now);
-            // Don't report in the middle of a reload, so that a quick change causes only one report.
+            // Don't report in the middle of a *reload*: the notification, and the confirmation or rollback that follows
+            // it. A quick change then causes only one report.
             let is_reloading = matches!(
                 task,
                 Some(Task::Notify(_) | Task::Act(_, Action::Disk(DiskAction::Confirm | DiskAction::RollBack)))
@@ -213,6 +231,8 @@ impl<'a> Driver<'a> {
     fn final_result(&mut self) -> Option<Result<(), FollowError>> {
         let key = &self.members.first()?.options.key;
         match (self.until, self.group.applier(0).completion()) {
+            // `NoValue` means that there are no files, and that a current daemon has no value. `FirstVersion` then
+            // waits for a value, and `FirstVersionIfSet` succeeds below.
             (Until::Stopped, _) | (_, Completion::Working) | (Until::FirstVersion, Completion::NoValue) => None,
             (_, Completion::HasFiles | Completion::NoValue) => Some(Ok(())),
             (_, Completion::Refused(content)) => {
@@ -224,7 +244,8 @@ impl<'a> Driver<'a> {
     /// Carries out one member's action, and gives the result to the group.
     async fn act(&mut self, index: usize, action: Action) -> Result<(), FollowError> {
         let Member { executor, snapshot, .. } = &mut self.members[index];
-        // An inspection needs the value too: a write may change only a file's executable bit, which causes no download.
+        // A `revision` names one write of the key. `Inspect` checks whether the installed files are intact. It needs
+        // the value too: a write may change only a file's executable bit, which causes no download.
         let value = match action {
             Action::Fetch(revision) | Action::Disk(DiskAction::Inspect(Some(revision))) => snapshot.value(revision),
             _ => None,
@@ -262,6 +283,7 @@ impl<'a> Driver<'a> {
             if let Ok(answer) = timeout(SLOW_ANSWER, &mut notification).await {
                 answer
             } else {
+                // The loop publishes no outcome during a reload, so report from here that the answer is outstanding.
                 for &(index, _) in waiting {
                     self.group.applier(index).handle_slow_answer();
                     journals[index].publish(&self.group.outcome(index));
@@ -285,6 +307,8 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Gives the result of an action to the group, with the version that is now installed. If the program has newly
+    /// accepted a version, tells the other drivers, so that they retry their refused versions.
     fn handle_done(&mut self, index: usize, action: Action, result: Result<(), Failure>) {
         let in_place = self.members[index].executor.stored().in_place;
         let newly_accepted = self.group.handle_done(index, action, result, in_place, self.began.elapsed());

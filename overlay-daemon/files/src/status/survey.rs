@@ -23,7 +23,7 @@ use crate::content::Revision;
 use crate::report::{Report, report_keys};
 use crate::retry::wait_until;
 
-/// A watch has at most 64 filters, and the reports need one.
+/// A watch has at most 64 filters, and the reports need one. A *filter* is a key or a prefix of keys.
 const MAX_KEYS: usize = 63;
 /// The most queued events that are handled in one batch.
 const MAX_BATCH: usize = 4_096;
@@ -37,6 +37,7 @@ pub struct Survey {
     values: Values,
     /// The surveyed keys, and the filter for all reports.
     filters: Vec<TopicFilter>,
+    /// The events of the watch. After an interruption, `Changes` opens a new watch by itself.
     changes: Changes,
     watch: WatchState,
     tally: Tally,
@@ -49,6 +50,7 @@ struct WatchState {
     state: Option<ValueState>,
     /// Why the last watch has ended.
     interruption: Option<ValueError>,
+    /// Says whether the followers have had time to report since the mesh started or lost its data.
     settling: Settling,
 }
 
@@ -68,7 +70,7 @@ impl Survey {
     }
 
     /// Keeps counting a follower whose report expires before it has applied the version. Otherwise a wait would succeed
-    /// as soon as the lagging followers have died.
+    /// as soon as the lagging followers have died. A report has a lifetime, and expires unless its follower renews it.
     pub fn keep_silent_followers(&mut self) {
         self.tally.keep_silent_followers();
     }
@@ -119,7 +121,9 @@ impl Survey {
             Event::Change(Change::Removed(key)) => self.tally.handle_deleted(&key),
             Event::Expired(key) => self.tally.handle_expired(&key),
             Event::Change(Change::State(state)) => self.handle_state(state),
+            // `Change` is non-exhaustive. It has no other variants at present.
             Event::Change(_) => {}
+            // The watch has ended. The tally forgets its values and reports, and the next watch sends them again.
             Event::Interrupted(error) => {
                 self.watch = WatchState { interruption: Some(error), ..WatchState::default() };
                 self.tally.handle_new_watch();
@@ -127,6 +131,8 @@ impl Survey {
         }
     }
 
+    /// Handles the daemon's statement of how far its values can be trusted. The first one follows the initial values,
+    /// and so marks them as complete.
     fn handle_state(&mut self, state: ValueState) {
         // An open watch still shows values that the mesh has lost, so a data loss needs a new watch.
         let has_lost_data = self.has_answer() && state.remembers_since() > self.remembers_since();
@@ -146,16 +152,19 @@ impl Survey {
 
     /// Handles a write of a surveyed key or of a report.
     fn handle_value(&mut self, value: &Value) {
+        // A version has the time of its write. `Settling` estimates the mesh's clock from such times.
         let written_ms = value.version().unix_ms();
         self.watch.settling.handle_time(Duration::from_millis(written_ms), Instant::now());
         if self.is_surveyed(value.key()) {
+            // A `Revision` is the version of the write, with the hash of its content.
             return self.tally.handle_value(value.key(), Revision::of(value));
         }
 
         // Any report shows that followers can reach the mesh. Only reports about the surveyed keys are kept.
         let report = value.bytes().and_then(|content| Report::decode(&content));
         if let Some(report) = &report {
-            // A follower's first report has no `since_ms`.
+            // `since_ms` is the time of the follower's first report since the mesh last lost data. That first report
+            // has no `since_ms` itself.
             let reporting_since_ms = report.since_ms.unwrap_or(written_ms);
             self.watch.settling.handle_report(Duration::from_millis(reporting_since_ms));
         }
@@ -171,21 +180,26 @@ impl Survey {
     }
 
     /// The verdict of [`Self::status`], from cached totals. It is cheap enough to call after each report.
+    ///
+    /// A verdict is `Applied`, `Refused` or `Pending`. `goal` has the minimum number of followers, and optionally the
+    /// hash that the key must have.
     pub fn verdict(&mut self, key: &Topic, goal: Goal) -> Verdict {
         if !self.has_answer() {
+            // The totals would count incomplete values. `status` counts nothing, and has only the doubt.
             return self.status(key).verdict(goal);
         }
         let totals = self.tally.totals(key.as_str());
         totals.verdict(key.as_str(), self.doubt(totals.content).as_deref(), goal)
     }
 
-    /// The followers of one of the keys.
+    /// The status of a surveyed key: its version, the state of each follower, and any doubt.
     #[must_use]
     pub fn status(&self, key: &Topic) -> KeyStatus {
         self.status_against(key, key)
     }
 
-    /// Compares the followers of `key` with the value of the surveyed key `other`, such as a rollout's new version.
+    /// Like `status`, but judges the followers of `key` against the value of the surveyed key `other`. A rollout stores
+    /// its new version under a key of its own, and uses this to see which pods have applied that version.
     #[must_use]
     pub fn status_against(&self, key: &Topic, other: &Topic) -> KeyStatus {
         // Count nothing while the initial values are incomplete.
@@ -213,6 +227,7 @@ impl Survey {
         {
             return Some(unknown.to_string());
         }
+        // Reports may still be missing. That matters only if the key has a value that followers could have applied.
         let is_settling = content.is_some() && self.watch.settling.remaining(Instant::now()).is_some();
         is_settling
             .then(|| "the mesh has just started or lost its data, so followers may not have reported yet".to_owned())

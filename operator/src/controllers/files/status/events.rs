@@ -4,7 +4,12 @@
 //! So events come from comparing states, versions and steps with the stored status. For the same reason, a new leader
 //! repeats no event.
 //!
-//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back.
+//! The status has two lists. `config_maps` says whether each ConfigMap was written to the mesh, and where its rollout
+//! stands. `files` says for each key whether the pods have applied its version.
+//!
+//! A *rollout* tries a new version (`candidate`) on canary pods, in numbered steps. If the canaries stay healthy, that
+//! version becomes the `stable` version, which all pods get. Otherwise it is rolled back. A ConfigMap's *trial* is its
+//! rollout while a new version waits, is on canaries, or was rolled back.
 
 use kube::runtime::events::EventType;
 
@@ -31,19 +36,23 @@ impl Event {
 
 impl FilesStatus {
     /// The events for ConfigMaps that have begun to fail, for the steps of rollouts, and for versions on which pods
-    /// newly fail.
+    /// newly fail. A reconciliation calls this with the status that is stored in the OverlayNode as `previous`.
     pub(crate) fn events_since(&self, previous: &Self) -> Vec<Event> {
         let mut events = Vec::new();
         for current in &self.config_maps {
+            // `target` is the key or prefix to which the ConfigMap is written.
             let before = previous.config_maps.iter().find(|before| before.target == current.target);
             if is_unwritable(current) && !before.is_some_and(is_unwritable) {
                 events.push(Event::warning("ConfigMapNotWritten", current.problem()));
             }
             events.extend(before.and_then(|before| rollout_event(current, before)));
         }
+        // A key's *verdict* is its state without counts and messages. Skip a key with the same version and verdict.
         for current in self.files.iter().filter(|current| !previous.has_same_verdict(current)) {
             match current.state {
                 FileState::Refused => events.push(Event::warning("FilesRefused", current.summary())),
+                // Pods that crash or are unready since the change have no `FileState` of their own. They leave the key
+                // pending.
                 FileState::Pending if current.unhealthy > 0 => {
                     events.push(Event::warning("FilesUnhealthy", current.summary()))
                 }
@@ -59,16 +68,21 @@ fn is_unwritable(config_map: &ConfigMapStatus) -> bool {
     config_map.state == ConfigMapState::Failed && config_map.trial().is_none()
 }
 
+/// The event for a rollout that has begun a step, was rolled back, or has a new stable version. None unless both
+/// statuses have a rollout.
 fn rollout_event(config_map: &ConfigMapStatus, before: &ConfigMapStatus) -> Option<Event> {
     let current = config_map.rollout.as_ref()?;
     let before = before.rollout.as_ref()?;
     let note = |text: &str| format!("ConfigMap {}: {text}", config_map.name);
     let is_new_stage =
         current.state != before.state || current.candidate != before.candidate || current.step != before.step;
+    // The first stable version is the ConfigMap as it already was, so nothing was rolled out.
     let is_new_stable = before.stable.is_some() && current.stable != before.stable;
     match (current.state, &current.message) {
+        // `Observing` means that canaries have the new version, and that the operator watches their health.
         (RolloutState::Observing, Some(text)) if is_new_stage => Some(Event::normal("RolloutStep", note(text))),
         (RolloutState::RolledBack, Some(text)) if is_new_stage => {
+            // `ways_on` lists the user's options: correct the ConfigMap, retry the rollout, or skip it.
             Some(Event::warning("RolledBack", format!("{}. To go on, {}", note(text), ways_on())))
         }
         // A stable rollout has a message only if the previous stable version was lost.
@@ -77,6 +91,7 @@ fn rollout_event(config_map: &ConfigMapStatus, before: &ConfigMapStatus) -> Opti
             "RolledOut",
             note(&format!("{} is stable, and all pods get it", current.short_stable())),
         )),
+        // The rollout is unchanged, or is `Waiting`, which has no event.
         _ => None,
     }
 }

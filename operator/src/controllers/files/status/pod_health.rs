@@ -2,6 +2,17 @@
 //!
 //! The *change* is the write that gave the key this version. Trouble after it may have another cause, such as a bad
 //! node. So a pod is compared with its *replicas*: the pods of the same *revision*, one pod template of one workload.
+//!
+//! `Health` relates the state of one pod to the time of the change:
+//!
+//! - `Starting`, `NeverReady`: the program has started after the change and has not been ready since. With
+//!   `NeverReady`, its time to become ready is over.
+//! - `TurnedUnready`, `Crashing`: the program has failed soon after it got the version.
+//! - `StillCrashing`: like `Crashing`, but the pod was already unready before the change.
+//! - `OtherwiseUnready`: nothing links the unreadiness to the change. For example, it began earlier, or much later.
+//!
+//! The result is an `Objection`: a reason why the pod does not count as having applied the version. A *pending*
+//! objection means that it is too early to say, and an *unhealthy* one blames the version.
 
 use std::collections::BTreeMap;
 
@@ -25,18 +36,21 @@ pub(super) type HealthyRevisions<'a> = BTreeMap<&'a Revision, Option<Timestamp>>
 /// Call [`Self::healthy_revisions`] once, and pass its result to [`Self::judge`] for each pod.
 pub(super) struct HealthEvidence<'a> {
     pub(super) application: &'a str,
-    /// The item of the application's `files` that follows the key. A pod's annotation shows whether it has this item.
+    /// The item of the application's `files` that follows the key. Injection lists a pod's items in an annotation. A
+    /// pod that was created without this item does not get the key.
     pub(super) entry: &'a FileEntry,
     pub(super) pods: &'a Pods,
-    /// None if the key has no value.
+    /// The time of the change, and the applications whose pods have failed on it. None if the key has no value.
     pub(super) change: Option<&'a FileChange>,
     pub(super) now: Timestamp,
 }
 
 impl HealthEvidence<'_> {
+    /// Finds the revisions that have a healthy, running pod.
     pub(super) fn healthy_revisions(&self) -> HealthyRevisions<'_> {
         let mut healthy = HealthyRevisions::new();
         for pod in self.pods.values().filter(|pod| pod.is_running && self.is_proven_healthy(pod)) {
+            // This time is in the future if the pod has not run long enough yet.
             let proven_at = self.change.and_then(|change| pod.vitals.start_is_proven_at(change.time.0));
             let earliest = healthy.entry(&pod.revision).or_default();
             *earliest = [proven_at, *earliest].into_iter().flatten().min();
@@ -44,7 +58,8 @@ impl HealthEvidence<'_> {
         healthy
     }
 
-    /// None if the pod's health says nothing about the version. The containers of a Job end and are retried by design.
+    /// The pod's health since the change. None if that says nothing about the version: the key has no value, the pod
+    /// does not get the key, or the pod belongs to a Job, whose containers end and are retried by design.
     fn health<'p>(&self, pod: &'p ListedPod) -> Option<Health<'p>> {
         let change = self.change?;
         if !self.entry.is_in(&pod.annotation) || pod.revision.is_job() {
@@ -57,6 +72,7 @@ impl HealthEvidence<'_> {
     /// of a pod in a crash loop looks healthy until its own first crash.
     fn is_proven_healthy(&self, pod: &ListedPod) -> bool {
         let failure = self.change.and_then(|change| change.failure_of(self.application));
+        // `refused` is false if the earlier pod was unhealthy with the version, and true if that pod refused it.
         let is_suspect = failure.is_some_and(|failure| !failure.refused) && pod.vitals.has_just_started(self.now);
         self.health(pod) == Some(Health::Healthy) && !is_suspect
     }
@@ -77,11 +93,14 @@ impl HealthEvidence<'_> {
         match self.health(pod)? {
             Health::Healthy if self.is_proven_healthy(pod) => None,
             Health::Healthy => pending("has only just started, and an earlier pod has failed with it"),
+            // A healthy replica excuses a pod that has not been ready since its start, or since before the change.
+            // A pod that has turned unready or begun to crash since the change gets no such excuse.
             Health::Starting | Health::NeverReady | Health::StillCrashing(_) if has_healthy_replica => None,
             Health::Crashing(container) | Health::StillCrashing(container) => {
                 unhealthy(&format!("has crashed since the change: read the previous log of its container {container}"))
             }
-            // The pod's init containers are still running.
+            // The phase is not `Running`, for example because init containers still run, so unreadiness is normal.
+            // Crashes are matched first, because the crash of an init container does count.
             _ if !pod.is_running => None,
             Health::Starting => pending("is not ready yet"),
             Health::NeverReady | Health::TurnedUnready => unhealthy("is unready since the change"),

@@ -2,6 +2,10 @@
 //!
 //! *Values* are the mesh's key-value store. They change without any event in Kubernetes, so the operator has to poll.
 //! Most reconciliations reuse the last answers, and send no request to the daemons.
+//!
+//! A poll reads each daemon's `/metrics`. The answers go into the status of the OverlayNode, and tell the operator
+//! whether an eviction could lose values. A *source* is a program that writes its keys again after the mesh has lost
+//! them, so only values without a source are at risk.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,17 +25,18 @@ use crate::k8s::pods::is_terminating;
 /// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
 const INTERVAL: Duration = Duration::from_secs(30);
 const PODS_PER_INTERVAL: u32 = 100;
-/// The most daemons of a mesh that are asked. Each has all values.
+/// The most daemons of a mesh that are asked. A sample is enough, because every daemon has all values.
 const MAX_ASKED: usize = 32;
 
 /// The result of a poll.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answers {
+    /// One report for each daemon that has answered, unless its version is too old to have values.
     pub reports: Vec<ValueReport>,
-    /// A daemon has started, and does not answer.
-    /// It may have values, so the disruption budget then protects unready pods too.
+    /// Whether a daemon has started, is not stopping, and does not answer. That daemon may have values, so the mesh's
+    /// PodDisruptionBudget then protects unready pods too.
     pub has_silent_daemon: bool,
-    /// The delay before the next poll. None if no daemon has started.
+    /// The delay before the next poll, by which the mesh must be reconciled again. None if no daemon has started.
     pub next: Option<Duration>,
 }
 
@@ -45,12 +50,17 @@ impl Answers {
 /// The state of a mesh at a poll. If any of it changes, the next poll is due at once.
 #[derive(PartialEq)]
 struct MeshState {
+    /// Changes if the OverlayNode is deleted and created again with the same name.
     uid: Option<String>,
+    /// Changes with the spec.
     generation: Option<i64>,
+    /// With `is_none_ready`, tells whether all, some or none of the daemons are ready. Other changes of the number of
+    /// ready pods cause no poll.
     are_all_ready: bool,
     is_none_ready: bool,
-    /// The number of keys that the operator would write again after a loss.
-    /// The stored reports don't count these keys as at risk, so they are outdated when the number changes.
+    /// The number of single keys that the operator would write again from ConfigMaps after a loss. Daemons count these
+    /// keys as having no source, so the operator subtracts this number from each report. The stored reports are
+    /// therefore outdated when the number changes.
     restored_keys: u64,
 }
 
@@ -66,7 +76,8 @@ struct LastPoll {
 pub(crate) struct ValuePolls(Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>);
 
 impl ValuePolls {
-    /// What the daemons of `node` say now, or have said a short while ago.
+    /// Returns the answers of the daemons of `node`, and polls them first if a poll is due. Each reconciliation calls
+    /// this, with the counts of the daemons' pods in `pods`.
     ///
     /// # Errors
     /// The pods cannot be listed.
@@ -77,6 +88,7 @@ impl ValuePolls {
         pods: PodCounts,
     ) -> Result<Answers, Problem> {
         let key = ObjectRef::from_obj(node);
+        // Without pods, there is no daemon to ask, and the stored answers no longer hold.
         if pods.existing == 0 {
             self.lock().remove(&key);
             return Ok(Answers::default());
@@ -106,6 +118,7 @@ impl ValuePolls {
         let polls = self.lock();
         let last = polls.get(key).filter(|last| last.mesh_state == *mesh_state)?;
         let until_due = last.due.checked_duration_since(Instant::now())?;
+        // `next` counts from now, so only the rest of the interval remains.
         Some(Answers { next: last.answers.next.map(|_| until_due), ..last.answers.clone() })
     }
 
@@ -114,6 +127,8 @@ impl ValuePolls {
     }
 }
 
+/// Lists the mesh's pods, and asks up to `MAX_ASKED` of their daemons.
+///
 /// Daemons that are stopping are asked too: they may be the last ones that know of a value.
 async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result<Answers, Problem> {
     let name = names::name(node);

@@ -1,10 +1,15 @@
 //! The [`Layout`] of a path that is a single file.
 //!
+//! A *follower* keeps a path equal to the value of a key. Its *store* does the work on the disk, and uses a layout for
+//! the steps that differ between a file and a folder. A *switch* is the step that puts a new version in place.
+//!
 //! A switch renames the new file over the old file, so a reader sees either version in full. A reader that has the old
-//! file open keeps it. This layout therefore needs no previous version, and no repair after a crash.
+//! file open keeps it. Unlike a folder, a file therefore needs no *previous* version that stays for slow readers, and
+//! no repair after a crash.
 //!
 //! The *fallback* is the version that a rollback restores. To *retain* the file as the fallback, the layout hard-links
-//! it into the follower's state folder.
+//! it into the *state folder*, where the follower keeps its own files. If the store does not retain the file, it saves
+//! the fallback as a tar archive, which this layout never reads.
 
 use std::fs::{self, File};
 use std::io;
@@ -38,11 +43,13 @@ impl FileLayout {
         Self { path: path.to_owned(), fallback: state.fallback() }
     }
 
+    /// The file's name, which the new file has in the staging folder too.
     fn name(&self) -> &Path {
         self.path.file_name().unwrap_or_default().as_ref()
     }
 
-    /// Where a file from another volume is copied, so that it can be renamed into place.
+    /// Where a file from another volume is copied, so that it can be renamed into place. `unique_name` is a hash of the
+    /// path, so followers in one folder don't collide, and `tidy` finds the copy of an earlier run.
     fn scratch(&self) -> PathBuf {
         self.path.with_file_name(format!("..{}.tmp", unique_name(&self.path)))
     }
@@ -60,7 +67,8 @@ impl FileLayout {
 }
 
 impl Layout for FileLayout {
-    /// The file that an earlier run has left, if any.
+    /// The file that an earlier run has left, if any, with its hash, size and modification time. Any content passes for
+    /// a version here. The store detects an edit by comparing the hash with its saved state.
     fn find(&self) -> io::Result<Option<FileSet>> {
         let file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -70,7 +78,8 @@ impl Layout for FileLayout {
         Ok(Some(FileSet { content: hash(&file)?, inventory }))
     }
 
-    /// Repairs nothing, because a crash cannot leave a switch half done.
+    /// Repairs nothing, because a crash cannot leave a switch half done. False tells the store that another `find`
+    /// would give the same result.
     fn mend(&self) -> bool {
         false
     }
@@ -80,7 +89,7 @@ impl Layout for FileLayout {
         Ok(Inventory::of_file(self.name(), &fs::metadata(staging.join(self.name()))?))
     }
 
-    /// Whether the file's folder still exists.
+    /// Whether the file's folder still exists. If somebody has removed it, the store must be reopened.
     fn is_attached(&self) -> bool {
         self.path.parent().is_some_and(Path::is_dir)
     }
@@ -90,7 +99,9 @@ impl Layout for FileLayout {
         self.replace_with(&staging.join(self.name()))
     }
 
-    /// Keeps the present file as the fallback. There is only one such file, so its name is a constant.
+    /// Keeps the present file as the fallback, and returns the name that the store later passes to `restore` and
+    /// `tidy`. There is only one such file, so the name is a constant, and both ignore it. The store has removed the
+    /// old fallback before this call.
     fn retain(&self) -> io::Result<String> {
         fs::hard_link(&self.path, &self.fallback)?;
         Ok(RETAINED_FILE.to_owned())

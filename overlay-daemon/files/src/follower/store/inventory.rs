@@ -3,6 +3,9 @@
 //! Somebody may edit or delete a followed file, but hashing a large folder every few seconds costs too much. So the
 //! follower compares each file's size and modification time with the inventory. Files that others add, such as a cache,
 //! are not listed and do not count as damage.
+//!
+//! A *follower* keeps a file or folder equal to the value of a key. It also uses the inventory to pack a version into a
+//! tar archive, from which a rollback restores that version.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -20,10 +23,12 @@ use super::permissions::Permissions;
 pub(super) struct Inventory {
     files: BTreeMap<PathBuf, FileFacts>,
     folders: Vec<PathBuf>,
-    /// Whether the reload command has changed the files, so they no longer have their version's hash.
+    /// Whether the user's reload command (`--exec`) has changed the files, so they no longer have their version's hash.
+    /// The next run must not take that for damage.
     pub(super) is_edited: bool,
 }
 
+/// The metadata of one file. The permissions are kept so that a file which replaces a deleted one can get them back.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct FileFacts {
     size: u64,
@@ -41,6 +46,7 @@ impl FileFacts {
         other.is_some_and(|other| other.size == self.size && other.modified == self.modified)
     }
 
+    /// None if the path is missing, unreadable, or not a regular file. Follows symbolic links.
     fn read(path: &Path) -> Option<Self> {
         fs::metadata(path).ok().filter(Metadata::is_file).as_ref().map(Self::of)
     }
@@ -69,17 +75,20 @@ impl Inventory {
         inventory
     }
 
+    /// The inventory of a version that is a single file.
     pub(super) fn of_file(name: &Path, file: &Metadata) -> Self {
         Self { files: BTreeMap::from([(name.to_owned(), FileFacts::of(file))]), ..Self::default() }
     }
 
-    /// A copy without the files that were modified after `time`.
+    /// A copy without the files that were modified after `time`. With the time of a version's installation, this leaves
+    /// out what others have edited or added since.
     pub(super) fn unmodified_since(&self, time: SystemTime) -> Self {
         let mut earlier = self.clone();
         earlier.files.retain(|_, file| file.modified <= Some(time));
         earlier
     }
 
+    /// Keeps only the files whose relative path passes `stays`. The list of folders is unchanged.
     pub(super) fn retain(&mut self, stays: impl Fn(&Path) -> bool) {
         self.files.retain(|name, _| stays(name));
     }
@@ -96,21 +105,26 @@ impl Inventory {
         self.files.values().map(|file| file.size).sum()
     }
 
-    /// Whether a program finds every file unchanged below `root`.
+    /// Whether every listed file still has its size and modification time, as a program sees it below `root`.
     pub(super) fn is_intact(&self, root: &Path) -> bool {
         self.files
             .iter()
             .all(|(name, known)| is_python_cache(name) || known.is_same_as(FileFacts::read(&root.join(name))))
     }
 
-    /// Adopts the changes below `root` whose modification time passes `accepts`. That time is None for a deleted file.
-    /// Returns whether any change was adopted.
+    /// Updates the inventory with changes below `root`, so that they no longer count as damage. Returns whether any
+    /// change was adopted.
+    ///
+    /// `accepts` gets the modification time of each changed file, or None for a deleted file, and says whether to adopt
+    /// that change. The follower adopts all changes right after it has installed a version, since copying changes the
+    /// times. After the reload command, it adopts the command's edits, since undoing them would cause another reload.
     pub(super) fn adopt_changes(&mut self, root: &Path, accepts: impl Fn(Option<SystemTime>) -> bool) -> bool {
         let mut has_changed = false;
         for (name, known) in std::mem::take(&mut self.files) {
             let on_disk = FileFacts::read(&root.join(&name));
             let is_adopted = !known.is_same_as(on_disk) && accepts(on_disk.and_then(|file| file.modified));
             has_changed |= is_adopted;
+            // An adopted deletion takes neither branch, so the file leaves the inventory.
             if !is_adopted {
                 self.files.insert(name, known);
             } else if let Some(facts) = on_disk {
@@ -120,7 +134,8 @@ impl Inventory {
         has_changed
     }
 
-    /// Rereads the permissions of the files below `root`. Returns whether any have changed.
+    /// Rereads the permissions of the files below `root`. Returns whether any have changed. An archive of these files
+    /// must then be packed again, so that a rollback does not undo a `chmod`.
     pub(super) fn refresh_permissions(&mut self, root: &Path) -> bool {
         let mut has_changed = false;
         for (name, known) in &mut self.files {
@@ -131,7 +146,8 @@ impl Inventory {
         has_changed
     }
 
-    /// Writes the files below `root` as a tar archive, with their permissions.
+    /// Writes the listed files below `root` as a tar archive, with their permissions. Leaves out the files of Python's
+    /// cache, and folders that no longer exist.
     pub(super) fn pack(&self, root: &Path, archive: File) -> io::Result<()> {
         let mut archive = tar::Builder::new(BufWriter::new(archive));
         archive.sparse(false);
@@ -150,6 +166,7 @@ pub(super) fn unpack(archive: &Path, folder: &Path) -> io::Result<()> {
     for entry in archive.entries()? {
         let mut entry = entry?;
         entry.unpack_in(folder)?;
+        // Give each file the mode, owner and group that it had when it was packed.
         let header = entry.header();
         if header.entry_type().is_file()
             && let (Ok(user), Ok(group)) = (header.uid()?.try_into(), header.gid()?.try_into())

@@ -3,7 +3,7 @@
 //! An object may be deleted and created again between a read and a write. So a write that is meant for the object that
 //! was read names its UID or its resource version.
 //!
-//! Only the lease does not pass through here.
+//! Only the writes of the Lease for leader election do not pass through here. They have a client of their own.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -44,13 +44,14 @@ impl Writer {
         Self { client, metrics, events }
     }
 
-    /// A writer that counts in the same metric, but uses the connections of `client`.
+    /// A writer that counts in the same metric, but uses the connections of `client`. Whole ConfigMaps are written on
+    /// separate connections, because a connection keeps the buffer of its largest response.
     #[must_use]
     pub(crate) fn with_client(&self, client: Client) -> Self {
         Self { client, ..self.clone() }
     }
 
-    /// Applies an object, and returns it as it is stored.
+    /// Writes an object by server-side apply, and returns it as it is stored.
     ///
     /// # Errors
     /// The request fails.
@@ -76,7 +77,8 @@ impl Writer {
         let patch = json!({ "metadata": {
             "resourceVersion": existing["metadata"]["resourceVersion"],
             "managedFields": foreign_fields::taken_over(object.kind, existing),
-            // Without its digest the object counts as changed, and is applied again even if the operator stops now.
+            // `DIGEST` is the annotation with the hash of what the operator last applied. Without it, the object counts
+            // as changed, and is applied again even if the operator stops right after this patch.
             "annotations": { DIGEST: null },
         } });
         self.metrics.count_write(WriteKind::Object(object.kind));
@@ -85,10 +87,13 @@ impl Writer {
 
     /// Replaces one file of `config`, unless the file is missing or has these bytes already.
     ///
+    /// While a mesh's spec is not applied, because of a pause or a problem, the renewal of credentials calls this to
+    /// update the trusted CAs. The ConfigMap's other files must then stay as they are.
+    ///
     /// # Errors
     /// The request fails.
     pub(crate) async fn replace_file(&self, config: &ConfigMap, file: &str, content: &[u8]) -> Result<(), kube::Error> {
-        // This updates the CA of a mesh whose spec is not applied, so the ConfigMap's other files must stay.
+        // A ConfigMap without the file has no CAs to update.
         if config.data.as_ref().and_then(|data| data.get(file)).is_none_or(|old| old.as_bytes() == content) {
             return Ok(());
         }
@@ -110,7 +115,8 @@ impl Writer {
         api.patch(name, &merge_params(), &Patch::Merge(patch)).await
     }
 
-    /// Tells whoever has changed `field` of an owned object why it changed back.
+    /// Publishes a warning event on `node`: somebody has edited `field` of an owned object, and the operator has
+    /// restored it.
     pub(super) async fn report_reverted(&self, node: &OverlayNode, object: &DesiredObject, field: &str) {
         let kind = object.kind.as_str();
         let name = &object.name;
@@ -137,8 +143,8 @@ impl Writer {
         api.patch_status(name, &apply_params(), &apply_patch(&object)?).await.map(|_| ())
     }
 
-    /// Sets the annotation [`labels::CONFIG_HASH`] of `pod`, so that its kubelet updates the
-    /// mounted configuration at once. Does nothing if the pod no longer exists.
+    /// Sets the annotation [`labels::CONFIG_HASH`] of `pod`. A changed annotation makes the kubelet update the mounted
+    /// configuration at once, instead of within two minutes. Does nothing if the pod no longer exists.
     ///
     /// # Errors
     /// The request fails.
@@ -152,7 +158,8 @@ impl Writer {
         ignore_gone_or_changed(api.patch(&name, &merge_params(), &Patch::Merge(&patch)).await)
     }
 
-    /// Applies the status of a PodCertificateRequest. Fails if another request has its name by now.
+    /// Applies the status of a PodCertificateRequest, by which a kubelet asks for a pod's certificate. The status is
+    /// the answer. Fails if another request has the same name by now.
     ///
     /// # Errors
     /// The request fails.
@@ -211,7 +218,8 @@ impl Writer {
         }
     }
 
-    /// Gives `old` the data of `new`. Returns false if the Secret has changed since it was read.
+    /// Gives `old` the data of `new`. Returns false if the Secret has changed or was deleted since it was read. The
+    /// operator saves the state of its key rotations this way.
     ///
     /// # Errors
     /// The request fails.
@@ -224,7 +232,8 @@ impl Writer {
         ignore_gone_or_changed(result).map(|()| is_written)
     }
 
-    /// Creates a Secret. Returns false if it exists already.
+    /// Creates a Secret, for the operator's own keys or the state of their rotations. Returns false if the Secret
+    /// exists already. Unlike `apply`, this never overwrites existing keys.
     ///
     /// # Errors
     /// The request fails.
@@ -257,7 +266,8 @@ fn merge_params() -> PatchParams {
     PatchParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() }
 }
 
-/// Ignores that a write was about an object that is gone, or has changed.
+/// Treats the responses 404 and 409 as success: the object is gone, or no longer has the UID or resource version that
+/// the write has named.
 fn ignore_gone_or_changed<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),

@@ -21,21 +21,26 @@ pub(crate) struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// A client for a command of a user.
+    /// A client with kube's defaults, for commands such as `check` and `wait`. `overlay-operator run` builds its own
+    /// clients from `config`.
     pub(crate) async fn client(&self) -> Result<Client, kube::Error> {
         Client::try_from(self.config().await?)
     }
 
     /// The configuration, with the proxy that kubectl would use.
     pub(crate) async fn config(&self) -> Result<Config, kube::Error> {
+        // The kubeconfig is read in any case, to find its proxy. A failure matters only if an option was given, since a
+        // pod usually has no kubeconfig.
         let kubeconfig = self.read_kubeconfig();
         let cluster = kubeconfig.as_ref().ok().and_then(current_cluster);
-        // A wrong option must not fall back to the cluster that this process runs in.
+        // Without options, `infer` tries the default kubeconfig, and then the cluster that this process runs in. A
+        // wrong option must not fall back to that cluster.
         let mut config = if self.kubeconfig.is_some() || self.context.is_some() {
             Config::from_custom_kubeconfig(kubeconfig?, &KubeConfigOptions::default()).await?
         } else {
             Config::infer().await.map_err(kube::Error::InferConfig)?
         };
+        // Without a cluster from a kubeconfig, kube's own choice of proxy stays.
         if let Some(cluster) = cluster {
             config.proxy_url = proxy(cluster, &config.cluster_url);
         }
@@ -52,6 +57,7 @@ impl ClusterArgs {
     }
 }
 
+/// The entry of `clusters` that the current context names. None if the context or that entry is missing.
 fn current_cluster(Kubeconfig { current_context, contexts, clusters, .. }: &Kubeconfig) -> Option<Cluster> {
     let context = contexts.iter().find(|context| Some(&context.name) == current_context.as_ref())?.context.as_ref()?;
     clusters.iter().find(|cluster| cluster.name == context.cluster)?.cluster.clone()
@@ -72,16 +78,19 @@ fn proxy(cluster: Cluster, server: &Uri) -> Option<Uri> {
     with_scheme.parse().ok()
 }
 
-/// Whether `server` is reached without a proxy. As for kubectl, loopback always is, and an exception may name a port or
-/// begin with `*.`.
+/// Whether `server` is reached without a proxy. `exceptions` is the value of NO_PROXY. As for kubectl, loopback needs
+/// no proxy, and an exception may name a port or begin with `*.`.
 fn is_direct(server: &Uri, exceptions: &str) -> bool {
     let host = server.host().unwrap_or_default().trim_matches(['[', ']']);
     let port = format!(":{}", server.port_u16().unwrap_or(443));
+    // The matcher knows neither ports nor `*.`, so both are removed. An exception with another port than the server's
+    // keeps that port, and matches nothing.
     let exceptions = exceptions.split(',').map(|entry| entry.trim().trim_end_matches(&port).trim_start_matches("*."));
     let exceptions: Vec<&str> = exceptions.collect();
     // The matcher only evaluates the exceptions, so its proxy is a placeholder.
     let matcher = Matcher::builder().all("http://proxy.invalid").no(exceptions.join(",")).build();
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    // The matcher applies `*` only to host names, but the server may be an IP address.
     is_loopback || exceptions.contains(&"*") || matcher.intercept(server).is_none()
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The operator renews them long before they expire. A failed renewal has no visible effect at first, so it is reported
 //! here while there is still time to repair it.
+//!
+//! `overlay-operator check` first reads the cluster into `Facts`, of which `Workloads` has the meshes, their pods and
+//! the names of their Secrets. The checks here perform no I/O, and add their findings to the `Report`.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +14,21 @@ use crate::api::{OverlayNode, RotationPhase};
 use crate::build::{client_secret_names, names};
 use crate::trust::LEAF_LIFETIME;
 
-/// Credentials are renewed after a third of their lifetime. In the last third, the renewal is overdue.
+/// A renewal is overdue if less than this time is left: the last third of the lifetime. The renewal was due after the
+/// first third. Certificates and tokens have the same lifetime, `LEAF_LIFETIME`.
 const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
 
 /// Reports missing Secrets. The operator doesn't watch Secrets, so no status shows that a Secret was deleted.
 pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
+    // If the Secrets could not be listed, `value_or_finding` reports that instead.
     let Some(existing) = report.value_or_finding("list the Secrets of meshes", &workloads.secrets) else { return };
     for node in workloads.nodes() {
+        // Without `status.tls`, the operator has not reported any credentials for this mesh yet.
         let Some(tls) = node.status.as_ref().and_then(|status| status.tls.as_ref()) else { continue };
         // The spec lists the Secrets of clients. They need not exist yet while the mesh is paused or not ready.
         let is_applied = !node.spec.paused && node.status.as_ref().is_some_and(|status| status.is("Ready"));
         let mut missing = if is_applied { client_secret_names(node) } else { Vec::new() };
+        // The daemons need their tokens, and the Secret of their certificate if they share one.
         missing.extend(tls.secret_name.iter().cloned().chain([names::token_secret(node)]));
         missing.retain(|name| {
             !existing.iter().any(|(namespace, secret)| namespace == names::namespace(node) && secret == name)
@@ -34,7 +41,8 @@ pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
     }
 }
 
-/// Mentions each key that is being rotated, once for all meshes.
+/// Mentions each of the operator's two keys that is being rotated: the CA, which signs certificates, and the *token
+/// root*, which signs tokens. All meshes share these keys, so each key gets one line. A rotation is not a problem.
 pub(super) fn rotation(workloads: &Workloads, report: &mut Report) {
     let trusts = workloads.nodes().filter_map(|node| node.status.as_ref()?.trust.as_ref());
     let keys = trusts.flat_map(|trust| [("CA", trust.ca.phase), ("token root", trust.token_root.phase)]);
@@ -47,13 +55,16 @@ pub(super) fn rotation(workloads: &Workloads, report: &mut Report) {
 /// Reports the certificates and tokens of daemons whose renewal is overdue.
 pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) {
     let running: Vec<&PodFacts> = workloads.daemons.iter().flatten().filter(|pod| pod.is_running).collect();
+    // A mesh's status has the expiry of a shared certificate. A daemon's metrics show the credentials that the daemon
+    // has really loaded.
     let mut certificates: Vec<Expiry> = workloads.nodes().filter_map(shared_certificate).collect();
     certificates.extend(from_metric(&running, "overlay_certificate_expiry_timestamp_seconds"));
     report_expiries(facts, "certificate", &certificates, report);
     let tokens = from_metric(&running, "overlay_token_expiry_timestamp_seconds");
     report_expiries(facts, "token", &tokens, report);
 
-    // Later checks need the metrics too. This finding covers them all.
+    // `metrics` is None for a daemon that was not asked, or has not answered. The checks of versions, peers and values
+    // need the metrics too, so this finding names them all.
     let unknown = running.iter().filter(|pod| pod.metrics.is_none()).count();
     if unknown > 0 {
         report.skipped(format!(
@@ -75,6 +86,7 @@ fn shared_certificate(node: &OverlayNode) -> Option<Expiry> {
     Some(Expiry { holder: mesh_id(node), unix_seconds: not_after.0.as_second() })
 }
 
+/// The expiries that the daemons report in the gauge `metric`. Daemons without that gauge are left out.
 fn from_metric(daemons: &[&PodFacts], metric: &str) -> Vec<Expiry> {
     daemons.iter().filter_map(|pod| Some(Expiry { holder: pod.id(), unix_seconds: pod.gauge(metric)? })).collect()
 }

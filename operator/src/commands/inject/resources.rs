@@ -9,7 +9,8 @@
 //! 2. Obey the LimitRanges for pods: [`Amounts::fit_pod_range`].
 //! 3. Obey the LimitRanges for containers: [`Amounts::fit_container_range`].
 //!
-//! `charts/overlay-operator/templates/injection.yaml` does the same: change both.
+//! An *amount* is a request or a limit of cpu or memory. The admission policies in
+//! `charts/overlay-operator/templates/injection.yaml` follow the same steps: change both.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +34,7 @@ const RESOURCES: [Resource; 2] = [
     Resource { name: "cpu", default_request: "10m", default_limit: "200m" },
     Resource { name: "memory", default_request: "32Mi", default_limit: "128Mi" },
 ];
+/// An explicit amount of zero. It reserves nothing, and does not affect the QoS class.
 const ZERO: &str = "0";
 
 /// A container's request and limit for one resource.
@@ -51,7 +53,7 @@ enum PodClass {
     Guaranteed,
 }
 
-/// How much work the injected containers have.
+/// How much work the injected containers have. This selects their default cpu limit in a Guaranteed pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Load {
     /// Only small files, which the follower first copies from a volume of their ConfigMap.
@@ -79,7 +81,8 @@ impl Load {
 
 /// The containers that a pod is about to get.
 pub(super) struct Injected<'a> {
-    /// The resources of the sidecar and, if there is one, of the follower. The same rules apply to both.
+    /// The resources of the sidecar and, if there is one, of the follower. They start with the amounts from the
+    /// OverlayNode's status, and `fit` changes them in place. The same rules apply to both containers.
     pub(super) resources: Vec<&'a mut ResourceRequirements>,
     /// Whether the OverlayNode sets cpu or memory for either container. These amounts apply in BestEffort pods too.
     pub(super) is_configured: bool,
@@ -118,6 +121,8 @@ pub(super) fn fit(mut injected: Injected<'_>, spec: &Value, ranges: &[LimitRange
     }
 }
 
+/// The class of the pod before injection. Pod-level resources (`spec.resources`) take precedence, because the injected
+/// containers share them. A BestEffort pod becomes Burstable if the OverlayNode sets amounts for those containers.
 fn pod_class(injected: &Injected<'_>, spec: &Value, ranges: &[&LimitRangeItem]) -> PodClass {
     let existing = RESOURCES.map(|resource| existing_amounts(spec, resource, ranges)).concat();
     let has_pod_level = |kind: &str| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty());
@@ -138,7 +143,9 @@ fn existing_amounts(spec: &Value, resource: Resource, ranges: &[&LimitRangeItem]
 }
 
 impl Amounts {
-    /// The amounts of `container`, with the defaults that the API server fills in.
+    /// The amounts of `container` for the resource `name`, with the defaults that the API server fills in. A missing
+    /// request defaults to the stated limit, or else to a LimitRange's `defaultRequest`. A missing limit defaults to a
+    /// LimitRange's `default`.
     fn of(container: &Value, name: &str, ranges: &[&LimitRangeItem]) -> Self {
         let stated = |kind: &str| match &container["resources"][kind][name] {
             Value::Number(number) => Some(number.to_string()),
@@ -165,7 +172,8 @@ impl Amounts {
     fn match_pod(self, existing: &[Self], class: PodClass, default_limit: &str) -> Self {
         let all_have_limits = existing.iter().all(|amounts| amounts.limit.is_some());
         if class == PodClass::Unreserved {
-            // Unlike a missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults.
+            // Where an amount is needed, state a zero. Unlike a missing amount, a zero gets no default from a
+            // LimitRange, and does not change the defaults that Kubernetes derives for pod-level resources.
             let all_have_requests = existing.iter().all(|amounts| amounts.request.is_some());
             return Self {
                 request: all_have_requests.then(|| ZERO.into()),
@@ -178,6 +186,7 @@ impl Amounts {
             let larger_request = request.as_deref().filter(|request| nanos(request) > nanos(default_limit));
             limit = Some(larger_request.unwrap_or(default_limit).to_owned());
         }
+        // A pod is Guaranteed only if each container requests exactly its limits.
         if class == PodClass::Guaranteed {
             request.clone_from(&limit);
         }
@@ -185,6 +194,9 @@ impl Amounts {
     }
 
     /// Drops the default limit of a Burstable container if the pod's limits add up to more than `range` allows.
+    ///
+    /// Any other limit stays, such as one that the user has chosen. So does a limit that equals the request, which a
+    /// Guaranteed pod needs to keep its class.
     fn fit_pod_range(mut self, range: &LimitRangeItem, sum_of_limits: i128, resource: Resource) -> Self {
         let has_default_limit = self.limit.as_deref() == Some(resource.default_limit);
         let is_burstable = self.request != self.limit;

@@ -58,6 +58,8 @@
 //! | working memory | The part of the memory budget that stored objects and values leave, for sessions, queues and messages. |
 //! | shed | To reject writes, because the daemon is overloaded. Reads are still served. |
 //! | drain | The graceful shutdown: see [`Node::handle_drain`]. |
+//! | confirm | A peer *confirms* a published message when it has a copy. The publisher's answer waits for that. |
+//! | transfer session | A second session with a peer, which carries only objects. |
 //! | tick | The housekeeping that runs once a second. |
 //! | I-6, G-6, F6 | Rows of `tests/REQUIREMENTS.md` and `tests/ATTACKS.md`. |
 //!
@@ -151,7 +153,9 @@ pub use shares::ApplicationStats;
 /// The latest facts that the node and the shell have reported to each other.
 #[derive(Debug, Default)]
 struct Observed {
+    /// The shell's last verdict on readiness, for the node's report.
     readiness: ReadinessReport,
+    /// When this daemon's certificate and token expire, for the node's report.
     expiry: Option<CredentialExpiry>,
     /// Bytes of the shell's read buffers.
     reader_memory: u64,
@@ -162,11 +166,16 @@ struct Observed {
 /// The state machine of a daemon. See the [module's documentation](self) for the order of calls.
 #[derive(Debug)]
 pub struct Node {
+    /// The state that all modules share: the configuration, the sessions, and the engines for messages and values.
     cx: Context,
+    /// Decides which sessions are with peers, and tracks the health of those peers.
     peering: Peering,
     transfers: TransferSessions,
+    /// The subscriptions, downloads and tokens of open streams, and the queue of events for the object engine.
     streams: Streams,
+    /// Takes published messages, and answers their publishers.
     publishing: Publishing,
+    /// Answers to clients' pings. Each is held until the data that its client still lacks is queued.
     held_pongs: HeldPongs,
     observed: Observed,
     /// When the next tick is due.
@@ -206,6 +215,7 @@ impl Node {
         self.update_other_memory();
         self.streams.objects.push(Event::Limits(self.cx.config.object_limits()));
         admission::close_removed_clients(&mut self.cx);
+        // The time for which a peer may be silent is derived from the idle timeout, which may have changed.
         self.peering.update_silence_timeouts(&mut self.cx);
     }
 
@@ -232,6 +242,7 @@ impl Node {
 
         // Stored objects and values shrink the budget. The remainder is the working memory.
         let limit = working_memory(budget, self.streams.objects.stats.memory_bytes, self.cx.values.stored_bytes());
+        // The history, which is the gossip engine's recent messages, may take at most half of the working memory.
         self.cx.gossip.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
 
         // Messages, unfinished writes, queued events and read buffers share the working memory with the sessions.
@@ -248,6 +259,7 @@ impl Node {
         if let Some(rejection) = &rejection
             && (new.dialed_peer.is_some() || self.cx.sessions.rejected() >= MAX_REJECTED_SESSIONS)
         {
+            // No rejection is sent, so it is counted here. Routine ones, such as "the daemon is stopping", don't count.
             self.cx.sessions.count_unless_routine(id, rejection);
             return false;
         }
@@ -256,12 +268,13 @@ impl Node {
         let timers = Timers { handshake_deadline: new.handshake_deadline, idle_timeout_ms };
         let mut protocol = Session::new(role, timers, now);
 
-        // Only the dialer sends HELLO. On a transfer session it doesn't introduce itself as a daemon, or the peer would
-        // use the session for gossip.
+        // Only the dialer sends HELLO, so `hello_frame` is None for an acceptor. On a transfer session, the dialer
+        // doesn't introduce itself as a daemon, or the peer would use the session for gossip.
         let daemon = (!new.is_for_transfers).then(|| self.cx.hello.clone());
         let hello = Hello { ua: Some(USER_AGENT.into()), daemon, records: None };
         let hello_frame = protocol.handle_connected(&hello, now);
 
+        // The transport's own memory for this connection counts against the memory budget too.
         let transport_bytes = new.transport_bytes();
         let mut state = SessionState::new(protocol, new, &self.cx.config, now);
         state.rejection = rejection;
@@ -279,6 +292,7 @@ impl Node {
             self.transfers.remove(id);
         }
         self.streams.remove_session(&mut self.cx, id);
+        // A held pong counts as a request in flight, which must end with its session.
         self.end_ping(id);
         self.peering.forget_session(id);
         let state = self.cx.sessions.remove(id);
@@ -306,6 +320,7 @@ impl Node {
         self.streams.subscriptions.catch_up(&mut self.cx, id, now);
         self.release_pong(id, now);
         self.streams.finish_subscriptions(&mut self.cx, id);
+        // This comes last, because it closes a closing session that has nothing left to send.
         self.cx.sessions.resume_sending(id);
     }
 
@@ -316,8 +331,8 @@ impl Node {
         self.pass_on_large_values();
         self.cx.gossip.flush(&mut self.cx.sessions);
         if self.cx.is_draining && self.has_finished_work() {
-            // After this call the engine accepts and confirms nothing, so it comes last in the drain. It is repeated
-            // until the peers have all messages.
+            // After `leave`, the gossip engine accepts and confirms nothing, so this call comes last in the drain. It
+            // is repeated until the peers have all messages.
             self.cx.gossip.leave(now, &mut self.cx.sessions);
         }
         self.cx.sessions.poll_transmit(now)
@@ -328,8 +343,11 @@ impl Node {
         self.cx.sessions.poll_output()
     }
 
-    /// Starts the drain: no new sessions and writes. Subscriptions end after the messages that are
+    /// Starts the drain: the daemon refuses new sessions and writes. Subscriptions end after the messages that are
     /// queued for them.
+    ///
+    /// The shell keeps driving the node while the engines hand their data over to peers. It calls `handle_shutdown`
+    /// once `is_drained` holds, or when the drain takes too long.
     pub fn handle_drain(&mut self) {
         self.cx.is_draining = true;
         self.streams.objects.push(Event::Drain);
@@ -347,6 +365,7 @@ impl Node {
 
     /// Whether every message is confirmed, every frame is sent, and objects and values are handed over to peers.
     fn has_finished_work(&self) -> bool {
+        // The object engine delays the drain while a client's request runs, or a peer may still take over an object.
         let has_handed_over = self.cx.values.has_handed_over() && !self.streams.objects.stats.delays_drain;
         self.cx.gossip.unconfirmed() == 0 && self.cx.sessions.all_sent() && has_handed_over
     }
@@ -359,6 +378,7 @@ impl Node {
     /// Like [`Self::handle_closed`], but also reports the loss of a peer. `reason` is ignored if this daemon closed the
     /// connection.
     pub fn handle_disconnected(&mut self, id: SessionId, reason: &str) {
+        // The facts about the session must be read before the session is removed.
         let ending = EndingSession::of(&self.cx, id);
         self.handle_closed(id);
         self.peering.health.note_ended(&mut self.cx, ending, reason);
@@ -382,13 +402,16 @@ impl Node {
     }
 
     /// Replaces the trusted token keys. Streams whose token was signed with another key end.
+    ///
+    /// `generation` numbers the sets of keys. The shell verifies tokens, and may use a new set before this call
+    /// arrives. The number lets the node tell a key of such a newer set from a removed key.
     pub fn handle_keys(&mut self, generation: u64, keys: BTreeSet<TokenKey>) {
         for stream in self.streams.tokens.handle_keys(generation, keys) {
             self.revoke(stream, &KEY_REMOVED);
         }
     }
 
-    /// Ends a stream whose token is no longer valid.
+    /// Ends a stream whose token has expired, or was signed with a key that is no longer trusted.
     fn revoke(&mut self, (id, corr_id): (SessionId, u64), rejection: &Rejection) {
         // `app` is the stream's protocol, if it was still open. Only gossip matters for the health of peers.
         if let Some(app) = self.streams.reset_stream(&mut self.cx, id, corr_id, rejection.clone()) {
@@ -400,10 +423,12 @@ impl Node {
     fn handle_gossip_output(&mut self, now: Millis) {
         self.update_other_memory();
 
-        // The engine requires that subscriptions are reviewed before the next delivery.
+        // *News* is a change in the engine's view of the mesh that subscriptions must learn of. A *review* brings each
+        // subscription up to date with that view. The engine requires it before the next delivery.
         if self.cx.gossip.poll_news() {
             self.cx.values.handle_gossip_news();
             self.streams.subscriptions.review_subscriptions(&mut self.cx, ReviewTrigger::GossipNews, now);
+            // The shell is notified only when the daemon becomes current, or its doubt gets another cause.
             let cause = self.cx.gossip.doubt().map(|doubt| doubt.cause);
             if cause != self.observed.cause {
                 self.observed.cause = cause;
@@ -413,13 +438,17 @@ impl Node {
         while let Some(delivery) = self.cx.gossip.poll_delivery() {
             self.streams.subscriptions.deliver(&mut self.cx, &delivery);
         }
+        // `confirmed` is false if no peer has confirmed the message in time.
         while let Some((message, confirmed)) = self.cx.gossip.poll_confirmation() {
             self.publishing.handle_confirmation(&mut self.cx, &mut self.streams, message, confirmed);
         }
     }
 
-    /// Notifies the value engine of objects that no daemon has any more.
+    /// Notifies the value engine of objects that the object engine has searched for, and that no daemon has any more.
+    /// The values that name these objects become tombstones.
     pub fn handle_lost_objects(&mut self, lost: &[Naming], time: Time) {
+        // First register the values that have just arrived. If one of them names a lost object, its writer may have
+        // uploaded the object again, and the value engine ignores the loss.
         self.pass_on_large_values();
         self.cx.values.handle_lost_objects(lost, time);
     }
@@ -441,7 +470,9 @@ impl Node {
         self.peering.health.note_problem(&mut self.cx, peer, PeerProblem::Unreachable(error));
     }
 
-    /// Sets the label of the machine on which this daemon runs. Call it before the first session.
+    /// Sets the label of the machine on which this daemon runs, such as its Kubernetes node. Call it before the first
+    /// session, because HELLO carries the label. Daemons use it to keep the two copies of a write on different
+    /// machines.
     pub fn set_node(&mut self, label: String) {
         self.cx.hello.node = Some(label);
     }

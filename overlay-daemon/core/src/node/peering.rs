@@ -1,7 +1,8 @@
 //! Decides which sessions are with peers.
 //!
-//! Peers come from the peers file alone (I-1), but they connect to the same port as clients. A session becomes a peer
-//! session when its certificate and HELLO match an entry of the file. The gossip engine calls such a session a *link*.
+//! Peers come from the peers file alone (I-1 in `tests/REQUIREMENTS.md`), but they connect to the same port as clients.
+//! A session becomes a peer session when its certificate and HELLO match an entry of the file. The gossip engine calls
+//! such a session a *link*. A `PeerIndex` identifies an entry for as long as its name stays in the file.
 //!
 //! Daemons don't get a new peers file at the same moment. For example, a new daemon `m-3` may dial `m-0` before `m-0`
 //! has read the file that lists `m-3`. So the session of an unknown daemon stays open, and is matched again when the
@@ -34,8 +35,8 @@ use crate::transfer::Peers;
 
 /// The maximum length of a daemon's name. The configuration has the same limit.
 const MAX_NAME_BYTES: usize = 63;
-/// The minimum time for which a removed peer's session stays open. That peer may be stopped only after all other
-/// daemons have read their new peers files too.
+/// The minimum time for which a removed peer's session stays open. The peer may go on running after its removal here,
+/// until all other daemons have read their new peers files too.
 const MIN_LINGER_MS: u64 = 5_000;
 
 /// The state of this daemon's relations with its peers.
@@ -44,7 +45,7 @@ pub(super) struct Peering {
     /// The name in a peer's HELLO, if it differs from the name in the peers file.
     hello_names: BTreeMap<PeerIndex, String>,
     /// Peers that were added while this daemon ran, and have had no session yet. While there are any, the sessions in
-    /// `removed` stay open.
+    /// `removed` stay open, because the new peers may be their replacements.
     awaited: BTreeSet<PeerIndex>,
     /// Sessions with peers that are no longer configured, each with the earliest time at which it is closed.
     removed: BTreeMap<SessionId, Millis>,
@@ -68,7 +69,8 @@ impl Peering {
         }
     }
 
-    /// The names of the configured peers, as they call themselves.
+    /// The names of the configured peers, as they call themselves in HELLO. The gossip engine knows daemons by these
+    /// names.
     fn names(&self, table: &PeerTable) -> Vec<Name> {
         table.iter().map(|(index, peer)| self.hello_names.get(&index).unwrap_or(&peer.name).as_str().into()).collect()
     }
@@ -80,8 +82,11 @@ impl Peering {
 
     /// Finds a daemon's entry in the peers file.
     ///
-    /// The identity must match, but all daemons of a mesh may share it. So in addition, the daemon must have been
-    /// dialed at the entry's address, or have the entry's name, or the entry's identity must be that of a single pod.
+    /// The entry's identity must *cover* the daemon's: be equal to it, or be a prefix of its path. But all daemons of a
+    /// mesh may share an identity. So in addition, the daemon must have been dialed at the entry's address, or have the
+    /// entry's name, or the entry's identity must be that of a single pod.
+    ///
+    /// `dialed` is the entry that this daemon has dialed, and None for an accepted session.
     fn recognize(
         &self,
         table: &PeerTable,
@@ -106,6 +111,7 @@ impl Peering {
 
     /// Remembers the name in a peer's HELLO, to recognize the peer when it dials. Returns whether the name has changed.
     fn learn_name(&mut self, table: &PeerTable, index: PeerIndex, name: &str) -> bool {
+        // Only a name that differs from the peers file is stored.
         if table.get(index).is_none_or(|peer| peer.name == name) {
             return self.hello_names.remove(&index).is_some();
         }
@@ -115,7 +121,8 @@ impl Peering {
 
     /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write.
     ///
-    /// Two copies on one node are lost together, so the node is excluded if there are peers on at least two others.
+    /// A write is acknowledged once a peer has a second copy. Two copies on one node are lost together, so this
+    /// daemon's node is excluded if there are peers on at least two other nodes.
     fn excluded_node(&self, cx: &Context) -> Option<Name> {
         cx.hello.node.as_deref().filter(|node| self.placement.excludes(node)).map(Name::from)
     }
@@ -141,8 +148,10 @@ impl Peering {
     ) {
         let Some(state) = cx.sessions.get(id) else { return };
         let dialed = state.dialed;
+        // A process on the Unix socket has no certificate, and is never a peer.
         let Principal::Certificate(identity) = state.principal.clone() else { return };
         let Some(daemon) = daemon else {
+            // An accepted session is then an ordinary client's, and stays open.
             if dialed.is_some() {
                 cx.sessions.close(id, Some(Reason::Protocol)); // a peer must be a daemon
             }
@@ -192,8 +201,9 @@ impl Peering {
         index: PeerIndex,
         time: Time,
     ) {
-        // Describe the peer to the gossip engine. `daemon.records` is the version of the peer's wire format, which also
-        // says whether the peer knows the record `Overdue`. `fresh_ms` is for how long an answered ping vouches for it.
+        // Describe the peer to the gossip engine. `daemon.records` is the version of the peer's wire format. It also
+        // says whether the peer knows the record `Overdue`, which tells a daemon that it lags too far to be current.
+        // The peer counts as reachable for `fresh_ms` after each ping that it answers.
         let name = daemon.name.as_str().into();
         let version = PeerVersion::of(daemon.records);
         let shares_node = daemon.node.is_some() && daemon.node == cx.hello.node;
@@ -211,7 +221,8 @@ impl Peering {
         let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
         let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };
 
-        // The engine has accepted the link, so the session is a peer session from now on.
+        // The engine has accepted the link, so the session is a peer session from now on. `burst_frames` limits the
+        // gossip frames a second that are sent on the link.
         cx.sessions.add_link(link, id, cx.config.gossip.burst_frames, time.now);
         self.awaited.remove(&index);
         self.placement.handle_hello(index, daemon.node.as_deref());
@@ -230,6 +241,7 @@ impl Peering {
                 renew_at: None,
             });
         }
+        // The regular pings have changed the session's timers, so its deadline must be updated.
         cx.sessions.schedule(id);
         cx.sessions.output(Output::PeerStatus { peer: index, connected: true });
         self.streams.open_gossip(cx, id);
@@ -277,7 +289,8 @@ impl Peering {
         missing.contains(&index) || cx.sessions.link_count() + missing.len() < MAX_LINKS
     }
 
-    /// Matches the sessions of unknown daemons against the peers again.
+    /// Matches the sessions of unknown daemons against the peers again, with the HELLO that `handle_peer_hello` has
+    /// kept. Called when the peers file or a peer's name has changed.
     fn recognize_daemons(&mut self, cx: &mut Context, time: Time) {
         let mut unknown = Vec::new();
         for (id, state) in cx.sessions.iter_mut() {
@@ -305,9 +318,11 @@ impl Peering {
         }
     }
 
-    /// Closes the sessions of removed peers that have had time to *drain*, that is, to shut down gracefully.
+    /// Closes the sessions of removed peers that have had time to *drain*, that is, to shut down gracefully. Called
+    /// once a second.
     pub(super) fn close_removed_peers(&mut self, cx: &mut Context, now: Millis) {
-        // A growing mesh keeps its old connections until the new daemons are up.
+        // When a mesh grows, a daemon may get new peers in place of old ones. It keeps the old sessions until all new
+        // peers have connected.
         if !self.awaited.is_empty() {
             return;
         }
@@ -324,13 +339,15 @@ impl Peering {
     pub(super) fn remove_peer(&mut self, cx: &mut Context, peer: &PeerSession) {
         cx.gossip.handle_link_down(peer.link, &mut cx.sessions);
         cx.values.handle_link_down(peer.link);
+        // A peer without an index has left the peers file, so there is no entry to report on.
         let Some(index) = peer.index else { return };
         if !cx.sessions.peers().any(|(_, _, other)| other.index == Some(index)) {
             cx.sessions.output(Output::PeerStatus { peer: index, connected: false });
         }
     }
 
-    /// Summarizes the peers for the object engine.
+    /// Summarizes the peers for the object engine, which must know whether an object needs a second copy, and which
+    /// peers may hold that copy.
     pub(super) fn object_peers(&self, cx: &Context) -> Peers {
         Peers {
             count: cx.peers.iter().count(),
@@ -366,13 +383,15 @@ impl Peering {
 
     /// Detaches each session from its peer index, if the name or identity at that index differs from `old`.
     ///
-    /// If the old name is still configured, the session is closed now. Otherwise the peer gets time to drain.
+    /// If the old name is still configured, its entry now describes another daemon, so the session is closed now.
+    /// Otherwise the peer was removed, and its session stays open for as long as a drain may take.
     fn detach_changed_peers(&mut self, cx: &mut Context, old: &PeerTable, now: Millis) {
         let drain = &cx.config.drain;
         let linger_ms = drain.delay_ms.saturating_add(drain.timeout_ms).max(MIN_LINGER_MS);
         let until = now.after(linger_ms);
         let mut replaced = Vec::new();
         for (id, state) in cx.sessions.iter_mut() {
+            // A dialed session is no peer session until its HELLO is answered, but belongs to an entry already.
             let Some(index) = state.peer().and_then(|peer| peer.index).or(state.dialed) else { continue };
             let name_and_identity = |peer: &Peer| (peer.name.clone(), peer.identity.clone());
             let before = old.get(index).map(name_and_identity);

@@ -6,6 +6,13 @@
 //! A mesh opens no transfer sessions until it first handles an object. From then on, each gossip session has a transfer
 //! session beside it. The same daemon dials both, because the network may allow only that direction. For example, if
 //! `m-0` dialed `m-1` and `m-1` gets an object, then `m-1` sends [`Record::DialTransfers`] to make `m-0` dial again.
+//!
+//! A transfer session is set up in three steps:
+//!
+//! 1. The dialer sends HELLO, without introducing itself as a daemon. So the acceptor takes it for a client at first.
+//! 2. The answer names the acceptor's incarnation, by which the dialer finds the peer: `attach_transfers`.
+//! 3. The dialer opens each link with a START frame that has its token and its own incarnation: `open_links`. The
+//!    acceptor now finds the peer too: `accept_link`.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +38,7 @@ pub(super) struct TransferSessions {
     sessions: BTreeMap<Incarnation, SessionId>,
     /// Whether objects are in use. This is never reset.
     is_enabled: bool,
-    /// Whether [`Self::maintain_transfers`] has to run.
+    /// Whether [`Self::maintain_transfers`] has to run. While this is set, the node's timeout is due at once.
     is_due: bool,
 }
 
@@ -44,7 +51,8 @@ impl TransferSessions {
         }
     }
 
-    /// Schedules [`Self::maintain_transfers`], because a session or link may be missing or obsolete.
+    /// Schedules [`Self::maintain_transfers`], because a session or link may be missing or obsolete. The node calls
+    /// this once a second, and when a gossip stream is accepted or answered. Does nothing until objects are in use.
     pub(super) fn check_soon(&mut self) {
         self.is_due = self.is_enabled;
     }
@@ -53,6 +61,7 @@ impl TransferSessions {
         self.is_due
     }
 
+    /// Forgets a closed session, and schedules the check that replaces it. `id` need not be a transfer session.
     pub(super) fn remove(&mut self, id: SessionId) {
         self.sessions.retain(|_, session| *session != id);
         self.check_soon();
@@ -63,8 +72,9 @@ impl TransferSessions {
         self.sessions.iter().find(|(_, session)| **session == id).map(|(daemon, _)| *daemon)
     }
 
-    /// Opens missing sessions and links, and closes the sessions with daemons that are no longer peers.
-    /// `token` is this daemon's token for peers, which it presents on each link that it opens.
+    /// Opens missing sessions and links, and closes the transfer sessions whose gossip session is gone. A daemon that
+    /// is shutting down asks for no new sessions. `token` is this daemon's token for peers, which it presents on each
+    /// link that it opens.
     pub(super) fn maintain_transfers(&mut self, cx: &mut Context, token: &Bytes) {
         if !self.is_due {
             return;
@@ -87,7 +97,7 @@ impl TransferSessions {
         for (_, state, peer) in cx.sessions.peers() {
             // `records` is the version of the peer's gossip protocol. Older peers don't support objects.
             let needs_session = peer.records >= OBJECTS_SINCE && !self.sessions.contains_key(&peer.incarnation);
-            // The gossip stream of any tenant can carry the request.
+            // The gossip stream of any tenant can carry the request. A peer without one waits for a later check.
             if needs_session && let Some(&tenant) = peer.streams.keys().next() {
                 missing.push((state.dialed, peer.link, tenant));
             }
@@ -103,22 +113,22 @@ impl TransferSessions {
         }
     }
 
-    /// Finds the gossip session with `daemon`. It must have the same principal as session `id`, because anyone could
-    /// claim an incarnation.
+    /// Finds the gossip session with `daemon`. That session must have the same principal, the authenticated identity,
+    /// as session `id`, because anyone could claim an incarnation.
     fn gossip_session(&self, cx: &Context, id: SessionId, daemon: Incarnation) -> Option<SessionId> {
         let principal = &cx.sessions.get(id)?.principal;
         let mut peers = cx.sessions.peers().filter(|(other, ..)| *other != id && !cx.sessions.is_closing(*other));
         peers.find(|(_, state, peer)| peer.incarnation == daemon && state.principal == *principal).map(|(id, ..)| id)
     }
 
-    /// The name of the peer at the other end of a session for transfers.
+    /// The name of the peer at the other end of a transfer session, for the node's report of its sessions.
     pub(super) fn transfer_peer<'a>(&self, cx: &'a Context, id: SessionId) -> Option<&'a str> {
         let gossip = self.gossip_session(cx, id, self.daemon(id)?)?;
         Some(&cx.sessions.get(gossip)?.peer()?.name)
     }
 
     /// Makes `id` the transfer session with a peer. Returns false if that is not allowed, or if another session is
-    /// kept.
+    /// kept. The dialer calls this when its HELLO is answered, and the acceptor for each link.
     pub(super) fn attach_transfers(&mut self, cx: &mut Context, id: SessionId, daemon: Incarnation) -> bool {
         // Both ends must keep the same of two sessions. If each daemon dialed, the lower incarnation keeps the session
         // that it dialed. If one daemon dialed twice, the newer session is kept.
@@ -139,6 +149,7 @@ impl TransferSessions {
         state.kind = SessionKind::Transfers;
         // An accepted session has counted as a client so far, and a silent client is not pinged. A silent peer is.
         state.protocol.expect_pongs();
+        // That has changed the session's timers, so its deadline must be updated.
         cx.sessions.schedule(id);
         if let Some(other) = other {
             cx.sessions.close(other, None);
@@ -162,6 +173,7 @@ impl TransferSessions {
         if self.attach_transfers(cx, id, daemon) { Ok(()) } else { Err(NOT_A_PEER) }
     }
 
+    /// The tenants that have a link on this session.
     fn linked_tenants(&self, cx: &Context, id: SessionId) -> Vec<TenantId> {
         cx.sessions.get(id).iter().flat_map(|state| state.protocol.streams()).map(|(_, stream)| stream.tenant).collect()
     }
@@ -173,6 +185,7 @@ impl TransferSessions {
         // The peer presents no token on this session. Its gossip streams show which tenants its token allows.
         let mut allowed = cx.config.overlay.tenants.clone();
         allowed.retain(|tenant| cx.accepts_gossip(gossip, *tenant));
+        // Only the dialer opens links. `open_mut` is None for a session that is closing.
         let Some(state) = cx.sessions.open_mut(id).filter(|state| state.protocol.role() == Role::Dialer) else {
             return;
         };
@@ -188,6 +201,7 @@ impl TransferSessions {
             let start = state.protocol.open_stream(AppProto::OBJECTS, tenant, token.clone(), payload.clone(), kind);
             starts.extend(start);
         }
+        // `push_last` queues a frame even if the outbox is full. There is at most one START for each tenant.
         for start in starts {
             cx.sessions.push_last(id, start);
         }

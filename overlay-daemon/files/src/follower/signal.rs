@@ -3,6 +3,9 @@
 //! A signal kills a process that has no handler for it. For example, nginx's master reloads on SIGHUP, but a worker, a
 //! helper with the same name, or a master that is still starting may die. So a process gets the signal only if no
 //! ancestor has the same name, if it has a handler, and if it is at least [`MIN_AGE`] old.
+//!
+//! The follower calls `Signaller::notify` after it has installed a version, and retries until the call succeeds. A
+//! program that starts only after the installation reads that version by itself, and gets no signal for it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,6 +36,7 @@ const START_TIME_FIELD: usize = 22;
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ProcessSignal {
     name: SignalName,
+    /// The name of the program's process. The function `names` lists the names that match.
     process: String,
     /// Skips the check for a handler. `/proc` shows no handler for a program that uses `sigwait`.
     #[serde(default)]
@@ -40,6 +44,7 @@ pub struct ProcessSignal {
 }
 
 impl ProcessSignal {
+    /// Whether `process` has a handler for this signal, or is assumed to have one.
     fn is_handled_by(&self, process: &Process) -> bool {
         let signal_bit = 1 << (self.name.signal().as_raw() - 1);
         self.assume_handler || process.caught & signal_bit != 0
@@ -69,7 +74,9 @@ impl SignalName {
 struct Process {
     pid: Pid,
     parent: i32,
+    /// The names that can match `ProcessSignal::process`.
     names: Vec<String>,
+    /// The real user ID. It serves only for the advice in an error message.
     user: u32,
     /// The mask of signals that have a handler. The lowest bit stands for signal 1.
     caught: u64,
@@ -83,6 +90,7 @@ impl Process {
         let read = |name| Some(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{name}")).ok()?).into_owned());
         let status = read("status")?;
         let field = |name: &str| Some(status.lines().find_map(|line| line.strip_prefix(name))?.trim());
+        // A zombie (Z) or dead (X) process has ended, although `/proc` still lists it.
         if field("State:")?.starts_with(['Z', 'X']) {
             return None;
         }
@@ -95,7 +103,7 @@ impl Process {
             parent: field("PPid:")?.parse().ok()?,
             names: names(field("Name:")?, &read("cmdline")?),
             user: field("Uid:")?.split_whitespace().next()?.parse().ok()?,
-            // A sandbox may leave the field out.
+            // A sandbox may leave the field out. The process then counts as having no handlers.
             caught: field("SigCgt:").and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0),
             started: CLOCK_TICK.mul_f64(ticks),
         })
@@ -108,10 +116,10 @@ fn names(kernel_name: &str, command_line: &str) -> Vec<String> {
     let mut file_names = command_line.split('\0').filter_map(|argument| argument.rsplit('/').next());
     let mut names = vec![kernel_name];
     names.extend(file_names.next());
-    // The cut may have split a character.
+    // The kernel's truncation may have split a UTF-8 character, which was then read as a replacement character.
     let start = kernel_name.trim_end_matches(char::REPLACEMENT_CHARACTER);
     if kernel_name.len() >= MAX_KERNEL_NAME {
-        // At most one option stands between an interpreter and its script.
+        // For a script, `argv[0]` is the interpreter. At most one option stands between it and the script's path.
         names.extend(file_names.take(2).find(|name| name.starts_with(start)));
     }
     names.into_iter().map(str::to_owned).collect()
@@ -120,6 +128,7 @@ fn names(kernel_name: &str, command_line: &str) -> Vec<String> {
 /// A snapshot of all processes except this one.
 struct Processes {
     by_pid: BTreeMap<i32, Process>,
+    /// The machine's uptime at the snapshot, rounded down to seconds.
     uptime: Duration,
 }
 
@@ -143,7 +152,8 @@ impl Processes {
     }
 }
 
-/// Sends the signals of one follower. A signal can't be refused, so every failure is tried again.
+/// Sends the signals of one follower. A program can't refuse a version in answer to a signal. So every failure is
+/// `Failure::NotReady`, which the follower retries.
 #[derive(Debug, Default)]
 pub(super) struct Signaller {
     /// The version that was in place while the program was not running. The program reads that version when it starts,
@@ -152,6 +162,7 @@ pub(super) struct Signaller {
 }
 
 impl Signaller {
+    /// Notifies the program of the installed version, whose hash is `content`.
     pub(super) async fn notify(&mut self, signal: &ProcessSignal, content: ObjectName) -> Result<(), Failure> {
         let processes = blocking(Processes::read).await;
         let processes = processes.map_err(|error| Failure::NotReady(format!("cannot list processes: {error}")))?;
@@ -163,10 +174,13 @@ impl Signaller {
         let name = &signal.process;
         let number = signal.name.signal();
         let named = processes.topmost(name);
+        // If another version was installed since the program was found missing, the program may have started before
+        // that installation, and needs the signal.
         if self.predates_program != Some(content) {
             self.predates_program = None;
         }
         if named.is_empty() {
+            // This attempt fails. A retry that finds the program succeeds without a signal.
             self.predates_program = Some(content);
             return Err(format!(
                 "no process is called {name} yet: if that lasts, set signal.process to its name in ps"

@@ -1,6 +1,10 @@
 //! Reduces a pod to the facts that the status and rollouts need. Performs no I/O.
 //!
 //! The operator keeps these facts for every pod with files, and whole pods would take too much memory.
+//!
+//! An *application* is the pods of one ServiceAccount. Each item of its `files` in the OverlayNode's spec names a key
+//! of the mesh. Injection gives a pod a volume for each item, in which the follower's container keeps that key's files.
+//! The `Plan` lists the ConfigMaps and applications of one mesh.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +32,7 @@ pub(crate) struct ListedPod {
     pub(crate) created: Timestamp,
     /// The pod's workload and pod template.
     pub(crate) revision: Revision,
-    /// Whether the containers are meant to end, as those of a Job are.
+    /// Whether the containers are meant to end, as those of a Job are. Such a pod takes no part in a rollout.
     pub(crate) runs_to_completion: bool,
 
     // Files.
@@ -37,6 +41,7 @@ pub(crate) struct ListedPod {
     /// How the containers mount the files of each key that was injected.
     pub(crate) uses: BTreeMap<TopicFilter, VolumeUse>,
     /// The ConfigMaps in the pod's volumes that may be the operator's, such as a rollout's copy of the stable version.
+    /// They show under which rollout settings the pod was created.
     pub(crate) rollout_volumes: Vec<String>,
 
     // Health.
@@ -48,13 +53,15 @@ pub(crate) struct ListedPod {
     pub(crate) vitals: Vitals,
     /// Since when the pod is down, and whether its node is to blame.
     pub(crate) availability: Availability,
-    /// Whether a liveness probe has failed. This is looked up only before a step of a rollout passes.
+    /// Whether the kubelet is stopping a container that has failed its liveness probe. At first only an event shows
+    /// that, so `of` leaves this false. `rollout/hanging.rs` sets it, just before a step of a rollout passes.
     pub(crate) is_hanging: bool,
     /// Whether the *follower*, the injected container that writes the files, last ended for lack of memory.
     pub(crate) follower_was_oom_killed: bool,
 }
 
 impl ListedPod {
+    /// Extracts the facts from a pod of `application`.
     pub(super) fn of(pod: &Pod, plan: &Plan, application: &PlannedApplication) -> Self {
         let annotation = pod.annotations().get(labels::SIDECAR_STATUS).cloned().unwrap_or_default();
         let restart_policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
@@ -76,6 +83,7 @@ impl ListedPod {
     }
 }
 
+/// The names of the ConfigMaps in the pod's volumes, without those that cannot be the operator's.
 fn rollout_volumes(pod: &Pod, plan: &Plan) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
     let names = volumes.filter_map(|volume| Some(&volume.config_map.as_ref()?.name));
@@ -98,6 +106,8 @@ fn volume_uses(
         let Some(index_in_pod) = entry.index_in(annotation) else { continue };
         // An item has a takeover if its files replace a ConfigMap volume of the pod.
         let takeover = application.takeovers.iter().find(|takeover| takeover.entry == index);
+        // The warnings depend on what protects the pod from a broken version: a rollout, or `notify`, which lets the
+        // program refuse a version.
         let safeguards = Safeguards { has_rollout: plan.has_rollout(&entry.key), can_refuse: entry.notify };
         let mut volume = VolumeUse::of(&json, index_in_pod, takeover, safeguards);
         // Jobs get the stable version and are never canaries, so the warnings about rollouts don't apply.

@@ -1,7 +1,8 @@
 //! Reads a pod's *vitals*: when its containers have started, crashed and turned unready. Performs no I/O.
 //!
-//! Only the application's own containers count. A crash of the injected sidecar, for example, says nothing about a new
-//! version of the application's files.
+//! The status and rollouts use the vitals to judge whether a new version of an application's files has harmed a pod. So
+//! only the application's own containers count. A crash of the injected sidecar, for example, says nothing about those
+//! files.
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodCondition, Probe};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -13,18 +14,21 @@ use crate::k8s::pods::condition;
 /// container that writes the files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Vitals {
-    /// When the last of the running containers started.
+    /// The latest start time among the running containers. None if no container runs.
     pub(crate) started: Option<Timestamp>,
     /// Since when a container is unready. None while all are ready.
     pub(crate) unready_since: Option<Timestamp>,
+    /// The crash that has ended last, among all containers.
     pub(crate) last_crash: Option<Crash>,
-    /// How long the slowest liveness probe takes to fail a container that has just started.
+    /// How long the slowest liveness probe takes to fail a container that has just started. Zero without such a probe.
+    /// This sets how long a restarted container must run to count as recovered.
     pub(crate) liveness_delay: SignedDuration,
-    /// How long the slowest probe takes to notice that a running container has failed.
+    /// How long the slowest liveness or readiness probe takes to notice that a running container has failed.
     pub(crate) probe_time: SignedDuration,
     /// The number of ended runs. Unlike `restartCount`, this includes a crash whose backoff has not ended yet.
     pub(crate) restarts: u32,
-    /// Whether an init container has been run again, and so may have read later files than the pod's first.
+    /// Whether an init container has been run again, and so may have read later files than the pod's first. The status
+    /// then can't tell that a pod whose files only an init container reads needs a restart.
     pub(crate) has_repeated_init: bool,
     /// Since when the whole pod is ready, including the injected containers. None also when the pod's node is lost.
     pub(crate) ready_since: Option<Timestamp>,
@@ -36,7 +40,7 @@ pub(crate) struct Crash {
     pub(crate) container: String,
     pub(crate) started: Timestamp,
     pub(crate) ended: Timestamp,
-    /// Since when the container runs again.
+    /// Since when the container runs again. None while it is down.
     pub(crate) restarted: Option<Timestamp>,
 }
 
@@ -71,13 +75,16 @@ impl Vitals {
 
     /// Whether the program has neither become ready nor crashed yet.
     pub(crate) fn is_starting(&self) -> bool {
-        // None sorts before any time, so this also holds while only the injected containers are unready.
+        // If the pod has turned unready after the last start of a container, the program was ready in between. None
+        // sorts before any time, so `has_not_turned_unready` also holds while only the injected containers are unready.
         let has_not_turned_unready = self.unready_since <= self.started;
         self.last_crash.is_none() && self.ready_since.is_none() && has_not_turned_unready
     }
 }
 
 impl Crash {
+    /// The container's last ended run, if it has one. The exit code is ignored, because `own_containers` has already
+    /// left out the containers that have done their work.
     fn of(container: &ContainerStatus) -> Option<Self> {
         let run = last_run(container)?;
         let ended = run.finished_at.as_ref()?.0;
@@ -92,7 +99,9 @@ impl Crash {
     }
 }
 
-/// The application's containers, except those that have done their work.
+/// The application's containers, except those that have done their work: init containers that have succeeded, and main
+/// containers that have succeeded and are not restarted. With `restartPolicy: Always`, even a main container's exit
+/// with code 0 counts as a crash.
 fn own_containers(pod: &Pod) -> Vec<&ContainerStatus> {
     let Some(status) = &pod.status else { return Vec::new() };
     let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
@@ -103,7 +112,7 @@ fn own_containers(pod: &Pod) -> Vec<&ContainerStatus> {
     init.chain(main).filter(|container| is_own(&container.name)).collect()
 }
 
-/// Whether a container is the application's, and not one that admission has added.
+/// Whether a container is the application's, and not the injected sidecar or follower.
 pub(crate) fn is_own(container: &str) -> bool {
     container != names::SIDECAR_CONTAINER && container != names::FILES_CONTAINER
 }
@@ -137,6 +146,8 @@ fn last_run(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     container.state.iter().chain(&container.last_state).find_map(|state| state.terminated.as_ref())
 }
 
+/// How many runs of the container have ended. `restartCount` rises only when the next run starts, so a container that
+/// is down has one more.
 fn ended_runs(container: &ContainerStatus) -> u32 {
     let is_down = running_since(container).is_none() && last_run(container).is_some();
     container.restart_count.unsigned_abs() + u32::from(is_down)

@@ -22,8 +22,8 @@ use crate::controllers::files::observed::{Pods, pods};
 
 /// The judge of one rollout, and its clock.
 ///
-/// Call [`Self::decide_and_confirm`], save the decision's state, and pass that state to the next call. Call
-/// [`Self::reset_timers`] if errors have prevented decisions for a while.
+/// The *director*, the task that runs the rollout, calls [`Self::decide_and_confirm`], saves the decision's state, and
+/// passes that state to the next call. It calls [`Self::reset_timers`] if errors have prevented decisions for a while.
 pub(super) struct Decider {
     judge: Judge,
     /// The judge gets each time as a `Duration` since this instant.
@@ -35,25 +35,31 @@ impl Decider {
         Self { judge: Judge::default(), clock_origin: Instant::now() }
     }
 
-    /// Forgets for how long the pods have been healthy.
+    /// Forgets for how long the pods have been healthy, since their health was unknown during the errors. The time of
+    /// the current step begins again.
     pub(super) fn reset_timers(&mut self) {
         self.judge = Judge::default();
     }
 
     /// Decides by the watched pods. If a step would pass, decides again with fresh data from the API server.
+    ///
+    /// `desired` is None if the user's ConfigMap is missing. The error `Edited` means that the ConfigMap's request has
+    /// changed since `desired` was read. The director then starts over.
     pub(super) async fn decide_and_confirm(
         &mut self,
         context: &RolloutContext<'_>,
         state: &State,
         desired: Option<&Desired>,
     ) -> Result<Decision, RolloutError> {
-        // Deleting the ConfigMap withdraws its new version. The exception is `newTemplates: Latest`, which is what
-        // `starts_with_latest` tests. Pods of a changed template then start with the user's ConfigMap, so they may need that
-        // version, and the user may only be replacing the ConfigMap.
+        // Deleting the ConfigMap withdraws its new version: a missing ConfigMap counts as a request for the stable
+        // version. The exception is `newTemplates: Latest`, which `starts_with_latest` tests. Pods of a changed
+        // template then start with the user's ConfigMap, so they may need the new version, and the user may only be
+        // replacing the ConfigMap.
         let if_missing = match state.new_version() {
             Some(new_version) if context.starts_with_latest() => new_version,
             _ => state.stable(),
         };
+        // A request has the hash of the files, and the annotations that skip or retry a rollout.
         let requested = request(desired, if_missing);
         let resource_version = desired.map(|desired| desired.resource_version.as_str());
         // Deciding advances the judge's timers, so keep a copy from which to decide again.
@@ -91,15 +97,19 @@ impl Decider {
             let state = State::new(request.content, request);
             return Decision { state, outcome: Outcome::Stable, has_passed: false };
         };
+        // The key in the mesh that the pods follow. It has the stable version.
         let key = &config_map.destination;
         let observed = context.observed.borrow();
 
-        // The judge must know when its facts are incomplete, so that it waits.
+        // The judge must know when its facts are incomplete, so that it waits. The mesh may not have the latest version
+        // yet, or the state of a partner may be unknown. The judge gets the reason as `doubt`.
         let reports = latest_reports::reports_about_latest(plan, key, resource_version, &observed);
         let reason_to_wait = match &reports {
             Err(no_reports) => Some(no_reports.to_string()),
             Ok(_) => partners::reason_to_wait(plan, key, &observed),
         };
+        // Describe each pod from its state in Kubernetes and its report. The report is compared with both the latest
+        // and the stable version. `pods` is None until the pods of all applications are listed.
         let evidence = evidence::RolloutEvidence {
             plan,
             config_map,
@@ -119,7 +129,8 @@ impl Decider {
     }
 }
 
-/// Lists the pods that follow the key, by application, and marks those that have failed a liveness probe.
+/// Lists the pods that follow the key, by application, and marks those that have failed a liveness probe. A pod's
+/// status shows that failure only after the grace period, so `hanging::mark` reads the kubelet's events.
 async fn list_pods(context: &RolloutContext<'_>) -> kube::Result<BTreeMap<String, Pods>> {
     let RolloutContext { cluster, plan, .. } = *context;
     let mut listed = BTreeMap::new();

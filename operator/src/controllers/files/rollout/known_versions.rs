@@ -5,8 +5,9 @@
 //! operator has last announced, and the version with the most reports wins. A pod may never report, so the wait for
 //! reports has a timeout, `REPORT_TIMEOUT`.
 //!
-//! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. [`SelectionReport`]
-//! is the part of a pod's report that has the two announced versions.
+//! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
+//! [`SelectionReport`] is the part of a pod's report that has the two announced versions. A version is identified by
+//! its hash, an `ObjectName`. The caller is `Recovery`, which restores the copy.
 
 use std::collections::BTreeMap;
 
@@ -37,6 +38,7 @@ pub(super) enum EarlierCopy {
 /// The results of earlier rollouts, as far as they are known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KnownVersions {
+    /// The last version that was rolled out successfully.
     pub(super) stable: Option<ObjectName>,
     /// The version that was being tried, and may have become stable since.
     pub(super) new_version: Option<ObjectName>,
@@ -45,12 +47,15 @@ pub(super) struct KnownVersions {
 }
 
 impl KnownVersions {
+    /// The versions in a rollout's state, as it is saved in the stable copy.
     pub(super) fn of_state(state: &State) -> Self {
         Self { stable: Some(state.stable()), new_version: state.new_version(), failed: state.failed() }
     }
 
+    /// The versions in the OverlayNode's status.
     pub(super) fn of_status(status: &RolloutStatus) -> Self {
         let parse = |name: &Option<String>| name.as_ref()?.parse().ok();
+        // The status has one field, `candidate`, for the version that is being tried or was rolled back.
         let new_version = parse(&status.candidate);
         let failed = if status.state == RolloutState::RolledBack { new_version } else { None };
         Self { stable: parse(&status.stable), new_version, failed }
@@ -61,6 +66,7 @@ impl KnownVersions {
     pub(super) async fn of_pods(context: &RolloutContext<'_>, copy: EarlierCopy) -> Option<Self> {
         let have_answered =
             |observed: &Observed| reports(context, copy, observed).is_some_and(|reports| is_conclusive(&reports));
+        // Other tasks keep `observed` up to date with the pods, their reports, and the operator's writes to the mesh.
         let mut observed = context.observed.subscribe();
         // With `Unknown` and no reports, the caller takes the user's ConfigMap as stable, although it may be untried.
         // An outage must not cause that, so the timeout starts only once the mesh works, and pods can report.
@@ -70,6 +76,7 @@ impl KnownVersions {
                 .map(drop)
                 .await;
         }
+        // At the timeout, the reports that have arrived so far decide.
         timeout(REPORT_TIMEOUT, observed.wait_for(have_answered).map(drop)).await.ok();
 
         let reports = reports(context, copy, &observed.borrow())?;
@@ -79,6 +86,7 @@ impl KnownVersions {
         let stable = most_reported(&reports).map(|(stable, _)| stable);
         // A pod that names another stable version is out of date, so its failed version is ignored too.
         let failed = reports.iter().flatten().filter(|report| report.stable == stable).find_map(|report| report.failed);
+        // A `SelectionReport` does not say which version was being tried.
         Some(Self { stable, new_version: None, failed })
     }
 }
@@ -108,6 +116,7 @@ fn reports(
             let has_had_rollout = copy == EarlierCopy::Existed || pod.rollout_volumes.contains(&copy_name);
             // `uses` has the keys whose files were injected into the pod. The pod reports on no other key.
             if pod.is_running && has_had_rollout && pod.uses.contains_key(context.key()) {
+                // A pod reports under its own name, which `follower_name` shortens to fit into a key.
                 reports.push(by_name.get(follower_name(name).as_str()).map(|report| report.selection));
             }
         }
@@ -115,7 +124,8 @@ fn reports(
     Some(reports)
 }
 
-/// Whether further reports cannot change which version wins.
+/// Whether the wait can end: more than half of the pods name the same stable version, or all pods have reported. That
+/// includes the case of no pods.
 fn is_conclusive(reports: &[Option<SelectionReport>]) -> bool {
     let has_majority = most_reported(reports).is_some_and(|(_, votes)| 2 * votes > reports.len());
     has_majority || reports.iter().all(Option::is_some)

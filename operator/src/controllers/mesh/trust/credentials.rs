@@ -4,11 +4,13 @@
 //! Renewal is due after a third of a lifetime, and whenever the CA, the key that signs tokens, the identity or the
 //! tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no writes.
 //!
-//! The daemons have a pair of tokens: they present the *peer token* to each other, and clients present the *local token*
-//! on a daemon's Unix socket.
+//! The daemons have a pair of tokens: they present the *peer token* to each other, and clients present the *local
+//! token* on a daemon's Unix socket. Both are in the Secret NAME-token, where NAME is the OverlayNode's name. If the
+//! daemons share a certificate, that is in NAME-tls. Each sidecar's or other client's credentials have a Secret of
+//! their own.
 //!
-//! The *version* of a token is its format, 1 or 2. Daemons of version 0.1 had two releases: the first reads only
-//! version 1, and the second only version 2. Later daemons read both.
+//! The *version* of a token is its format, 1 or 2. Daemons of 0.1 were released twice: the first release reads only
+//! token version 1, and the second only token version 2. Later daemons read both.
 
 pub(crate) mod clients;
 mod profile;
@@ -33,17 +35,21 @@ use crate::trust::{TokenPair, TrustError};
 pub(crate) struct ValidCredentials {
     /// The contents of the Secrets.
     pub credentials: Credentials,
-    /// When the first certificate or token is due for renewal.
+    /// The earliest time at which any of the certificates and tokens is due for renewal.
     pub renew_at: SystemTime,
-    /// When the certificate expires that the pods share, if they do.
+    /// When the daemons' shared certificate expires. None if each pod has its own certificate.
     pub not_after: Option<SystemTime>,
     /// Certificates that were issued now, rather than reused.
     pub issued_certificates: u64,
-    /// Tokens that were issued now, rather than reused. Those of the daemons count as one.
+    /// Tokens that were issued now, rather than reused, for the metrics. The daemons' tokens count as one.
     pub issued_tokens: u64,
 }
 
-/// Returns valid credentials for a mesh and its clients: from `existing` where possible, else new ones.
+/// Returns valid credentials for a mesh and its clients: from `existing` where possible, else new ones. The caller
+/// writes them to the Secrets.
+///
+/// `keys` has the operator's CA and its key that signs tokens. `profile` has the facts about the mesh that go into the
+/// credentials, such as its identity, tenants and clients.
 ///
 /// # Errors
 /// Signing fails.
@@ -54,8 +60,8 @@ pub(crate) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
     let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, profile, now));
-    // The profile names a version only if the oldest daemon reads no other. Otherwise keep the stored version, because
-    // running daemons may depend on it.
+    // The profile names a token version only if the mesh has a daemon of 0.1, which reads no other. Otherwise keep the
+    // stored version, because running daemons may depend on it. A new mesh gets the current version.
     let version = profile.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
     let reusable = reusable.filter(|tokens| tokens.pair.version == version);
     let are_tokens_new = reusable.is_none();
@@ -75,7 +81,8 @@ pub(crate) fn reuse_or_issue(
             None => Some(Certificate::issue(&keys.ca, profile.id, now)?),
         };
     }
-    // The shared key is removed once every pod has its own certificate.
+    // After a switch to a certificate for each pod, old pods still use the shared key. `complete` means that no such
+    // pod is left, so the key can be removed.
     let has_unused_key = profile.mode == CertificateMode::PerPod { complete: true } && holds_key(existing, profile.uid);
 
     let clients = profile
@@ -98,7 +105,7 @@ pub(crate) fn reuse_or_issue(
                 Some(Certificate { certificate, key, .. }) => {
                     TlsSecret::Present { certificate: certificate.into(), key: key.as_bytes().to_vec() }
                 }
-                // The operator does not delete the Secret, so it removes the key from it.
+                // The Secret stays until its OverlayNode is deleted. `Cleared` only removes the key from it.
                 None if has_unused_key => TlsSecret::Cleared,
                 None => TlsSecret::Absent,
             },
@@ -127,6 +134,7 @@ struct Tokens {
 }
 
 impl Tokens {
+    /// Signs new peer and local tokens for the daemons.
     fn issue(
         keys: &InstallationKeys,
         profile: MeshProfile<'_>,
@@ -152,6 +160,8 @@ fn reusable_tokens(
     now: SystemTime,
 ) -> Option<Tokens> {
     let json = |text: &str| serde_json::from_str::<Value>(text).ok();
+    // The Secret also has the keys that verify tokens, which must be the keys that are trusted now. Both sets are
+    // compared as JSON, so that their formatting does not matter.
     let verification_keys = text(secret, build::TOKEN_KEYS)?;
     if json(verification_keys)? != json(&keys.token_keys)? {
         return None;
@@ -159,7 +169,7 @@ fn reusable_tokens(
     let peer = text(secret, build::PEER_TOKEN)?;
     let local = text(secret, build::LOCAL_TOKEN)?;
     // The Secret has the peer token in both versions, and a daemon presents the one that its peer reads. `peer` repeats
-    // one of them, for daemons of release 0.1.
+    // one of them, for daemons of release 0.1. It must be the one in the pair's own version, `pair.peer()`.
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, profile.id, profile.tenants)?;
     // Release 0.1 rejects permissions for objects and values, so tokens change when such daemons come or go.

@@ -1,9 +1,12 @@
-//! Keeps the objects of large values alive. The entry of such a value only names an object, and [`crate::transfer`] has
-//! the content. It must be told when an object gets a value that names it, and when it loses the last one.
+//! Keeps the objects of large values alive. The entry of such a value only names an object, and the object engine,
+//! [`crate::transfer`], has the content. The two engines exchange three kinds of news:
 //!
-//! That module also reports when an object is *lost*: it has searched the mesh, and no daemon has a copy. The values
-//! that name the object can then never be read, and this module finds them so that the engine can turn them into
-//! tombstones.
+//! 1. The value engine sends `Event::Named` when a value arrives that names an object. Each such *arrival* gets a
+//!    number. A `Naming` has that number, the tenant and the object.
+//! 2. The value engine sends `Event::Unnamed` when the last value that names an object is gone.
+//! 3. The object engine reports a `Naming` as *lost* when it has searched the mesh, and no daemon has a copy. The
+//!    values that name the object can then never be read. This module finds those values, so that the value engine can
+//!    turn them into tombstones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +18,12 @@ use crate::values::model::entry::Entry;
 /// The large values as they were at the last update, and the objects that they name.
 #[derive(Debug, Default)]
 pub(crate) struct NamedObjects {
-    /// The engine's `large_value_changes` at the last update. Only the engine uses it: while that count stays the same,
-    /// it skips `update`, which walks through all large values.
+    /// The value engine's count of changes to large values, as of the last update. Only that engine uses this field:
+    /// while the count stays the same, it skips `update`, which walks through all large values.
     pub(crate) seen_changes: u64,
     /// The large values of each tenant, the earliest arrival first.
     values: BTreeMap<TenantId, Vec<Entry>>,
+    /// The objects that at least one of `values` names.
     objects: BTreeMap<(TenantId, ObjectName), NamedObject>,
     /// How many large values have arrived. This count gives each arrival its number.
     arrivals: u64,
@@ -31,9 +35,9 @@ pub(crate) struct NamedObjects {
 
 #[derive(Debug, Default)]
 struct NamedObject {
-    /// How many values name it.
+    /// How many values name the object.
     values: usize,
-    /// The number of the arrival of the last of them.
+    /// The number of the latest arrival of a value that names the object, even if that value is gone by now.
     last_arrival: u64,
 }
 
@@ -46,8 +50,9 @@ impl NamedObjects {
         self.objects.contains_key(&(tenant, name))
     }
 
-    /// Compares a tenant's large values with those of the last update. Both are in the order of their arrival, so the
-    /// present ones begin with those that have stayed, and the rest of them are new.
+    /// Compares a tenant's `present` large values with those of the last update, and queues the differences for
+    /// `take_events`. Both lists are in the order of arrival. So `present` begins with the values that have stayed, and
+    /// its remaining values are new.
     pub(crate) fn update<'a>(&mut self, tenant: TenantId, present: impl Iterator<Item = &'a Entry>) {
         let mut present = present.peekable();
         let mut values = Vec::new();
@@ -60,7 +65,7 @@ impl NamedObjects {
                 gone.push(old);
             }
         }
-        // New values come first, so that an object which passes from one value to another stays named.
+        // Add before removing, so that an object which passes from one value to another causes no `Unnamed`.
         for new in present {
             self.add(tenant, new);
             values.push(new.clone());
@@ -71,6 +76,7 @@ impl NamedObjects {
         self.values.insert(tenant, values);
     }
 
+    /// Counts a new value, and queues its arrival. That happens even if the object is named already.
     fn add(&mut self, tenant: TenantId, value: &Entry) {
         let Some(name) = value.object_name() else { return };
         self.arrivals += 1;
@@ -90,7 +96,7 @@ impl NamedObjects {
         }
     }
 
-    /// The events for the updates since the last call.
+    /// Takes the events for the object engine, which describe the updates since the last call.
     pub(crate) fn take_events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         if !self.named.is_empty() {
@@ -106,7 +112,7 @@ impl NamedObjects {
     /// searched.
     ///
     /// An object is left out if another value has named it since that arrival. The writer of that value may have
-    /// uploaded it again.
+    /// uploaded the object again.
     pub(crate) fn values_naming(&self, lost: &[Naming]) -> Vec<(TenantId, Entry)> {
         let mut still_lost = BTreeSet::new();
         for naming in lost {

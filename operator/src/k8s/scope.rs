@@ -1,8 +1,11 @@
 //! The namespaces that this operator manages, and watches that cover them.
 //!
-//! Kubernetes can watch one namespace or all, and an operator that is limited to `a` and `b` may not watch all. So it starts
-//! a watch for each namespace, and joins them into one stream for one cache. When the watch of `a` lists again, the objects
-//! of `b` must stay in that cache.
+//! Kubernetes can watch one namespace or all, and an operator that is limited to `a` and `b` may not watch all. So the
+//! operator starts a watch for each namespace, and joins them into one stream for one cache.
+//!
+//! A watch *lists* all its objects when it starts, and again when it can't resume. kube's cache then replaces its whole
+//! content with that list. But when the watch of `a` lists again, the objects of `b` must stay. `Lists` adds them to
+//! the list of `a`. `NamespaceWatch` handles a namespace that is deleted while the operator runs.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -40,6 +43,8 @@ impl Scope {
 
     /// Starts `watch` for each namespace, and returns their events as those of one watch. The caller must write
     /// the events to `store`: when one namespace is relisted, the objects of the others are copied from there.
+    ///
+    /// `A` is the kind that is requested, and `K` is the type in which `watch` yields its objects for the cache.
     pub(crate) fn watch<A, K, S>(
         &self,
         client: &Client,
@@ -68,6 +73,8 @@ impl Scope {
 }
 
 /// Whether `namespace` is gone, or is being deleted. False if that is not known.
+///
+/// Controllers ask this after a failure, because requests are expected to fail in such a namespace.
 pub(crate) async fn is_deleted(client: &Client, namespace: &str) -> bool {
     super::namespace::is_deleted(client, namespace).await.unwrap_or(false)
 }
@@ -93,7 +100,8 @@ impl<K: Send + 'static> NamespaceWatch<K> {
     /// The next event of the watch, or the events of an empty list if the namespace is deleted.
     async fn next_events(&mut self) -> Option<Vec<watcher::Result<Event<K>>>> {
         if self.is_deleted {
-            // If a lookup fails, the namespace keeps its last known state: deleted here, and present below.
+            // Wait until the namespace exists again. A failed lookup changes nothing: this loop goes on waiting, and
+            // the check below goes on treating the namespace as present.
             while super::namespace::is_deleted(&self.client, &self.namespace).await.unwrap_or(true) {
                 tokio::time::sleep(LONGEST_RETRY).await;
             }
@@ -109,6 +117,7 @@ impl<K: Send + 'static> NamespaceWatch<K> {
             namespace = self.namespace,
             "the namespace is deleted: take it off the chart's value namespaces"
         );
+        // An empty list removes the namespace's objects from the cache.
         Some(vec![Ok(Event::Init), Ok(Event::InitDone)])
     }
 }
@@ -117,10 +126,11 @@ impl<K: Send + 'static> NamespaceWatch<K> {
 ///
 /// A watch sends a *list* as `Init`, an `InitApply` for each object, and `InitDone`.
 struct Lists<K: Resource<DynamicType = ()> + 'static> {
+    /// The cache that the caller fills from the joined stream. It is only read here.
     store: Store<K>,
     /// Lists that are being received, by namespace and name.
     partial: BTreeMap<String, BTreeMap<String, K>>,
-    /// Lists that wait for those of other namespaces.
+    /// Lists that are fully received. Only during `FirstFill` do they wait here for those of other namespaces.
     complete: BTreeMap<String, BTreeMap<String, K>>,
     phase: Phase,
 }
@@ -142,8 +152,10 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
     /// Takes an event of one namespace, and returns the events for the cache.
     fn handle(&mut self, namespace: String, event: watcher::Result<Event<K>>) -> Vec<watcher::Result<Event<K>>> {
         let mut events = Vec::new();
+        // The second item is the namespace's waiting list, if there is one.
         match (event, self.complete.get_mut(&namespace)) {
             (Ok(Event::Init), _) => {
+                // Drop what an interrupted list has left.
                 self.partial.remove(&namespace);
             }
             (Ok(Event::InitApply(object)), _) => {
@@ -161,10 +173,12 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
                 list.remove(&object.name_any());
             }
             // A namespace without the operator's Role must not keep the others from being managed.
+            // So it counts as empty for the first fill. The error is passed on too.
             (Err(error), None) if self.phase != Phase::Filled && is_forbidden(&error) => {
                 self.complete.insert(namespace, BTreeMap::new());
                 events.push(Err(error));
             }
+            // Other errors, and changes in a namespace whose list is in the cache, pass through.
             (other, _) => events.push(other),
         }
         let is_due = match self.phase {
@@ -192,6 +206,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Lists<K> {
     }
 }
 
+/// Whether the API server has answered 403, at any stage of a watch.
 fn is_forbidden(error: &watcher::Error) -> bool {
     use watcher::Error::{InitialListFailed, WatchError, WatchFailed, WatchStartFailed};
     match error {

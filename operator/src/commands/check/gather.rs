@@ -1,8 +1,14 @@
 //! Reads the [`Facts`] from a cluster.
 //!
+//! This is the first half of `overlay-operator check`. The other modules then judge the facts, and print findings.
+//!
 //! The user may be an administrator, or may have permissions in one namespace only. So if operators or meshes can't be
 //! listed in all namespaces, the most likely namespace is tried. Any other failed request makes only its own fact
 //! unknown.
+//!
+//! `Known<T>` is a `Result` with the fact, or with the reason why it is unknown. So `iter().flatten()` yields the items
+//! of a known list, and nothing for an unknown one. `send` awaits a request with a timeout. `list` lists the objects
+//! that match a label selector, and keeps what its closure returns for each.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,18 +33,22 @@ use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_ROOT_KEY, labels, names};
 use crate::key_secrets::text;
 use crate::trust::{Ca, LeafInfo, TokenRoot, TrustError, try_ca};
 
+/// The operator's namespace in the installation guide. It is the guess if no operator is found or named.
 const DEFAULT_NAMESPACE: &str = "overlay-system";
 /// Labels of the chart's objects, whatever their names.
 const CHART_LABELS: &str = "app.kubernetes.io/part-of=overlay,app.kubernetes.io/component=operator";
 /// The most daemons whose metrics are read. Unready daemons come first, and the report says how many were left out.
 const MAX_DAEMONS: usize = 256;
+/// The most daemons whose metrics are read at the same time.
 const CONCURRENCY: usize = 32;
 /// The timeout for the metrics of all daemons together. A NetworkPolicy may silently drop the API server's requests.
 const DAEMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of the command that select what is checked.
 pub(super) struct Scope {
+    /// The namespace of the meshes and applications to check. None means all.
     pub namespace: Option<String>,
+    /// The namespace in which to look for the operator. None means all.
     pub operator_namespace: Option<String>,
     /// Set if the command runs with the operator's ServiceAccount, as in `helm test`. Has the managed namespaces, or is
     /// empty for all. Meshes are then not checked.
@@ -55,9 +65,11 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
     let operator = operators.iter().flatten().max_by_key(|operator| operator.ready);
     let namespace =
         operator.map(|operator| operator.namespace.as_str()).or(given_namespace).unwrap_or(DEFAULT_NAMESPACE);
+    // The Lease is that of the leader election. `labels::OPERATOR` is its default name.
     let lease_name = operator.and_then(|operator| operator.lease.as_deref()).unwrap_or(labels::OPERATOR);
     let leases = api::<Lease>(client, Some(namespace));
     let secrets = api::<Secret>(client, Some(namespace));
+    // Take the time before the slow requests below, so that the Lease does not seem to have expired meanwhile.
     let now = Timestamp::now();
     let lease = send(leases.get(lease_name)).await;
 
@@ -69,7 +81,9 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
         (None, Some(operator)) => (Some(Account::Named(&operator.account)), operator.managed.as_slice()),
         (None, None) => (None, [].as_slice()),
     };
+    // A deleted namespace has lost the operator's Role. It must not show up as missing permissions or failed lists.
     let deleted_namespaces = find_deleted(client, managed).await;
+    // With `--as-operator`, the meshes are not checked. They are still read, to see which keys and features they use.
     let unchecked_meshes = match &scope.as_operator {
         Some(managed) => unchecked_meshes(client, managed, &deleted_namespaces).await,
         None => Ok(Vec::new()),
@@ -86,6 +100,7 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
         }
         None => None,
     };
+    // The *token root* is the key that signs tokens. Only the result of parsing is kept, and never the private key.
     let token_root = |secret| TokenRoot::from_pem(text(&secret, TOKEN_ROOT_KEY)).map(drop).map_err(|e| e.to_string());
     Ok(Facts {
         now,
@@ -126,13 +141,14 @@ fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
 
 /// Reads the schema of OverlayNode from the OpenAPI document, which every user may read, unlike the CRD.
 async fn schema(client: &Client) -> Known<Value> {
+    // Only the error matters: `NotFound` from discovery means that the CRD is not installed.
     send(client.list_api_group_resources(API_VERSION)).await?;
     let document: Value = send(client.request(get(&format!("/openapi/v3/apis/{API_VERSION}"))?)).await?;
     let mut schemas = document["components"]["schemas"].as_object().into_iter().flatten();
     schemas.find(|(name, _)| name.ends_with(KIND)).map(|(_, schema)| schema.clone()).ok_or(Unknown::NotFound)
 }
 
-/// Whether the chart's admission policies exist, and each has a binding.
+/// Whether the chart's admission policies, which add sidecars to pods, exist and each have a binding.
 async fn has_injection_policy(client: &Client) -> Known<bool> {
     let api = |kind| untyped(client, None, &GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
     let policies = list(api("MutatingAdmissionPolicy"), CHART_LABELS, |policy| policy.metadata.name).await?;
@@ -146,6 +162,8 @@ fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
     let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
     let expiry = LeafInfo::parse(ca.cert_pem())?.not_after;
     let now = SystemTime::now();
+    // `try_ca` issues a certificate, and verifies it as a daemon would. An expired CA would fail that trial, so it is
+    // skipped, and the caller gets the expiry to report.
     if now < expiry {
         try_ca(&ca, now)?;
     }
@@ -163,7 +181,8 @@ async fn find_deleted(client: &Client, namespaces: &[String]) -> Vec<String> {
     deleted
 }
 
-/// The readable OverlayNodes of the `managed` namespaces. An empty `managed` means all namespaces.
+/// The OverlayNodes of the `managed` namespaces, for `--as-operator`. An empty `managed` means all namespaces.
+/// `deleted` namespaces, and OverlayNodes that can't be parsed, are skipped.
 async fn unchecked_meshes(client: &Client, managed: &[String], deleted: &[String]) -> Known<Vec<OverlayNode>> {
     let readable = |node: DeserializeGuard<OverlayNode>| node.0.ok();
     if managed.is_empty() {
@@ -178,6 +197,7 @@ async fn unchecked_meshes(client: &Client, managed: &[String], deleted: &[String
 
 /// Reads the meshes and their applications, in `namespace` or in all namespaces.
 async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads {
+    // With `DeserializeGuard`, an invalid OverlayNode becomes an error of its own, and does not fail the whole list.
     let read = |DeserializeGuard(node): DeserializeGuard<OverlayNode>| {
         Some(node.map_err(|invalid| {
             let [namespace, name] = [invalid.metadata.namespace, invalid.metadata.name].map(Option::unwrap_or_default);
@@ -186,15 +206,19 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     };
     let mut meshes = list(api(client, namespace.as_deref()), "", read).await;
     if namespace.is_none() && matches!(meshes, Err(Unknown::Forbidden)) {
+        // Fall back to the namespace of the user's kubeconfig context, for all the lists below too.
         namespace = Some(client.default_namespace().to_owned());
         meshes = list(api(client, namespace.as_deref()), "", read).await;
     }
+    // `label` selects the pods, and its value names their mesh. `container` is the one whose memory is examined.
     let pods = |label, container| {
         list(api(client, namespace.as_deref()), label, move |pod| PodFacts::new(&pod, label, container))
     };
     let mut daemons = pods(labels::NAME, names::CONTAINER).await;
     let applications = pods(labels::SIDECAR, names::SIDECAR_CONTAINER).await;
+    // The admission policy refuses a pod whose sidecar it can't add. Only the workload's pod template shows that.
     let templates = templates(client, namespace.as_deref()).await;
+    // A sidecar lowers the utilization that an autoscaler sees. Without such pods, autoscalers don't matter.
     let autoscalers = if applications.as_ref().is_ok_and(|pods| !pods.is_empty()) {
         let kind = GroupVersionKind::gvk("autoscaling", "v2", "HorizontalPodAutoscaler");
         list(untyped(client, namespace.as_deref(), &kind), "", Autoscaler::new).await
@@ -204,6 +228,7 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     if let Ok(daemons) = &mut daemons {
         read_metrics(client, daemons).await;
     }
+    // Only the names of the meshes' Secrets are read, to find those that were deleted.
     let name = |secret: PartialObjectMeta<Secret>| secret.metadata.namespace.zip(secret.metadata.name);
     let secrets = list(api(client, namespace.as_deref()), labels::NAME, name).await;
     Workloads { namespace, meshes, daemons, applications, templates, autoscalers, secrets }
@@ -217,5 +242,6 @@ async fn read_metrics(client: &Client, pods: &mut [PodFacts]) {
     let queries = queries.for_each_concurrent(CONCURRENCY, async |pod| {
         pod.metrics = daemons::metrics(client, &pod.namespace, &pod.name).await
     });
+    // After a timeout, the daemons that have answered keep their metrics, and the others have None.
     timeout(DAEMONS_TIMEOUT, queries).await.ok();
 }

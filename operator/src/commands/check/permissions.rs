@@ -1,7 +1,8 @@
 //! Asks the API server whether the operator has the permissions that its chart gives it.
 //!
 //! With `rbac.create=false`, users write the roles themselves, and a missing verb shows only when the operator needs
-//! it. So each verb on each resource below gets an access review. The tables repeat the chart's roles.
+//! it. So each verb on each resource below gets an access review. The tables repeat the roles in the chart's
+//! `rbac.yaml`, except that `list nodes` and `get namespaces` are not checked.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SubjectAccessReview};
@@ -12,6 +13,7 @@ use super::request::{Known, send};
 use crate::api::GROUP;
 use crate::build::{labels, names};
 
+/// The most access reviews in flight.
 const CONCURRENCY: usize = 16;
 
 /// As the namespace of an access review, this means the whole cluster.
@@ -19,6 +21,7 @@ const ALL_NAMESPACES: &str = "";
 
 /// A rule of a role. Resources and verbs are separated by spaces.
 struct Rule {
+    /// The API group. Empty means the core group.
     group: &'static str,
     resources: &'static str,
     verbs: &'static str,
@@ -31,11 +34,13 @@ impl Rule {
         Self { group, resources, verbs, name: "" }
     }
 
+    /// Limits the rule to one object, as `resourceNames` does in a role.
     const fn only(self, name: &'static str) -> Self {
         Self { name, ..self }
     }
 }
 
+/// Needed in each namespace whose meshes the operator manages.
 const IN_MANAGED_NAMESPACES: &[Rule] = &[
     Rule::new(GROUP, "overlaynodes", "get list watch"),
     Rule::new(GROUP, "overlaynodes/status", "patch"),
@@ -48,6 +53,8 @@ const IN_MANAGED_NAMESPACES: &[Rule] = &[
     Rule::new("", "events", "list"),
     Rule::new("events.k8s.io", "events", "create"),
 ];
+/// Needed in the operator's namespace, for the Secrets with its signing keys and for the Lease of the leader election.
+/// `create` has rules of its own, because RBAC can't limit that verb to a name.
 const IN_OWN_NAMESPACE: &[Rule] = &[
     Rule::new("", "secrets", "get").only(names::CA_SECRET),
     Rule::new("", "secrets", "get").only(names::TOKEN_ROOT_SECRET),
@@ -56,14 +63,17 @@ const IN_OWN_NAMESPACE: &[Rule] = &[
     Rule::new("coordination.k8s.io", "leases", "get update").only(labels::OPERATOR),
     Rule::new("coordination.k8s.io", "leases", "create"),
 ];
+/// Needed in each managed namespace if the operator signs the certificates that kubelets request for pods.
 const FOR_POD_CERTIFICATES: &[Rule] = &[
     Rule::new("certificates.k8s.io", "podcertificaterequests", "list watch"),
     Rule::new("certificates.k8s.io", "podcertificaterequests/status", "patch"),
 ];
+/// Needed for those certificates too, but in the whole cluster, because a signer has no namespace.
 const SIGNER: &[Rule] = &[Rule::new("certificates.k8s.io", "signers", "sign").only(names::SIGNER)];
 
 /// The operator whose permissions are asked for.
 pub(super) struct Subject<'a> {
+    /// The namespace of the operator and its ServiceAccount.
     pub namespace: &'a str,
     pub account: Account<'a>,
     /// The namespaces that the operator manages. Empty means all.
@@ -79,6 +89,7 @@ pub(super) struct Subject<'a> {
 pub(super) enum Account<'a> {
     /// This command itself runs with the account, as in `helm test`.
     Caller,
+    /// A user runs this command, and asks about the ServiceAccount with this name.
     Named(&'a str),
 }
 
@@ -89,7 +100,8 @@ struct Permission {
     attributes: ResourceAttributes,
 }
 
-/// Returns the descriptions of the permissions that the operator lacks.
+/// Returns the descriptions of the permissions that the operator lacks. If any review fails, for example because the
+/// user may not create reviews, the result is only that reason: `Known` is a `Result`.
 pub(super) async fn missing(client: &Client, subject: &Subject<'_>) -> Known<Vec<String>> {
     let reviews = stream::iter(required(subject)).map(async |Permission { description, attributes }| {
         let is_allowed = is_allowed(client, subject, attributes).await?;
@@ -99,6 +111,7 @@ pub(super) async fn missing(client: &Client, subject: &Subject<'_>) -> Known<Vec
     Ok(denied.into_iter().flatten().collect())
 }
 
+/// All permissions that this operator needs.
 fn required(subject: &Subject<'_>) -> Vec<Permission> {
     let namespaces = if subject.managed.is_empty() {
         vec![ALL_NAMESPACES]
@@ -143,6 +156,7 @@ fn expand(rules: &[Rule], namespace: &str) -> Vec<Permission> {
     permissions
 }
 
+/// Sends one access review: about the named ServiceAccount, or else about the caller.
 async fn is_allowed(client: &Client, subject: &Subject<'_>, attributes: ResourceAttributes) -> Known<bool> {
     let params = PostParams::default();
     let namespace = subject.namespace;

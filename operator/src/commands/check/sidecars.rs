@@ -5,6 +5,12 @@
 //!
 //! A sidecar needs credentials. A pod gets those of its *application*, the item of `spec.sidecar.applications` that
 //! names its ServiceAccount, or else the *shared* ones, if the mesh offers these in the pod's namespace.
+//!
+//! The chart's admission policy, or `overlay-operator inject`, *injects* the sidecar, and annotates the pod with a hash
+//! of it. The OverlayNode's `status.sidecar` has the hashes that new pods would get, which reveals outdated sidecars.
+//!
+//! `Workloads` is what `gather.rs` has read from the cluster. Each of its lists is a `Result`, since the user may lack
+//! a permission. `value_or_finding` returns the list, or reports why it could not be read.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +23,13 @@ use crate::build::{SidecarUser, labels, names, sidecar_users};
 const ADD_APPLICATION: &str =
     "add their ServiceAccount to spec.sidecar.applications of the mesh, or remove their label";
 
+/// Reports the state of the sidecar in the pods that have the label, and sidecars that ran out of memory.
 pub(super) fn pods(workloads: &Workloads, report: &mut Report) {
     let Some(pods) = report.value_or_finding("list the pods of applications", &workloads.applications) else { return };
     if workloads.meshes.is_err() {
         return report.skipped("their meshes are not known");
     }
+    // A workload may ask for a sidecar and have no pods, because they are refused. `templates` reports that.
     let has_templates = workloads.templates.as_ref().is_ok_and(|templates| !templates.is_empty());
     if pods.is_empty() && !has_templates {
         report.ok("no pod asks for a sidecar");
@@ -62,6 +70,7 @@ pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
     let Some(templates) = report.value_or_finding("list the workloads of applications", &workloads.templates) else {
         return;
     };
+    // Without the meshes, every template would seem to lack its mesh. The failed listing is reported elsewhere.
     if workloads.meshes.is_err() {
         return;
     }
@@ -76,14 +85,18 @@ pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
     }
 }
 
+/// Reports the HorizontalPodAutoscalers that can never scale out, because the idle injected containers lower the
+/// utilization of their pods.
 pub(super) fn autoscalers(workloads: &Workloads, report: &mut Report) {
     let Some(found) = report.value_or_finding("list HorizontalPodAutoscalers", &workloads.autoscalers) else { return };
+    // `scaled` is the pod as an autoscaler sees it. A pod without a controller has none.
     let pods: Vec<_> = workloads.applications.iter().flatten().filter_map(|pod| pod.scaled.as_ref()).collect();
     for autoscaler in found {
         autoscalers::judge(autoscaler, &pods, report);
     }
 }
 
+/// The advice for `State::NoMesh`.
 fn apply_mesh() -> String {
     format!("apply the OverlayNode with spec.sidecar, or correct the label {}", labels::SIDECAR)
 }
@@ -104,13 +117,13 @@ enum State {
     NoMesh,
     /// The OverlayNode has no credentials for the pod's ServiceAccount.
     NoCredentials,
-    /// No injection has seen the pod.
+    /// The pod lacks the annotation, so neither the admission policy nor `inject` has processed it.
     Missing,
     /// The pod got no sidecar, because it uses `hostNetwork`.
     HostNetwork,
-    /// A new pod would get another sidecar.
+    /// The pod's hash is not in the OverlayNode's status, so a new pod would get a different sidecar.
     Outdated,
-    /// The OverlayNode is in a namespace that was not listed, so the sidecar can't be compared.
+    /// The OverlayNode is outside the one namespace that this command has read, so the sidecar can't be compared.
     Elsewhere,
     Current,
 }
@@ -119,7 +132,9 @@ impl State {
     fn of(pod: &PodFacts, workloads: &Workloads) -> Self {
         let node = workloads.nodes().find(|node| pod.belongs_to(node));
         let offered = node.and_then(|node| node.status.as_ref()?.sidecar.as_ref());
+        // `pod.mesh` is the label's value: NAME, or NAME.NAMESPACE for a mesh in another namespace.
         let (_, mesh_namespace) = names::resolve(&pod.mesh, &pod.namespace);
+        // A mesh counts as missing only if its namespace was read. `workloads.namespace` is None if all were read.
         let was_listed = workloads.namespace.as_ref().is_none_or(|listed| listed == mesh_namespace);
         if offered.is_none() && was_listed {
             return Self::NoMesh;
@@ -128,6 +143,7 @@ impl State {
             return Self::NoCredentials;
         }
 
+        // `pod.sidecar` is the annotation: the hash of the injected sidecar, or the reason why there is none.
         let hash = match pod.sidecar.as_deref() {
             None => return Self::Missing,
             Some(labels::NO_SIDECAR_ON_HOST_NETWORK) => return Self::HostNetwork,
@@ -142,7 +158,8 @@ impl State {
 
 /// Whether the mesh has credentials for this pod: those of its application, or the shared ones.
 fn has_credentials(node: &OverlayNode, pod: &PodFacts) -> bool {
-    // A user without an application stands for the shared credentials, which suit any ServiceAccount.
+    // `sidecar_users` yields one *user* for each set of credentials. A user without an application stands for the
+    // shared credentials, which suit any ServiceAccount.
     let is_for_pod = |user: SidecarUser<'_>| {
         user.namespace() == pod.namespace && user.application.is_none_or(|entry| entry.service_account == pod.account)
     };

@@ -9,6 +9,26 @@
 //! The *working memory* is the part of the budget that stored objects and values leave. The second argument of
 //! `has_memory_for` is a percentage of it. The *drain* is the graceful shutdown. A client is *idle* if it has no
 //! stream and no messages to receive. I-6 and I-9 are requirements, listed in `tests/REQUIREMENTS.md`.
+//!
+//! The node calls this module at these points:
+//!
+//! | Event | Function |
+//! | --- | --- |
+//! | A connection is authenticated. Its first request, HELLO, gets the answer. | `admit_session` |
+//! | A request arrives, such as START, the frame that opens a stream. | `begin_request` |
+//! | A stream is about to be opened. | `admit_stream` |
+//! | A write of values, or the upload of an object, continues. | `admit_batch`, `admit_piece` |
+//! | A client reads a value. | `admit_answer` |
+//!
+//! A *slot* is one unit of a limit on requests in flight. A request's `Access` says when an overloaded or stopping
+//! daemon refuses it:
+//!
+//! | `Access` | Example | Refused |
+//! | --- | --- | --- |
+//! | `Control` | a ping | never |
+//! | `Read` | a subscription | during the drain |
+//! | `LightWrite` | a deletion | also when queues or file descriptors are short, or the working memory is full |
+//! | `Write` | a message | also when memory has reached the shed threshold |
 
 use super::context::Context;
 use super::events::{Arrival, NewSession, SessionId};
@@ -68,6 +88,8 @@ pub(super) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> 
         Ok(()) => return Ok(()),
         Err(rejection) => rejection,
     };
+    // Any evicted client makes room in the number of sessions. For memory, the client must free as much as the new
+    // session takes. Eviction does not help against the other rejections.
     let bytes_to_free = if rejection == TOO_MANY_SESSIONS {
         0
     } else if rejection == OUT_OF_MEMORY {
@@ -77,6 +99,7 @@ pub(super) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> 
     };
 
     // HELLO needs no token. Without eviction, anyone with a certificate could occupy every session.
+    // A client that is younger than the handshake timeout is spared, so that it has time to open its first stream.
     let min_age_ms = cx.config.overlay.handshake_timeout_ms;
     let evicted = cx.sessions.idle_clients(min_age_ms, now).find(|client| client.memory_bytes >= bytes_to_free);
     let Some(evicted) = evicted else { return Err(rejection) };
@@ -84,6 +107,7 @@ pub(super) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> 
     Ok(())
 }
 
+/// Checks a new session against the drain, the list of clients, the memory budget and the limit on sessions.
 fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     if cx.is_draining {
         return Err(STOPPING);
@@ -93,6 +117,7 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     }
     // Peers are exempt from the limits, so that clients can't lock them out. There are only a few peers.
     let is_peer = match &new.principal {
+        // This daemon has dialed a peer. For an incoming session, the certificate's identity decides.
         _ if new.dialed_peer.is_some() => true,
         Principal::Certificate(identity) => cx.expects_peer(identity),
         Principal::Local => false,
@@ -109,6 +134,7 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     if cx.sessions.admitted() + cx.missing_peers().len() < max { Ok(()) } else { Err(TOO_MANY_SESSIONS) }
 }
 
+/// Whether the other end of a session may connect. A `Local` one uses the Unix socket, and has no certificate to check.
 fn accepts(cx: &Context, principal: &Principal) -> bool {
     match principal {
         Principal::Local => true,
@@ -119,6 +145,7 @@ fn accepts(cx: &Context, principal: &Principal) -> bool {
 /// Closes the sessions of clients that the configuration no longer lists. Such a client learns the reason only when it
 /// reconnects.
 pub(super) fn close_removed_clients(cx: &mut Context) {
+    // A session with a `rejection` was never admitted. It stays open until its HELLO is answered with that rejection.
     let removed = cx.sessions.iter().filter(|(id, state)| {
         !accepts(cx, &state.principal) && state.rejection.is_none() && !cx.sessions.is_closing(*id)
     });
@@ -131,12 +158,14 @@ pub(super) fn close_removed_clients(cx: &mut Context) {
 /// Evicts idle QUIC clients, oldest first, until memory is below the shed threshold (I-6).
 ///
 /// A QUIC session takes so much memory that clients without a token could otherwise block all writes.
+/// The node calls this at each tick.
 pub(super) fn close_idle_under_pressure(cx: &mut Context, now: Millis) {
     let percent = cx.config.readiness.shed_at_percent;
     if cx.sessions.memory_utilization() < percent {
         return;
     }
     let shed_threshold = cx.sessions.memory_limit() / 100 * u64::from(percent);
+    // Sessions that are closing will free their memory anyway, so no further client is evicted for those bytes.
     let mut used = cx.sessions.memory_used().saturating_sub(cx.sessions.closing_memory());
     let idle = cx.sessions.idle_clients(cx.config.overlay.handshake_timeout_ms, now);
     let mut closing = Vec::new();
@@ -163,6 +192,7 @@ pub(super) fn begin_request(
     bytes: u64,
     arrival: Arrival,
 ) -> Result<Request, Rejection> {
+    // Admission only checks that a slot is free. The request takes the slot later, if it has to wait.
     let request = Request { kind, received_at: arrival.received_at, has_slot: false };
     match admit_request(cx, id, kind, bytes, arrival.time.now) {
         Ok(()) => Ok(request),
@@ -183,7 +213,7 @@ fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64,
     check_pressure(cx, rules.access, bytes)
 }
 
-/// Admits one batch of entries in a write of values. `kind` classifies this batch alone.
+/// Admits one batch of entries in the write of values on the stream `corr_id`. `kind` classifies this batch alone.
 ///
 /// The START of a write names no keys, so admission is completed at the first batch. It is repeated if a later batch
 /// has stricter rules, for example if values follow deletions. Every other batch is only checked for memory, because a
@@ -195,10 +225,12 @@ pub(super) fn admit_batch(
     kind: RequestKind,
     bytes: u64,
 ) -> Result<(), Rejection> {
+    // Without a pending write on this stream, there is nothing to admit.
     let Some(kind_so_far) = cx.sessions.pending_kind(id, corr_id) else { return Ok(()) };
     let rules = kind.rules();
     // A `Report` is a follower's write of which version it has applied. It is exempt from the limits on requests in
-    // flight, so any other batch ends that exemption.
+    // flight, so any other batch ends that exemption. A `ValueDelete` is admitted while memory is short, so a batch
+    // with values ends that privilege. A `ValueWrite` has the strictest rules already.
     let changes_kind = match kind_so_far {
         RequestKind::UnclassifiedWrite => true,
         RequestKind::Report => kind != RequestKind::Report,
@@ -231,6 +263,7 @@ fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Reject
     }
     // `cx.shedding` changes only when readiness is updated, and memory can fill up between two updates.
     check_memory(cx, access, bytes)?;
+    // `ForLoad`: queues or file descriptors are short. `ForMemory`: only memory is short, which deletions relieve.
     match (access, cx.shedding) {
         (Access::Write | Access::LightWrite, Shedding::ForLoad) => Err(SHEDDING),
         (Access::Write, Shedding::ForMemory) => Err(SHORT_OF_MEMORY),
@@ -253,6 +286,7 @@ fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejectio
 /// Admits an answer that is queued at once, however slowly the session reads. Above three quarters of the shed
 /// threshold, a session must first read its earlier answers, so that they don't pile up until writes are shed.
 pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
+    // `WRITE_BYTES` is the amount that a session's writer task sends at a time.
     let is_behind = cx.sessions.unsent_bytes(id) >= WRITE_BYTES as u64;
     let is_memory_short = !cx.sessions.has_memory_for(0, cx.config.readiness.shed_at_percent / 4 * 3);
     if is_behind && is_memory_short { Err(UNREAD_ANSWERS) } else { Ok(()) }

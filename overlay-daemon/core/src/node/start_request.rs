@@ -3,6 +3,10 @@
 //! The payload is JSON, and the frame's [`AppProto`] says which operations are allowed. For example, `put` is valid
 //! only with [`AppProto::OBJECTS`]. On the wire, an operation is an `Operation`, a `LaterOperation` or a
 //! `values::Request`. [`StartRequest`] unites the three.
+//!
+//! *Admission* is the decision whether a request may start, and its rules depend on the `RequestKind`. `start.rs` calls
+//! `decode`, has the request admitted, and then carries it out. An *object* is a blob that is named by its hash, and
+//! *values* are the key-value store.
 
 use super::request_kind::RequestKind;
 use crate::control::{Follow, LastMessage, LaterOperation, Operation, parse_start};
@@ -14,8 +18,10 @@ use crate::status::{Rejection, Status};
 use crate::transfer::Purpose;
 use crate::values::{self, Scope};
 
+/// The payload is an operation, but not one of the frame's protocol, which the wire format calls `app_proto_id`.
 const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
-/// Clients recognise a daemon that is too old for them by the beginning of this text.
+/// The payload is malformed, too large, or an unknown operation. Clients recognise a daemon that is too old for them by
+/// the beginning of this text, so that beginning must not change.
 const NO_OPERATION: Rejection = Rejection::new(
     Status::BadRequest,
     "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
@@ -33,20 +39,24 @@ pub(super) enum StartRequest {
         /// The publisher's last accepted message on this topic.
         after: Option<LastMessage>,
     },
-    /// A subscription to messages. `Follow` says which topics, and where to begin. The kind says whether the subscriber
-    /// is also told its position, and whether it may be missing messages.
+    /// A subscription to messages. `Follow` says which topics, and where to begin. The kind `Plain` gets only messages
+    /// and gaps. `Follower` is also told its position for resuming, and whether it may be missing messages.
     Subscribe(Follow, SubscriptionKind),
-    /// Continues the open stream with the id `stream` under a new token.
+    /// Continues the open stream with the id `stream` under a new token. A stream ends when its token expires.
     Renew {
         stream: u64,
+        /// The START's protocol. It tells a peer's renewal of a gossip stream from a client's renewal.
         app: AppProto,
     },
+    /// A peer opens the stream on which it sends gossip to this daemon.
     Gossip,
-    /// A peer, identified by its incarnation, opens a stream for transfers of objects.
+    /// A peer opens a stream for transfers of objects. The *incarnation* is a random number that names its process.
     Transfer(Incarnation),
+    /// An administrator asks for the daemon's state. On the wire, this operation is called `sessions`.
     Status,
     /// A client's request about objects, such as a put or a get.
     Objects(Purpose),
+    /// A client's read, watch or write of values.
     Values(values::Request),
 }
 
@@ -54,6 +64,7 @@ impl StartRequest {
     /// Decodes a START. Rejects a payload that is malformed, or is not an operation of the frame's protocol.
     pub(super) fn decode(start: &Frame) -> Result<Self, Rejection> {
         if start.app == AppProto::VALUES {
+            // END would close the client's side of the stream at once. No request for values may do that.
             if start.flags.has(Flags::END) {
                 return Err(NO_VALUE_REQUEST);
             }
@@ -69,10 +80,12 @@ impl StartRequest {
         request.ok_or(NO_SUCH_OPERATION)
     }
 
+    /// None if the protocol `app` does not have this operation.
     fn of_operation(app: AppProto, operation: Operation) -> Option<Self> {
         Some(match (app, operation) {
             (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => Self::Publish { topic, nonce, after },
             (AppProto::PUBSUB, Operation::Subscribe { topics, since_ms, after }) => {
+                // `subscribe` is treated as a `follow` that has no `counts`, the message counts from which to resume.
                 Self::Subscribe(Follow { topics, counts: None, since_ms, after }, SubscriptionKind::Plain)
             }
             (AppProto::OBJECTS, Operation::Put(put)) => Self::Objects(Purpose::Put(put)),
@@ -82,11 +95,13 @@ impl StartRequest {
             (AppProto::OBJECTS, Operation::Transfer { incarnation }) => Self::Transfer(incarnation),
             (AppProto::GOSSIP, Operation::Gossip {}) => Self::Gossip,
             (AppProto::ADMIN, Operation::Sessions {}) => Self::Status,
+            // Streams of objects can't be renewed. Nor can those of values, which never get here.
             (app, Operation::Renew { stream }) if app != AppProto::OBJECTS => Self::Renew { stream, app },
             _ => return None,
         })
     }
 
+    /// Like `of_operation`, for the newer operations.
     fn of_later_operation(app: AppProto, operation: LaterOperation) -> Option<Self> {
         Some(match (app, operation) {
             (AppProto::PUBSUB, LaterOperation::Follow(follow)) => Self::Subscribe(follow, SubscriptionKind::Follower),
@@ -106,6 +121,7 @@ impl StartRequest {
         match self {
             Self::Publish { .. } => RequestKind::Publish,
             Self::Subscribe(..) => RequestKind::Subscribe,
+            // `PeerStream` is exempt from the daemon's quota, so that busy clients can't cut it off from its peers.
             Self::Gossip | Self::Transfer(_) | Self::Renew { app: AppProto::GOSSIP, .. } => RequestKind::PeerStream,
             Self::Renew { .. } => RequestKind::Renew,
             Self::Status => RequestKind::Status,
@@ -115,6 +131,7 @@ impl StartRequest {
     }
 }
 
+/// Classifies a request for objects. Extending and deleting store no data, so they have milder rules than a write.
 fn object_kind(purpose: &Purpose) -> RequestKind {
     match purpose {
         Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::List => RequestKind::ObjectRead,
@@ -122,6 +139,7 @@ fn object_kind(purpose: &Purpose) -> RequestKind {
         Purpose::Put(_) | Purpose::Upload(_) => RequestKind::ObjectWrite,
         Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,
+        // `decode` never returns this purpose. `start.rs` makes it from a `Transfer`, which has the same kind.
         Purpose::Link { .. } => RequestKind::PeerStream,
     }
 }
@@ -135,11 +153,12 @@ fn value_kind(request: &values::Request) -> RequestKind {
         // `Copy` is a watch whose keys the client adds and removes later.
         Watch { .. } | Copy => RequestKind::ValueWatch,
         // `Write` is the write of version 0.3, and `Commit` the newer one. Its `scope` says what happens to the keys
-        // that it does not list: with `Keys`, nothing.
+        // that it does not list: with `Keys`, nothing. In a `Write`, `complete: None` means the same.
         Commit { scope: Scope::Keys, .. } | Write { complete: None, .. } => RequestKind::UnclassifiedWrite,
+        // This scope lists no keys, and deletes a whole prefix.
         Commit { scope: Scope::Delete(_), .. } => RequestKind::ValueDelete,
-        // A complete write and a replace both supply all the keys under a prefix. `Begin` is the first step of a
-        // replace, which gets its timestamp.
+        // A complete write and a replace both supply all the keys under a prefix, so the START already shows that they
+        // store values. `Begin` is the first step of a replace, in which the client gets the timestamp for that write.
         Commit { scope: Scope::Complete(_) | Scope::Replace(_), .. }
         | Write { complete: Some(_), .. }
         | Begin { .. } => RequestKind::ValueWrite,

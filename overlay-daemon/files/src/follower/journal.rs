@@ -2,6 +2,10 @@
 //!
 //! A follower may retry a failed download every few seconds for hours. The journal logs the failure once, and wakes the
 //! reporter only when the outcome changes.
+//!
+//! The *applier* is the state machine that installs a version and notifies the program. Its *outcome* names the last
+//! version that the program has accepted, and the present problem, if any. `content` is the hash of a version's files.
+//! `driver` keeps one journal for each followed key.
 
 use tokio::sync::watch;
 
@@ -14,7 +18,9 @@ use crate::report::{ApplyOutcome, ProblemKind};
 pub(super) struct Journal<'a> {
     options: &'a FollowOptions,
     log: &'a Log,
+    /// The last failure that was logged. `raise` logs a text only if it differs from the last one, or follows `clear`.
     failure_warning: LastWarning,
+    /// The same for the warning that the daemon has an older write of the key than the follower has seen.
     stale_daemon_warning: LastWarning,
     outcome: watch::Sender<ApplyOutcome>,
 }
@@ -31,17 +37,21 @@ impl<'a> Journal<'a> {
         }
     }
 
+    /// The reporter's end of the channel.
     pub(super) fn subscribe(&self) -> watch::Receiver<ApplyOutcome> {
         self.outcome.subscribe()
     }
 
-    /// Logs the applier's new failure, and whether the daemon is behind the files.
+    /// Logs the applier's new failure, and a daemon that lags. Called whenever the applier is given the key's value.
     pub(super) fn log_warnings(&mut self, applier: &mut Applier) {
         let FollowOptions { key, path, .. } = self.options;
         if let Some(Setback { content, kind, reason }) = applier.take_warning() {
+            // `Refused`: the version is bad, or the volume can't store it. Any other problem is expected to pass.
             let verdict = if kind == ProblemKind::Refused { "is refused" } else { "is not applied yet" };
             self.failure_warning.raise(self.log, format!("{} of {key} {verdict}: {reason}", short_name(content)));
         }
+        // The watch of the key shows an older write than the follower has already seen, as at a daemon that lags.
+        // The applier keeps its files meanwhile, and the warning tells the user why.
         if applier.is_ahead_of_watch() {
             let text = format!("{} is left as it is: the daemon has an older version of {key}", path.display());
             self.stale_daemon_warning.raise(self.log, text);
@@ -56,6 +66,7 @@ impl<'a> Journal<'a> {
             return;
         }
         let before = self.outcome.send_replace(outcome.clone());
+        // The problem is over, so the same failure is logged again if it returns.
         if outcome.problem.is_none() {
             self.failure_warning.clear();
         }

@@ -2,6 +2,9 @@
 //!
 //! A 2xx status accepts the version. A closed port or a 503 means that the program is not ready, and the follower
 //! retries. Anything else refuses the version. The request goes only to loopback, without a proxy or redirects.
+//!
+//! The *follower* is the process that has just installed the version's files. After a refusal, it normally restores the
+//! last good version.
 
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,11 +27,13 @@ const MAX_BODY_BYTES: usize = 4_096;
 /// An `http` URL on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotifyUrl {
+    /// The addresses to try, in order. `localhost` has two, since the program may listen on only IPv4 or IPv6.
     addresses: Vec<SocketAddr>,
+    /// Supplies the path, the query and the `Host` header.
     uri: Uri,
 }
 
-/// A text is not a [`NotifyUrl`].
+/// The error for a text that is not a [`NotifyUrl`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("must be an http URL on loopback, such as http://127.0.0.1:9090/-/reload. For anything else, use --exec")]
 pub struct InvalidUrl;
@@ -43,7 +48,8 @@ impl FromStr for NotifyUrl {
         }
         let authority = uri.authority().ok_or(InvalidUrl)?;
         let host = authority.host();
-        // Only `HOST` and `HOST:PORT` are allowed, without user information.
+        // Only `HOST` and `HOST:PORT` are allowed, without user information. The check for `@` catches a user name that
+        // begins with the host, as in `localhost@localhost:80`.
         let port = match authority.as_str().strip_prefix(host) {
             Some("") => 80,
             Some(_) if !authority.as_str().contains('@') => authority.port_u16().ok_or(InvalidUrl)?,
@@ -60,12 +66,15 @@ impl FromStr for NotifyUrl {
 }
 
 impl NotifyUrl {
-    /// Sends the request. Messages name only the path, since the query may have a secret.
+    /// Sends the request. `time_limit` applies once to connecting, and once more to the answer.
+    ///
+    /// Error messages name only the path, since the query may have a secret.
     pub(super) async fn post(&self, time_limit: Duration) -> Result<(), Failure> {
         let path = self.uri.path();
         let Ok(Ok(stream)) = timeout(time_limit, TcpStream::connect(&self.addresses[..])).await else {
             return Err(Failure::NotReady(format!("nothing listens on {} yet", self.authority())));
         };
+        // The program was listening. So a broken connection or a timeout counts against the version, as a refusal.
         let (status, body) = match timeout(time_limit, self.exchange(stream)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(Failure::Refused(format!("{path} gave no answer: {error}"))),
@@ -104,6 +113,7 @@ impl NotifyUrl {
         let answer = async {
             let mut response = sender.send_request(request).await?;
             let mut body = Vec::new();
+            // The body only explains a failure. If it breaks off, the status and the part so far are still used.
             while !response.status().is_success() && body.len() < MAX_BODY_BYTES {
                 let Some(Ok(frame)) = response.frame().await else { break };
                 body.extend_from_slice(&frame.into_data().unwrap_or_default());
@@ -111,7 +121,8 @@ impl NotifyUrl {
             body.truncate(MAX_BODY_BYTES);
             Ok((response.status(), body))
         };
-        // hyper's connection must be polled too. Its result is ignored, since the request sees every failure.
+        // hyper's connection must be polled too. Its result is ignored, since the request sees every failure. `drive`
+        // never completes, so a connection that closes first can't cancel the reading of the answer.
         let drive = async {
             let _ = connection.await;
             pending().await

@@ -1,15 +1,21 @@
 //! The state that the parts of a *link*, the task that syncs the ConfigMaps of one mesh, share through a watch channel.
 //!
+//! The *parts* are the writers of ConfigMaps, the surveys, the watches of pods, and the directors. The mesh's status
+//! is computed from their results, and directors decide from them.
+//!
 //! Each part writes its own items, at its own pace. For example, `sources` may already have a new version of a
 //! ConfigMap while `keys` still has the pods' reports about the previous version. A reader that combines both must
 //! check that they match: see [`Written::is_ahead_of`].
 //!
 //! Terms:
 //!
+//! - A *key* names a value in the mesh. A `TopicFilter` is a key or a prefix of keys.
+//! - An *application* is an item of `spec.sidecar.applications`: the pods of one ServiceAccount.
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
 //! - A *survey* reads keys, and the reports about them, from the mesh.
 //! - A *target* is a small value in the mesh that tells followers which version to have.
-//! - A *director* runs the rollout of one ConfigMap.
+//! - A *director* runs the rollout of one ConfigMap. The *new version* has a key of its own, and a few pods try it
+//!   first. Each `Decision` of the director includes the rollout's `State`, which is saved in the stable copy.
 //! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
 //!   `newTemplates: Latest` needs it.
@@ -27,16 +33,17 @@ use super::listed_pod::{ListedPod, Pods};
 pub(crate) struct Observed {
     /// The results of writing ConfigMaps to the mesh, by key or prefix.
     pub(crate) sources: BTreeMap<TopicFilter, SourceState>,
-    /// The value and the pods' reports, as a survey has read them from the mesh. Has each key that pods follow, and
-    /// the key of its new version if there is a rollout.
+    /// The value and the pods' reports, as a survey has read them from the mesh. The map has each key that pods follow.
+    /// With a rollout, it also has the key of the new version.
     pub(crate) keys: BTreeMap<TopicFilter, KeyStatus>,
     /// The pods of each application, by its name.
     pub(crate) pods: BTreeMap<String, Pods>,
     /// The rollouts, by the key of each ConfigMap that has `rollout`, even if its stable copy is missing. A ConfigMap
     /// without `rollout` appears while an earlier copy remains, or while its director keeps failing.
     pub(crate) rollouts: BTreeMap<TopicFilter, ObservedRollout>,
-    /// Whether the stable copy exists, by key. False for a key that has `rollout` but no copy, once its director has
-    /// failed repeatedly.
+    /// Whether the stable copy exists, by key. New pods can't mount a missing copy, and other rollouts need not wait
+    /// for the state in it. A key has no item until its director has looked for the copy. It is also false for a key
+    /// that has `rollout` but no copy, once its director has failed repeatedly.
     pub(crate) has_copy: BTreeMap<TopicFilter, bool>,
 }
 
@@ -68,8 +75,8 @@ pub(crate) struct ObservedRollout {
     pub(crate) failure: Option<String>,
     /// Says that the stable version was lost.
     pub(crate) warning: Option<&'static str>,
-    /// Whether the list of templates is still unknown, as after a restore. No target is written meanwhile, because a
-    /// target without the list would move the pods of new templates back to the stable version.
+    /// Whether the list of templates is still unknown, because the rollout's state is new or was restored. No target is
+    /// written meanwhile: a target without the list would move the pods of new templates back to the stable version.
     pub(crate) awaits_list: bool,
     /// Why the list of templates cannot be written.
     pub(crate) list_failure: Option<String>,
@@ -91,6 +98,8 @@ pub(crate) struct SourceState {
 pub(crate) struct Written {
     /// Identifies the input of the write: the ConfigMap's `resourceVersion`, or the [`State::stamp`] of a stable copy.
     /// The latter changes only with the stable version, or when the user asks to skip or retry a rollout.
+    ///
+    /// A target is written only while the ConfigMap still has this stamp, so that it never names an outdated version.
     pub(crate) stamp: String,
     /// Targets pass this on to followers, because the kubelet never updates the volume of an immutable ConfigMap.
     pub(crate) is_immutable: bool,
@@ -105,6 +114,7 @@ impl Written {
     /// Whether the survey of `key` has not seen this write yet. Its reports are then about the time before the write,
     /// even if the files are the same.
     pub(crate) fn is_ahead_of(&self, key: &TopicFilter, surveyed: &KeyStatus) -> bool {
+        // The survey still shows the version that this write has replaced. `is_some` keeps two Nones from matching.
         surveyed.version.is_some() && surveyed.version.as_ref() == self.replaced.get(key)
     }
 }
@@ -117,7 +127,7 @@ pub(crate) fn reports_by_name<'a>(
     application: &str,
 ) -> BTreeMap<&'a str, &'a FollowerStatus> {
     let mut own: Vec<_> = reports.iter().filter(|report| report.application == application).collect();
-    // The map keeps the last report with each name.
+    // The map keeps the last report with each name, so the worst state is sorted last.
     own.sort_by_key(|report| match report.state {
         FollowerState::Applied => 0,
         FollowerState::Pending => 1,

@@ -1,5 +1,8 @@
 //! Writes the *list of templates*: the ConfigMap that names the pod templates which start with the stable version.
 //!
+//! The *stable version* is the last version of the user's ConfigMap that was rolled out successfully. The *director*,
+//! the task that runs the rollout of one ConfigMap, derives the list from its state after each decision.
+//!
 //! A release may change the image and the files together, and the new image may not start with the old files. With
 //! `newTemplates: Latest`, each pod mounts this list, and a pod whose template is not listed starts with the user's
 //! ConfigMap.
@@ -16,8 +19,9 @@ use super::owned::{NewFiles, OwnedConfigMap};
 use crate::controllers::problem::quote;
 use crate::k8s::config_map;
 
-/// Call [`Self::read`] first, and again to retry after a failure.
+/// Keeps the ConfigMap with the list up to date. Call [`Self::read`] first, and again to retry after a failure.
 pub(super) struct TemplateListWriter {
+    /// The operator's ConfigMap with the list. Its field `stored` is the result of the last read or write.
     config_map: OwnedConfigMap,
     state: ListState,
 }
@@ -25,9 +29,10 @@ pub(super) struct TemplateListWriter {
 enum ListState {
     /// The ConfigMap has not been compared with a list since it was last read or written.
     Unchecked,
-    /// The ConfigMap has this list, or no list. Remembering that saves encoding and hashing the list at each decision.
+    /// The ConfigMap has this list. None means that it is empty or missing. Remembering the list saves encoding and
+    /// hashing it at each decision.
     Matches(Option<TemplateList>),
-    /// A write has failed.
+    /// A write has failed. No further write is tried until the next read.
     Failed(RolloutError),
 }
 
@@ -41,6 +46,8 @@ impl TemplateListWriter {
     }
 
     /// None if the ConfigMap does not exist, or has not been read.
+    ///
+    /// The director compares this version with its watch, to notice that somebody else has changed the list.
     pub(super) fn resource_version(&self) -> Option<&str> {
         self.config_map.resource_version()
     }
@@ -54,6 +61,9 @@ impl TemplateListWriter {
     }
 
     /// Reads the ConfigMap, and corrects its owners.
+    ///
+    /// The owners are the OverlayNode and the user's ConfigMap, so Kubernetes deletes the list only when both are gone.
+    /// `desired` describes the user's ConfigMap, and is None if that is missing.
     pub(super) async fn read(
         &mut self,
         context: &RolloutContext<'_>,
@@ -66,6 +76,8 @@ impl TemplateListWriter {
     }
 
     /// Makes the ConfigMap have `list`. With None, an existing ConfigMap is emptied, because pods may still mount it.
+    ///
+    /// `list` is None without `newTemplates: Latest`. An error is not returned, but kept for `failure`.
     pub(super) async fn update(&mut self, context: &RolloutContext<'_>, list: Option<TemplateList>) {
         match &self.state {
             // A write is conditional on the `resourceVersion` last read, which may be stale. Retry only after `read`.
@@ -77,6 +89,7 @@ impl TemplateListWriter {
         }
     }
 
+    /// Writes the list unless the ConfigMap has it already, and returns the next state.
     async fn write_if_different(
         &mut self,
         context: &RolloutContext<'_>,
@@ -87,13 +100,17 @@ impl TemplateListWriter {
             files.insert(TemplateList::FILE.to_owned(), serde_json::json!(list).to_string().into());
         }
         let is_current = match &self.config_map.stored {
+            // `content` is the hash of a ConfigMap's files.
             Some(stored) => stored.content == config_map::content(&files)?,
+            // A missing ConfigMap is not created only to be empty.
             None => files.is_empty(),
         };
         if is_current {
             return Ok(ListState::Matches(list));
         }
+        // None: unlike the operator's copy of the stable version, this ConfigMap stores no state of the rollout.
         self.config_map.save(context, None, NewFiles::Generated(files)).await?;
+        // The next `update` compares the list with what the API server has returned for this write.
         Ok(ListState::Unchecked)
     }
 }

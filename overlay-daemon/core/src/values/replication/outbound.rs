@@ -1,9 +1,19 @@
 //! The sending half of a link: starts a feed for each comparison that the peer sends, and remembers how much the peer
 //! has acknowledged. A write is confirmed, and a drain may end, only on the strength of these acknowledgements.
 //!
-//! A *comparison* has the digests of the peer's table, and the *feed* answers it with the entries that differ and then
-//! with every change. A *checkpoint* is a moment at which the feed had sent everything. Its *total position* is a
-//! number that grows with each change at this daemon, and so tells which writes the peer had been sent by then.
+//! A *link* is this daemon's exchange of values with one peer. This half of it works as follows:
+//!
+//! 1. The peer sends a *comparison*. Its table of entries is divided into *buckets*, and the comparison has a digest of
+//!    each bucket.
+//! 2. The *feed* answers in numbered records: first with the entries of the buckets that differ, and then with every
+//!    change.
+//! 3. The peer acknowledges records by number. If it misses one, it sends another comparison, which starts a new feed.
+//!
+//! A *checkpoint* is a moment at which the feed had sent everything. Its *total position* is a number that grows with
+//! each change at this daemon, and so tells which writes the peer had been sent by then.
+//!
+//! A peer *has room* unless it is *full*, which means that it has dropped entries for lack of memory. A *drain* is the
+//! graceful shutdown of a daemon.
 
 use std::ops::Range;
 
@@ -16,14 +26,15 @@ use crate::values::storage::table::ValueTable;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbound {
-    /// A comparison whose feed has not started yet.
+    /// A comparison whose feed has not started yet. `poll` starts the feed, because only `poll` is given the table.
     comparison: Option<Comparison>,
     feed: Option<Feed>,
-    /// The last checkpoint that the peer has acknowledged while it had room.
+    /// The last checkpoint that the peer has acknowledged while it had room. It outlasts the feed: digests cover only
+    /// entries, so the next feed resumes the table's *notes*, such as the receipts of requests, from here.
     acknowledged: Checkpoint,
-    /// The total position of the last checkpoint that it has acknowledged while it had room and was not draining.
+    /// The total position of the last checkpoint that the peer has acknowledged with room, and while not draining.
     confirmed_position: u64,
-    /// The buckets that differed at the last comparison, in their order.
+    /// The buckets that differed at the last comparison, sorted by bucket for a binary search.
     mismatches: Vec<Mismatch>,
     has_lasting_mismatch: bool,
 }
@@ -32,22 +43,27 @@ pub(crate) struct Outbound {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Mismatch {
     bucket: usize,
+    /// Identifies the difference, so that the next comparison can tell whether the bucket differs in the same way.
     xor_of_digests: u64,
 }
 
 impl Outbound {
     /// The peer has everything up to this total position, or later versions of it.
+    ///
+    /// A draining daemon waits for this position, to know that it has handed its values over.
     pub(crate) fn received_position(&self) -> u64 {
         self.acknowledged.total_position
     }
 
     /// The peer holds a second copy of every write up to this total position.
+    ///
+    /// The answer to a client's write waits for this position.
     pub(crate) fn confirmed_position(&self) -> u64 {
         self.confirmed_position
     }
 
     /// Whether a bucket has differed in the same way at two comparisons in a row. Sending its entries has not helped
-    /// then.
+    /// then. Only the daemon's statistics use this.
     pub(crate) fn has_lasting_mismatch(&self) -> bool {
         self.has_lasting_mismatch
     }
@@ -58,42 +74,53 @@ impl Outbound {
     }
 
     /// Sends nothing more until the peer's next comparison.
+    ///
+    /// Called when this daemon's stream to the peer is opened again, since records on the old stream may be lost.
     pub(crate) fn stop(&mut self) {
         self.comparison = None;
         self.feed = None;
     }
 
+    /// Drops the running feed. The next `poll` starts a feed that answers this comparison.
     pub(crate) fn handle_comparison(&mut self, comparison: Comparison) {
         self.comparison = Some(comparison);
         self.feed = None;
     }
 
+    /// Handles the acknowledgement of all records up to `number`. `availability` is the peer's state in that message.
     pub(crate) fn handle_ack(&mut self, number: u64, availability: Availability) {
         let Some(feed) = &mut self.feed else { return };
+        // An acknowledgement proves nothing about writes until it covers a checkpoint.
         let Some(checkpoint) = feed.handle_ack(number) else { return };
+        // A full peer has received the entries, but may have dropped them.
         if !availability.is_full {
             self.acknowledged = checkpoint;
         }
+        // A peer must be neither full nor draining to count as a second copy: a draining peer is about to exit.
         if availability.can_confirm() {
             self.confirmed_position = checkpoint.total_position;
         }
     }
 
-    /// Does not send back what the peer's own records have added to a sequence.
+    /// Keeps the feed from sending back what has just come from the peer.
+    ///
+    /// A feed sends three *sequences*: entries, notes and counts of writes. `filled` has the positions that merging the
+    /// peer's record has added to one of them.
     pub(crate) fn skip(&mut self, sequence: Sequence, filled: Range<u64>) {
         if let Some(feed) = &mut self.feed {
             feed.skip(sequence, filled);
         }
     }
 
-    /// Reports this daemon's status again, even if that has not changed.
+    /// Makes the feed send a record with this daemon's status, even if that has not changed. Called after this daemon's
+    /// clock has jumped, because each record carries the time.
     pub(crate) fn repeat_status(&mut self) {
         if let Some(feed) = &mut self.feed {
             feed.repeat_status();
         }
     }
 
-    /// The next record, which the caller must send.
+    /// The next record, which the caller must send. `outgoing` is this daemon's table and status.
     pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
         if let Some(comparison) = self.comparison.take() {
             let difference = self.compare(&comparison.digests, outgoing.table);
@@ -103,6 +130,8 @@ impl Outbound {
     }
 
     /// Compares the peer's digests with the table's. None if they are equal.
+    ///
+    /// Also remembers the buckets that differ, for `has_lasting_mismatch`.
     fn compare(&mut self, peer_digests: &[u64], table: &ValueTable) -> Option<Difference> {
         let mut mismatches = Vec::new();
         let mut buckets = vec![false; BUCKETS];
@@ -119,6 +148,7 @@ impl Outbound {
         if self.mismatches.is_empty() {
             return None;
         }
+        // `head` is the position of the table's latest entry. The feed sends all later entries, whatever their bucket.
         Some(Difference { head: table.store().head(), buckets })
     }
 }

@@ -1,10 +1,20 @@
 //! Decides whether a write fits into the limits of a daemon, and which tombstones can be evicted if it does not.
 //!
 //! A cache would evict old values for new ones. That would make their keys absent, so here the new write is refused
-//! instead. Only tombstones are removed for room, and reports as `report_shares` describes.
+//! instead. Only two kinds of entry are removed for room:
+//!
+//! - A *tombstone* is left by a deleted or expired key, and keeps an older value from coming back.
+//! - A *report* is a value in which a follower of files says which version it has applied. Reports have a limit of
+//!   their own, and an application that uses more than the writer may lose some: see `report_shares`.
 //!
 //! Removing tombstones early is a *purge*, on which all daemons have to agree (`purge`). A *fill* or *replace* is a
 //! write of all keys of a prefix, which leaves tombstones for keys that it doesn't list.
+//!
+//! `Growth` adds up what a write would change, and yields its *shortfall*: the amount that must be freed first. The
+//! caller in `server/tenants.rs` then starts a purge with `choose_tombstones`, or refuses the write with `no_room`.
+//!
+//! The *limits* are the settings `values.maxKeys` and `values.memory`, and bind the writes of clients. Entries from
+//! peers are accepted already, so only the *hard cap* of twice the limits binds them.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign};
@@ -23,13 +33,15 @@ const PURGE_RESERVE_DIVISOR: u64 = 8;
 /// Reports may take a quarter of `values.memory`, in addition to it.
 const REPORT_DIVISOR: u64 = 4;
 
+/// The beginning of each refusal in this file. A `Refusal` appends its detail to this text.
 pub(crate) const NO_ROOM: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000);
 /// The remark for [`no_room`] if there is nothing to explain.
 pub(crate) const NO_REMARK: &str = "";
-/// The remarks for [`no_room`] that say why tombstones can't be evicted.
+/// The remark for [`no_room`] if tombstones can't be evicted, because a daemon can't take part in a purge.
 pub(crate) const KEPT_FOR_DAEMONS: &str =
     ". Deleted and expired keys are evicted only while every daemon is connected and of version 0.4";
+/// The remark if tombstones can't be evicted, because an unfinished replace would then bring their keys back.
 pub(crate) const KEPT_FOR_REPLACE: &str =
     ". Keys that were deleted or have expired since a replace began are kept until it ends";
 
@@ -49,6 +61,7 @@ impl Usage {
         Self { keys: 1, bytes: entry.memory(), report_bytes: 0 }
     }
 
+    /// The most that the writes of clients may use.
     pub(crate) fn limit(limits: &ValueLimits) -> Self {
         Self { keys: limits.max_keys, bytes: limits.memory_bytes, report_bytes: limits.memory_bytes / REPORT_DIVISOR }
     }
@@ -80,7 +93,7 @@ impl Usage {
         Self { keys: scale(self.keys), bytes: scale(self.bytes), report_bytes: scale(self.report_bytes) }
     }
 
-    /// By how much it exceeds `other`, in each field.
+    /// By how much this usage exceeds `other`, in each field.
     pub(crate) fn saturating_sub(self, other: Self) -> Self {
         self.combine(other, u64::saturating_sub)
     }
@@ -128,21 +141,23 @@ impl Sum for Usage {
 /// How a write changes a table.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Growth {
+    /// The entries that the write stores, apart from `left_out`.
     added: Usage,
+    /// The entries that `added` and `left_out` replace.
     removed: Usage,
     /// The tombstones for the keys that a fill or replace leaves out.
     left_out: Usage,
 }
 
 impl Growth {
-    /// Counts an entry, and the one that it replaces.
+    /// Counts a new entry. `held` is the table's present entry for that key, which the new entry replaces.
     pub(crate) fn count(&mut self, entry: &Entry, held: Option<&Entry>) {
         self.added += Usage::of(entry);
         self.removed += held.map(Usage::of).unwrap_or_default();
     }
 
-    /// Counts the tombstone for a key that is left out. The limits apply to the result of a replace, so such a
-    /// tombstone counts only against the hard cap.
+    /// Counts the tombstone for a key that is left out. Such a tombstone counts only against the hard cap, so a replace
+    /// fits if its new keys do. If the tombstones exceed the limits, a purge follows the write.
     pub(crate) fn count_left_out(&mut self, tombstone: &Entry, held: &Entry) {
         self.left_out += Usage::of(tombstone);
         self.removed += Usage::of(held);
@@ -156,7 +171,7 @@ impl Growth {
         at_limit.combine(at_hard_cap, u64::max)
     }
 
-    /// How much it has to free to stay below the hard cap, which is all that a peer's entry needs.
+    /// How much the daemon has to free to stay within the hard cap. This is the only check for a peer's entry.
     pub(crate) fn shortfall_at_hard_cap(self, used: Usage, limits: &ValueLimits) -> Usage {
         let growth = (self.added + self.left_out).saturating_sub(self.removed);
         used.shortfall(growth, Usage::hard_cap(limits))
@@ -166,18 +181,23 @@ impl Growth {
 /// Whether a daemon that has dropped entries of peers is down to three quarters of the hard cap, and so can fetch them
 /// again.
 pub(crate) fn has_recovered(used: Usage, limits: &ValueLimits) -> bool {
+    // Reports are left out: only the keys and bytes of other entries decide.
     let threshold = Usage::limit(limits).scaled(3 * HARD_CAP_FACTOR, 4);
     used.without_reports().fits_into(threshold)
 }
 
 /// Chooses the oldest tombstones that free `shortfall` and a reserve. None if all of them don't free `shortfall`.
+///
+/// The result is a `Watermark`: a pair of times that selects the chosen tombstones at every daemon.
 pub(crate) fn choose_tombstones(
     mut tombstones: Vec<&Entry>,
     shortfall: Usage,
     limits: &ValueLimits,
 ) -> Option<Watermark> {
+    // For a tombstone, `at_ms` is the time at which its key was deleted or expired.
     tombstones.sort_unstable_by_key(|tombstone| tombstone.stamp().at_ms);
     let reserve = Usage::limit(limits).scaled(1, PURGE_RESERVE_DIVISOR);
+    // Only a field that is short gets a reserve. The reserve is optional: the last line requires only `shortfall`.
     let wanted = shortfall.combine(reserve, |needed, reserve| if needed > 0 { needed + reserve } else { 0 });
     let mut freed = Usage::default();
     let mut watermark = Watermark::default();
@@ -196,6 +216,7 @@ pub(crate) fn no_room(shortfall: Usage, limits: &ValueLimits, remark: &str) -> R
     let detail = if shortfall.keys > 0 {
         format!(" within its limit of {} keys: raise values.maxKeys{remark}", limits.max_keys)
     } else if shortfall.bytes == 0 {
+        // Neither keys nor bytes are short, so the shortfall is in the bytes for reports.
         let kib = Usage::limit(limits).report_bytes >> 10;
         format!(" within the {kib} KiB for the reports of followers: raise values.memory{remark}")
     } else {

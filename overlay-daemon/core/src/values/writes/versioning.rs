@@ -8,6 +8,25 @@
 //! A *clock* is the timestamp in a version, and a *tag* is the hash that identifies a request. A *receipt* records the
 //! tag and clock of a request that was stored.
 //!
+//! # The exchange
+//!
+//! 1. The client sends *drafts*, which are entries without a version. The daemon collects them in a `StagedWrite`.
+//! 2. The client sends a *commit* with a clock and an *intent*. With `Ask`, it only wants a clock. With `Propose`, it
+//!    suggests the present time, which saves a round trip. With `Insist`, the clock is settled, because a daemon has
+//!    offered it or an earlier attempt may have been stored with it.
+//! 3. The daemon stores the write, or *offers* a clock with which the client commits again. `decide` chooses, and
+//!    `commit.rs` carries the decision out.
+//!
+//! # What the table remembers
+//!
+//! - *Notes* spread among daemons like entries. A receipt is a note. So is `PrefixClocks`, the state of the replaces of
+//!   one prefix. The number of notes is limited.
+//! - A *cutoff* is the clock of a prefix's last replace. It deletes older entries under the prefix, whenever they come.
+//! - The *horizon* says since when the mesh has lost no write. A `Forgotten` entry stands for one value that was lost.
+//! - A *fill* (`Scope::Complete`) writes all keys of a prefix in `values.sources`. It leaves a *mark*, an entry which
+//!   says that the prefix is complete. Its `stale_ms` is when the mesh last lost a part of the prefix. For other writes
+//!   and for a complete prefix, that is 0.
+//!
 //! # Slow replaces
 //!
 //! A *replace* sets all keys of a prefix and deletes the rest, and its *source* is the program that writes it. A
@@ -47,6 +66,8 @@ pub(crate) fn outdated(reason: &str) -> Refusal {
 /// What a daemon does with a commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Decision {
+    /// Store the write. It wins over entries older than the clock `order`, and its own entries get the clock `stored`.
+    /// The two differ only for a lifted replace.
     Store(WriteClocks),
     /// Store nothing, and accept the write. It has had its effect with this clock, or has lost to later writes.
     Done(u64),
@@ -74,16 +95,18 @@ pub(crate) struct Versioning<'a> {
     pub(crate) cx: TableContext<'a>,
 }
 
+/// The lowest clock of the next millisecond. A clock is a time in milliseconds with a counter.
 fn first_clock_after(unix_ms: u64) -> u64 {
     Version::clock_at(unix_ms.saturating_add(1))
 }
 
 impl Versioning<'_> {
-    /// The clock that this daemon would give a new write now.
+    /// The clock that this daemon would give a new write now. For clients of version 0.3, which send no commit.
     pub(crate) fn new_clock(self, staged: &StagedWrite) -> u64 {
         self.now_or_later(self.lowest_winning_clock(staged))
     }
 
+    /// Decides about a commit. Only a replace can be refused, because it can't take a new clock without reading again.
     pub(crate) fn decide(self, staged: &StagedWrite, commit: Commit) -> Result<Decision, Refusal> {
         if let Scope::Replace(prefix) = &staged.scope {
             return self.decide_replace(staged, prefix, commit.clock);
@@ -102,24 +125,30 @@ impl Versioning<'_> {
         if has_all_entries { Decision::Done(clock) } else { Decision::Store(WriteClocks::at(clock)) }
     }
 
-    /// Decides about a request that this daemon does not know as stored. `Intent` says when a client chooses each
-    /// intent.
+    /// Decides about a request that this daemon does not know as stored.
     fn decide_new(self, staged: &StagedWrite, commit: Commit) -> Decision {
         let Commit { intent, clock } = commit;
         let lowest = self.lowest_winning_clock(staged);
         if clock > self.max_client_clock(lowest) {
+            // The clock is too far ahead, whatever the intent.
             return Decision::Offer(self.now_or_later(lowest));
         }
         let is_recent = Version::ms_of(clock) + MAX_PROPOSAL_AGE_MS >= self.cx.now_ms;
         match intent {
+            // A proposal is taken only if the daemon could have offered this clock just now.
             Intent::Propose if is_recent && clock >= lowest => Decision::Store(WriteClocks::at(clock)),
+            // A settled clock is kept, even if the write then loses to a later one.
             Intent::Insist if !self.is_fenced(staged, clock) => Decision::Store(WriteClocks::at(clock)),
+            // The clock is too old to be stored. If every key has a later write, storing would change nothing anyway.
             Intent::Insist if self.has_lost(staged, clock) => Decision::Done(clock),
+            // The offer is never below the client's clock, which reflects what the client has written or seen.
             Intent::Ask | Intent::Propose | Intent::Insist => Decision::Offer(self.now_or_later(lowest).max(clock)),
         }
     }
 
     /// Whether a replace or a purge has passed the clock of a write. Its entries may then have lost without a trace.
+    ///
+    /// If so, the answer includes what the daemon has for these keys now, and the client shows that to its readers.
     pub(crate) fn is_overtaken(self, staged: &StagedWrite, decision: Decision) -> bool {
         let is_any_cut_off = |clock: u64| staged.drafts().iter().any(|draft| self.table.is_cut_off(draft, clock));
         match decision {
@@ -131,7 +160,8 @@ impl Versioning<'_> {
         }
     }
 
-    /// Chooses the clock for a source that is about to read. It is `at_least` or higher, unless that is far ahead.
+    /// Chooses the clock for a source that is about to read. `at_least` is the lowest clock that the client wants,
+    /// given what it has written or seen. It is ignored if it is far ahead.
     pub(crate) fn begin_replace(self, prefix: &TopicFilter, at_least: u64) -> BegunReplace {
         let known = self.table.notes().prefix(prefix).unwrap_or_default();
         let overlapping = self.table.notes().overlapping(prefix);
@@ -145,6 +175,9 @@ impl Versioning<'_> {
             clock = clock.max(at_least);
         }
 
+        // The note's `begun` keeps later tombstones under the prefix from purges, for `MAX_REPLACE_MS` at most. If an
+        // earlier replace is still unfinished, its note protects this one too. A new note would move `begun` forward,
+        // and end the protection of the earlier replace.
         let is_another_source_reading =
             known.awaits_replace() && self.cx.now_ms < Version::ms_of(known.begun) + MAX_REPLACE_MS;
         if is_another_source_reading || self.endangered_cutoff(prefix).is_some() {
@@ -155,16 +188,22 @@ impl Versioning<'_> {
     }
 
     /// The cutoff that a note on this prefix would evict, if it is still needed to delete late writes.
+    ///
+    /// A cutoff is needed until the daemons have agreed on a fence at or above it, the *released* fence. That fence
+    /// then refuses every write that the cutoff would delete.
     pub(crate) fn endangered_cutoff(self, prefix: &TopicFilter) -> Option<u64> {
         let (_, evicted) = self.table.notes().evicted_for(prefix)?;
         let is_needed = Version::ms_of(evicted.cutoff) > self.table.purge().released().version_ms;
         is_needed.then_some(evicted.cutoff)
     }
 
+    /// Decides about a replace, whose clock comes from `begin_replace`. See "Slow replaces" at the top of this file.
     fn decide_replace(self, staged: &StagedWrite, prefix: &TopicFilter, clock: u64) -> Result<Decision, Refusal> {
+        // The source's input may predate the lost write, so the replace could bring back an older value.
         if self.may_have_forgotten_since(prefix, clock) {
             return Err(outdated("the mesh may have lost a write since this version was taken"));
         }
+        // A receipt shows that this is the repetition of a replace that is stored already.
         if let Some(stored) = self.table.notes().receipt(staged.tag()) {
             return Ok(Decision::Done(stored));
         }
@@ -172,6 +211,8 @@ impl Versioning<'_> {
 
         let began_ms = Version::ms_of(clock);
         let needs_lift = began_ms <= self.table.fence_ms();
+        // The entries of a replace that was lifted past this clock would look like later writes. Of two claims, the
+        // higher clock wins.
         let conflicts = |other: PrefixClocks| {
             let was_lifted_past_this = other.lifted_ms >= began_ms;
             let has_later_claim = needs_lift && other.claimed > clock;
@@ -181,6 +222,7 @@ impl Versioning<'_> {
             return Err(outdated("another source has replaced some of these keys since this version was taken"));
         }
         let has_claimed = self.table.notes().prefix(prefix).is_some_and(|known| known.claimed >= clock);
+        // A lift takes several calls: `Claim` starts an agreement, `Wait` lasts while any is under way, then `Store`.
         let decision = if !needs_lift {
             Decision::Store(WriteClocks::at(clock))
         } else if self.table.purge().is_under_way() {
@@ -207,10 +249,13 @@ impl Versioning<'_> {
             return Err(outdated("this version is ahead of the mesh's clock"));
         }
         let known = self.table.notes().prefix(prefix);
+        // A replace with this clock is stored, and the caller has found no receipt that shows it to be this request.
         if known.is_some_and(|known| known.cutoff == clock) {
             return Err(outdated("this version was used for other keys or contents already"));
         }
         let began_ms = Version::ms_of(clock);
+        // `outdated_ms` is the time of the latest tombstone under the prefix that may have been purged. A replace from
+        // before then could bring that key back. Without a note, any tombstone up to the fence may be gone.
         let outdated_ms = known.map_or(self.table.fence_ms(), |known| known.outdated_ms);
         let has_note_expired = began_ms.saturating_add(self.cx.prefix_note_lifetime_ms()) < self.cx.now_ms;
         if began_ms <= outdated_ms || has_note_expired {
@@ -221,6 +266,7 @@ impl Versioning<'_> {
 
     /// The clock with which this request was stored before. None if it is new, or has to be written anew.
     pub(crate) fn earlier_clock(self, staged: &StagedWrite) -> Option<u64> {
+        // Not every request leaves a receipt. But its first entry has the request's tag, and the table may know that.
         let clock = match self.unexpired_receipt(staged.tag()) {
             Some(clock) => clock,
             None => self.table.clock_of(staged.drafts().first()?.key_bytes(), staged.tag())?,
@@ -260,7 +306,8 @@ impl Versioning<'_> {
     /// The lowest clock with which a write wins over everything that this daemon has.
     fn lowest_winning_clock(self, staged: &StagedWrite) -> u64 {
         let mut lowest = first_clock_after(self.table.fence_ms().max(staged.stale_ms));
-        // Readers would take a version from before the horizon for a forgotten one. A horizon far ahead is ignored.
+        // The clock must be above the horizon, or readers would take the write for one that the mesh has lost. A
+        // horizon that is more than the allowed clock skew ahead is ignored.
         if self.first_remembered_clock() <= Version::clock_at(self.cx.now_ms + MAX_SKEW_MS) {
             lowest = lowest.max(self.first_remembered_clock());
         }
@@ -275,6 +322,7 @@ impl Versioning<'_> {
         }
     }
 
+    /// The first clock after the horizon. The mesh has lost no write from this clock on.
     fn first_remembered_clock(self) -> u64 {
         first_clock_after(self.table.horizon.remembers_since_ms())
     }
@@ -304,6 +352,7 @@ impl Versioning<'_> {
     /// The highest clock that a client may choose. With a higher one, it could keep others from writing a key.
     fn max_client_clock(self, lowest: u64) -> u64 {
         let a_minute_ahead = Version::clock_at(self.cx.now_ms.saturating_add(2 * MAX_SKEW_MS));
+        // `lowest` may itself be more than a minute ahead. The clock that the daemon offers must still be allowed.
         let a_millisecond_above_lowest = lowest.saturating_add(Version::clock_at(1));
         a_minute_ahead.max(a_millisecond_above_lowest)
     }

@@ -6,6 +6,25 @@
 //!
 //! The *commit* is the frame with the clock that the write's version is to have. A *purge* is an agreement among all
 //! daemons to remove tombstones early. A *fill* writes all keys of a prefix, and marks the prefix as complete.
+//!
+//! The exchange with a client goes as follows:
+//!
+//! 1. The START opens the stream. Its `Scope` says whether the write covers single keys or a whole prefix.
+//! 2. The client sends batches of *drafts*, which are entries without a version. The writer *stages* them in memory.
+//! 3. The client sends the commit. If the daemon does not take that clock, it *offers* another one, and the client
+//!    commits again.
+//! 4. The daemon stores the write, and sends the last answer once a peer has acknowledged it.
+//!
+//! A client of version 0.3 has each batch stored at once, and ends with an empty frame. Its answers are *stamps*: the
+//! version and the expiry that the daemon has given each entry.
+//!
+//! The *engine* in `server/` owns the writers, and carries out each `WriterEffect`. The `Replica` is one tenant's table
+//! with its links to peers. `admit_write` checks that the replica can store a write and have it confirmed. It runs at
+//! the START, at each batch and at the commit, because that can change meanwhile.
+//!
+//! A prefix in `values.sources` is *unknown* until it is filled, and again after the mesh has lost a part of it. A
+//! *report* is a value in which a follower of files says which version it has applied. Applications share the capacity
+//! for reports, so the engine may evict reports of one application for those of another.
 
 use bytes::Bytes;
 
@@ -33,7 +52,7 @@ const PURGE_WAIT_MS: u64 = 1_000;
 /// A client that sends nothing for this long loses the entries that it has sent and not committed. A writer that holds
 /// no such entries does not time out.
 const STALL_MS: u64 = 60_000;
-/// A write with more bytes than this has to yield to larger ones when memory is short.
+/// A write with more bytes than this is refused if other staged writes have even more, and all don't fit together.
 const LARGE_WRITE_BYTES: u64 = 2 * MAX_CONTENT_BYTES as u64;
 
 const NO_SOURCE: Rejection =
@@ -49,12 +68,13 @@ const BUSY: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
 const PURGING: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
-/// The client takes a 503 with these words for a write that may have taken effect.
+/// The client recognises this exact text, and concludes that the write may have taken effect.
 pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
 
 /// What a client has asked for in its START.
 #[derive(Debug)]
 pub(crate) struct WriteStart {
+    /// A random number, which stays the same if the client repeats the request.
     pub(crate) id: u64,
     pub(crate) scope: Scope,
     pub(crate) protocol: WriteProtocol,
@@ -64,7 +84,8 @@ pub(crate) struct WriteStart {
 pub(crate) enum WriteProtocol {
     /// The daemon chooses the clock, as in version 0.3.
     Legacy,
-    /// The client commits with a clock that it knows.
+    /// The client commits with a clock that it knows. With `needs_receipt`, daemons keep a *receipt*, by which they
+    /// recognise a repetition from somebody who doesn't know that clock.
     Commit { needs_receipt: bool },
 }
 
@@ -73,11 +94,11 @@ pub(crate) enum WriteProtocol {
 pub(crate) enum WriterEffect {
     /// Send this answer, which is not the last.
     Send(Bytes),
-    /// Entries were stored. Send their stamps if there are any.
+    /// Entries were stored. Send `stamps` if there are any, which happens only for a client of version 0.3.
     Stored {
         stamps: Option<Bytes>,
     },
-    /// Purge tombstones that take this much. The write goes on afterwards.
+    /// Purge tombstones that take this much, and then call `resume`. A write of version 0.3 is refused instead.
     NeedsRoom(Usage),
     /// Refuse the write, which exceeds the daemon's whole memory for values by this much.
     TooLarge(Usage),
@@ -87,12 +108,15 @@ pub(crate) enum WriterEffect {
 /// The last answer to a write.
 #[derive(Debug)]
 pub(crate) enum WriteResult {
+    /// A peer has the write. Gossip announces its number `write`, so that other daemons can tell if they lack it.
     Confirmed { write: Serial, answer: Bytes },
+    /// The write is stored here, but no peer has confirmed it in time.
     Unconfirmed,
 }
 
 #[derive(Debug)]
 enum Phase {
+    /// The client is sending batches, or has yet to commit. Each frame moves the deadline.
     Receiving {
         deadline: Millis,
     },
@@ -101,7 +125,8 @@ enum Phase {
         commit: Commit,
         deadline: Millis,
     },
-    /// The write is stored, and a peer must acknowledge the total position `position`.
+    /// The write is stored, and a peer must acknowledge `position`. That is the *total position* just after the write:
+    /// a number that grows with each change at this daemon.
     AwaitingConfirmation {
         write: Serial,
         position: u64,
@@ -110,12 +135,14 @@ enum Phase {
     },
 }
 
+/// The answer that is held back until a peer confirms the write, for each of the two protocols.
 #[derive(Clone, Debug)]
 enum LastAnswer {
     Accepted(Accepted),
     LegacyStamps(Bytes),
 }
 
+/// The state of one write stream.
 #[derive(Debug)]
 pub(crate) struct Writer {
     rights: WriteRights,
@@ -137,6 +164,7 @@ fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
 }
 
 impl Writer {
+    /// Handles the START. `rights` says which keys the client's token may write.
     pub(crate) fn open(
         start: WriteStart,
         rights: WriteRights,
@@ -160,7 +188,7 @@ impl Writer {
         Ok(Self { rights, staged, protocol, legacy: LegacyWrite::new(id), phase })
     }
 
-    /// The bytes of the entries that it has received and not stored.
+    /// The bytes of the entries that this writer has received and not stored.
     pub(crate) fn staged_bytes(&self) -> u64 {
         self.staged.usage().memory()
     }
@@ -174,6 +202,7 @@ impl Writer {
         cx: TableContext<'_>,
         now: Millis,
     ) -> Result<WriterEffect, Refusal> {
+        // After its commit, a client must wait for the answer.
         let Phase::Receiving { deadline } = &mut self.phase else { return Err(MALFORMED.into()) };
         *deadline = now.after(STALL_MS);
         if self.protocol == WriteProtocol::Legacy {
@@ -199,6 +228,7 @@ impl Writer {
         Ok(drafts)
     }
 
+    /// Adds a batch to the staged write, and bounds the memory that uncommitted writes take.
     fn stage_batch(
         &mut self,
         payload: &[u8],
@@ -210,11 +240,12 @@ impl Writer {
         for draft in self.read_batch(payload, replica, cx)? {
             self.staged.push(draft);
         }
+        // A token that allows only reports may write one key in each request.
         if self.staged.drafts().len() > 1 && !self.rights.may_write_several_keys() {
             return Err(reports::ONE_AT_A_TIME.into());
         }
         let own_bytes = self.staged_bytes();
-        // A mesh that is above its limits still takes a write that replaces what it has.
+        // A table can exceed its limit, as after a partition. A write that replaces all its entries must still fit.
         let max_bytes = cx.limits.memory_bytes.max(replica.table.usage().bytes);
         if own_bytes > max_bytes {
             return Ok(WriterEffect::TooLarge(Usage { bytes: own_bytes - max_bytes, ..Usage::default() }));
@@ -227,6 +258,8 @@ impl Writer {
         Ok(WriterEffect::None)
     }
 
+    /// Decides about a commit, and enters the next phase. `resume` calls this again after a purge, with the same
+    /// `purge_deadline`, so that several purges don't lengthen the wait.
     fn commit(
         &mut self,
         commit: Commit,
@@ -246,6 +279,7 @@ impl Writer {
                 self.await_confirmation(LastAnswer::Accepted(accepted), replica, now);
                 Ok(WriterEffect::Stored { stamps: None })
             }
+            // The write waits for an agreement that is under way already. For `NeedsRoom`, the engine must start one.
             Committed::AwaitsPurge => {
                 self.phase = Phase::AwaitingPurge { commit, deadline: purge_deadline };
                 Ok(WriterEffect::None)
@@ -262,6 +296,7 @@ impl Writer {
         if stale_ms(&self.staged.scope, replica) > self.staged.stale_ms { Err(INTERRUPTED) } else { Ok(()) }
     }
 
+    /// Stores a batch of version 0.3 at once. Its stamps wait for the last answer, unless too many have piled up.
     fn store_legacy_batch(
         &mut self,
         payload: &[u8],
@@ -275,6 +310,7 @@ impl Writer {
         }
     }
 
+    /// Handles the empty frame that ends a write of version 0.3. A fill now deletes its stale keys, and is complete.
     fn finish_legacy(
         &mut self,
         replica: &mut Replica,
@@ -290,6 +326,7 @@ impl Writer {
         Ok(WriterEffect::None)
     }
 
+    /// Numbers the stored write, and asks the peers to acknowledge everything up to it.
     fn await_confirmation(&mut self, answer: LastAnswer, replica: &mut Replica, now: Millis) {
         self.staged.free_drafts();
         let write = replica.number_write();
@@ -305,13 +342,15 @@ impl Writer {
         if self.protocol == WriteProtocol::Legacy { Err(PURGING) } else { Ok(()) }
     }
 
-    /// The report for which another application may have to give way. That happens once for each write.
+    /// The report that this write sets, if it sets nothing else. When the write lacks room, the engine asks this to
+    /// decide whether to evict reports of another application. None after `resume_above_limit`, so that a write causes
+    /// only one eviction.
     pub(crate) fn competing_report(&self) -> Option<&Entry> {
         if self.staged.may_exceed_limit { None } else { self.staged.single_report() }
     }
 
-    /// Stores a report to which another application has given way. It does not wait for the purge of the evicted
-    /// reports, since that needs every daemon.
+    /// Stores a report after the engine has evicted other reports for it. The evicted reports leave tombstones, whose
+    /// purge needs every daemon. So the write does not wait, and may exceed the limit meanwhile.
     pub(crate) fn resume_above_limit(
         &mut self,
         replica: &mut Replica,
@@ -346,6 +385,7 @@ impl Writer {
         match self.phase {
             Phase::Receiving { deadline } if now >= deadline && self.staged_bytes() > 0 => Some(STALLED.into()),
             Phase::AwaitingPurge { deadline, .. } if now >= deadline => {
+                // If all daemons take part, the purge is only slow, and the client may retry soon.
                 Some(if purging::is_possible(replica) { PURGING.into() } else { capacity::waits_for_daemons() })
             }
             Phase::Receiving { .. } | Phase::AwaitingPurge { .. } | Phase::AwaitingConfirmation { .. } => None,
@@ -359,6 +399,7 @@ impl Writer {
             return (now >= *deadline).then_some(WriteResult::Unconfirmed);
         }
         let answer = match answer.clone() {
+            // The client learns the time of the mesh from `now_ms`, so that time is taken when the answer is sent.
             LastAnswer::Accepted(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
             LastAnswer::LegacyStamps(stamps) => stamps,
         };

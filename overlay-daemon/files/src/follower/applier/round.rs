@@ -1,6 +1,16 @@
 //! The steps within a *round*, which applies one version: fetch, install, notify the program, confirm, and tidy. The
 //! result of one action decides the next action.
 //!
+//! | Action | What it does |
+//! | --- | --- |
+//! | `Fetch` | Downloads the version into a staging folder, and runs the user's check. |
+//! | `Install` | Puts the staged version *in place*, at the path where the user's program reads it. |
+//! | `Notify` | Asks the program to load the version. The program *accepts* or *refuses* it. |
+//! | `Confirm` | Records the acceptance on the disk. |
+//! | `RollBack` | Puts the last good version back. A second `Notify` follows. |
+//! | `Tidy` | Removes the staging folder and unused versions, and ends the round. |
+//! | `Inspect` | Runs on a timer, and checks the files for *damage*: somebody has changed or deleted them. |
+//!
 //! After a failure, a *rollback* may restore the *fallback*, which is the last good version. The module `refusal`
 //! handles a failed notification, and `repair` handles damaged files and failed downloads.
 //!
@@ -30,7 +40,7 @@ impl Applier {
         in_place: Option<InPlace>,
         now: Duration,
     ) {
-        // Other actions than an inspection may find damage too.
+        // `in_place` is None for damaged files. Any action may find such damage, not only an inspection.
         let before = std::mem::replace(&mut self.files.in_place, in_place);
         if let (Some(lost), None) = (before, in_place) {
             self.handle_damage(lost.content, now);
@@ -38,14 +48,15 @@ impl Applier {
 
         self.next = self.advance(action, result, before, now);
 
-        // Report a refusal only at the end of the round, so that its reader finds the rollback finished.
+        // `self.refusal` holds the program's refusal during the rollback. It is logged and reported only at the end of
+        // the round, so that whoever reads the report finds the rollback finished.
         if self.next == Some(TIDY)
             && let Some(refusal) = self.refusal.take()
         {
             self.record_setback(refusal);
         }
-        // A reported problem is cleared once the last write that the follower has believed is applied.
-        // To *believe* a write is to take it for the key's true value, and not a lagging daemon's stale one.
+        // Update the report. `newest_believed` is the last write that the follower has taken for the key's true value,
+        // and not for a lagging daemon's stale one. A reported problem is cleared once that write is applied.
         self.reporting.update(&self.files, self.newest_believed);
     }
 
@@ -66,11 +77,14 @@ impl Applier {
                 self.handle_switch(Some(revision.key_version), now)
             }
             (Action::Fetch(revision) | Action::Disk(DiskAction::Install(revision)), Err(failure)) => {
+                // Schedule another download, or give up a version that is bad.
                 self.handle_not_installed(revision, &failure, now);
-                // The files in place usually stay, but not if a rollout was trying them and has withdrawn them.
+                // The files in place usually stay. The exception is a version *on trial*, which a rollout was trying in
+                // this pod. Once the rollout has withdrawn it, it must go even if its replacement can't be fetched.
                 if self.is_stuck_on_trial(now) { Some(ROLL_BACK) } else { Some(TIDY) }
             }
             (Action::Notify(_), Ok(())) => Some(Action::Disk(DiskAction::Confirm)),
+            // A refusal leads to a rollback if there is a fallback. Any other failure ends the round with `Tidy`.
             (Action::Notify(content), Err(failure)) => Some(self.handle_not_accepted(content, &failure, now)),
             (Action::Disk(DiskAction::RollBack), Ok(())) => {
                 // Give up the version that the program has refused, unless it deserves a second attempt.
@@ -79,21 +93,24 @@ impl Applier {
                 self.handle_switch(None, now)
             }
             (Action::Disk(DiskAction::RollBack), Err(failure)) => {
+                // The files stay as they are. If a refusal has caused the rollback, its report gets this failure too.
                 self.handle_failed_rollback(&failure);
                 Some(TIDY)
             }
-            // Damaged files can't be fetched again while the key has a refused version, so the fallback restores them.
+            // The result of an inspection is in `in_place`. Damaged files are normally fetched again. That does not
+            // help while the key has a refused version, so the fallback restores them.
             (Action::Disk(DiskAction::Inspect(_)), _) if self.needs_fallback(before) => Some(ROLL_BACK),
             (Action::Disk(DiskAction::Inspect(revision)), _) => self.handle_inspected(revision, now),
             // If the acceptance can't be saved, a restart only notifies the program once more.
             (Action::Disk(DiskAction::Confirm), _) => Some(TIDY),
-            // If leftovers are in the way, the next version reports the error.
+            // A failure to tidy is ignored. If leftovers are in the way of the next version, that round reports it.
             (Action::Disk(DiskAction::Tidy), _) => None,
         }
     }
 
     /// Resets the timers after an installation or a rollback, and returns the notification of the program.
     /// `key_version` is None after a rollback.
+    /// An inspection sets it again if the restored files are those of the wanted write.
     fn handle_switch(&mut self, key_version: Option<Version>, now: Duration) -> Option<Action> {
         let in_place = self.files.in_place?;
         self.files.switched_at = now;
@@ -101,15 +118,18 @@ impl Applier {
         // Until `grace_until`, a failed notification is not a refusal. Without another version to go back to, these may
         // be the program's first usable files, so it gets time to start.
         self.files.grace_until = if in_place.has_fallback { now } else { now + STARTUP_GRACE };
+        // The backoff between notifications starts again for these files.
         self.files.notification.reset();
         Some(Action::Notify(in_place.content))
     }
 
     /// Schedules the next check of the files for damage, and repeats a notification that is due.
     ///
-    /// If the key was set again to the files that are in place, they count as that write, without a download.
+    /// `revision` is the wanted one. If the key was set again to the files that are in place, they count as that write,
+    /// without a download.
     fn handle_inspected(&mut self, revision: Option<Revision>, now: Duration) -> Option<Action> {
         self.files.inspect_at = now + INSPECTION_INTERVAL;
+        // With missing or damaged files, the program has nothing to load. `poll_action` starts the download.
         let content = self.files.in_place?.content;
         if let Some(revision) = revision.filter(|revision| revision.content == content) {
             self.files.key_version = Some(revision.key_version);

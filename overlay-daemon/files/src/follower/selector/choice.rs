@@ -1,8 +1,9 @@
 //! Derives the version that a follower should have from the selector's state, which it does not change.
 //!
 //! A pod gets its ConfigMap from a key in the mesh and from the kubelet's volume, and either may lag. So the operator
-//! keeps writing a *target*, which assigns a version to the pod, and *lapses* after [`LAPSE`]. The first row that
-//! applies decides:
+//! keeps writing a *target*, which assigns a version to the pod. A target is in force until it *lapses* after
+//! [`LAPSE`]. By then, the kubelet's volume has caught up with it. A *canary* is a pod that tries a version before the
+//! other pods get it. The first row that applies decides:
 //!
 //! | Situation | Version |
 //! | --- | --- |
@@ -12,6 +13,12 @@
 //! | the kubelet's volume is not trusted | the key's version |
 //! | the follower restarted less than [`LAPSE`] ago | the version *inherited* from its earlier run |
 //! | otherwise | the volume's version |
+//!
+//! Pinning comes from `newTemplates: Latest`: a pod of a new template starts with the ConfigMap's latest version, which
+//! its image may need. An inherited version may be ahead of the kubelet, so it stays as if a target had just named it.
+//!
+//! The mesh has two keys with files. `self.key` is the followed key, which has the stable version. `self.new_version`
+//! is the value of a second key, from which canaries get the new version.
 //!
 //! `content` is a version's hash. A *key version* identifies one write of the key, and is the default for files that
 //! don't come from the mesh. The *applier* installs the chosen version. Points in time are durations since the follower
@@ -28,6 +35,9 @@ use crate::timing::{GROUP_TARGET_SKEW, LAPSE};
 
 impl VersionSelector {
     /// The value that the follower should have. If the result has no value, the files stay as they are.
+    ///
+    /// The applier distrusts an older write than it has seen, which may come from a lagging daemon. A *vouched* value
+    /// is exempt, because the operator or the kubelet's volume calls for exactly these files.
     pub(crate) fn choose(&self, now: Duration) -> Watched {
         // `assignment` is what the last target says about this pod.
         let assignment = self.assignment.filter(|assignment| now < assignment.lapses_at);
@@ -64,28 +74,30 @@ impl VersionSelector {
     fn available_revision(&self, content: ObjectName) -> Option<Revision> {
         // If both have the files, prefer the key: a status counts a report only if it names the key version.
         let of_key = self.key.value.filter(|key| key.content == content);
+        // `is_mounted`: one of the kubelet's volumes has these files, so they need no download.
         let of_kubelet = self.is_mounted(content).then(|| Revision::new(Version::default(), content));
         of_key.or(of_kubelet)
     }
 
-    /// The kubelet's stable version, if the follower may fall back to it.
+    /// The stable version in the kubelet's volume. None if there is no such volume, or it may be outdated for good.
     ///
     /// `targets` is None if the follower's token grants no targets. Nothing then tells whether the volume or the key is
     /// newer, so the volume counts only at a first start, until the key has had a value.
     fn trusted_volume(&self) -> Option<ObjectName> {
         let is_starting = self.inherited.is_none() && !self.has_seen_key;
-        // The kubelet won't bring the next version if the last target names another ConfigMap than the mounted one
-        // (superseded), or if the mounted one has been immutable (frozen).
+        // The kubelet won't bring the next version in two cases. The volume is *superseded* if the last target names
+        // another ConfigMap than the mounted one. It is *frozen* if a target has called the mounted one immutable.
         let is_outdated = self.state.is_superseded || self.state.is_frozen;
         if is_outdated || (self.targets.is_none() && !is_starting) {
             return None;
         }
-        // If the operator's copy of the stable version is missing, the user's ConfigMap may stand in for it, but not
-        // with the `failed` version, which was rolled back.
+        // With `newTemplates: Latest`, the pod mounts both the operator's copy of the stable version and the user's
+        // ConfigMap. If the copy is missing, the user's ConfigMap stands in for it, unless that ConfigMap has the
+        // `failed` version, which was rolled back.
         self.volumes.as_ref()?.stable(self.state.failed)
     }
 
-    /// Chooses the key's value, whichever version that is.
+    /// Chooses the key's value, whichever version that is. Used if neither a target nor the volume can decide.
     fn follow_key(&self) -> Watched {
         // After a rollback, the key's write is older than the canary's files. The applier takes an older write at once
         // only if it is *vouched* for. Here, that means that the last target, which has lapsed, named its version.
@@ -96,14 +108,15 @@ impl VersionSelector {
 
     /// Marks a value so that the applier takes it at once, even if it has seen a later write, as after a rollback.
     fn vouch(&self, value: Option<Revision>) -> Watched {
+        // `health` says whether the watch of the key is current, and is passed on unchanged.
         Watched { value, health: self.key.health, is_vouched: true }
     }
 
     /// The time to pass to [`Self::choose`] for followers that switch their files together.
     ///
     /// Their last targets arrived some seconds apart, but must lapse together. Otherwise a canary would have the new
-    /// version of one ConfigMap without that of the other. So when the first target lapses, the result jumps ahead far
-    /// enough for the other targets to lapse too.
+    /// version of one ConfigMap without that of the other. So when the first target of a canary lapses, the result
+    /// jumps ahead by `GROUP_TARGET_SKEW`, the longest time that is assumed between their last targets.
     pub(crate) fn time_of_group<'a>(selectors: impl Iterator<Item = &'a Self>, now: Duration) -> Duration {
         let of_canaries =
             selectors.filter_map(|selector| selector.assignment).filter(|assignment| assignment.new_version.is_some());

@@ -3,8 +3,11 @@
 //! Server-side apply removes only fields that the operator manages. So the operator first declares itself their
 //! manager in `metadata.managedFields`, and its next apply removes them or sets them back to their defaults.
 //!
-//! Labels and annotations stay, also those of the pod template: `kubectl rollout restart` works with one. So does what
-//! admission webhooks add, which has no manager, and all of a Service but its selector.
+//! Three kinds of additions stay:
+//!
+//! - Labels and annotations, also those of the pod template. `kubectl rollout restart` works by setting one.
+//! - Fields that admission webhooks add, because they have no manager.
+//! - All fields of a Service except its selector.
 //!
 //! `managedFields` has an entry for each manager. Its `fieldsV1` is a tree of field names with the prefix `f:`, such as
 //! `{"f:spec": {"f:replicas": {}}}`.
@@ -15,13 +18,17 @@ use serde_json::{Value, json};
 use super::kind::ObjectKind;
 use crate::build::labels::OPERATOR;
 
-/// Whether an entry of `managedFields` can contain foreign fields. The caches keep no other entries.
+/// Whether an entry of `managedFields` can contain foreign fields. The operator's watches drop all other entries from
+/// their caches, to save memory.
 #[must_use]
 pub(crate) fn may_have_foreign_fields(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() != Some(OPERATOR) && entry.fields_v1.as_ref().is_some_and(|f| f.0.get("f:spec").is_some())
 }
 
 /// The `managedFields` of `object` with the operator as the manager of the foreign fields. None if it has none.
+///
+/// This function sends no request. `Writer::take_over_fields` patches the result into the object. The diff and the
+/// rolling restart call it only to learn whether there are foreign fields.
 #[must_use]
 pub(crate) fn taken_over(kind: ObjectKind, object: &Value) -> Option<Vec<Value>> {
     let mut entries = object["metadata"]["managedFields"].as_array()?.clone();
@@ -47,7 +54,8 @@ pub(crate) fn taken_over(kind: ObjectKind, object: &Value) -> Option<Vec<Value>>
     Some(entries)
 }
 
-/// Removes the foreign fields from the set that one manager has, and returns them, relative to `spec`.
+/// Removes the foreign fields from `fields`, the `fieldsV1` of another manager. Returns them as a tree that begins
+/// below `f:spec`, or None if that manager has none.
 fn take(kind: ObjectKind, fields: &mut Value) -> Option<Value> {
     if kind == ObjectKind::Service {
         return Some(json!({ "f:selector": remove(fields, &["f:spec", "f:selector"])? }));
@@ -61,7 +69,8 @@ fn take(kind: ObjectKind, fields: &mut Value) -> Option<Value> {
     spec
 }
 
-/// Removes a member, and the parents that it leaves empty: an empty one would stand for the whole field.
+/// Removes and returns the subtree at `path`. Also removes the parents that become empty, because `{}` in `fieldsV1`
+/// means that the manager owns that field itself.
 fn remove(fields: &mut Value, path: &[&str]) -> Option<Value> {
     let fields = fields.as_object_mut()?;
     let (first, rest) = path.split_first()?;

@@ -2,6 +2,11 @@
 //!
 //! This module starts the operator, waits for the lease, and shuts down.
 //!
+//! The replicas of one *installation* share a namespace, a Lease and a CA. Each replica is a *candidate* for that
+//! Lease. The holder is the *leader*, and the others are *standbys*. The *write gate* is a layer of the Kubernetes
+//! clients that blocks writes unless the lease was renewed recently, because a paused leader may not know that it was
+//! replaced.
+//!
 //! | Module | Role |
 //! | --- | --- |
 //! | `args` | the options |
@@ -100,6 +105,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
         is_cluster_wide: args.watch_namespaces.is_empty(),
     };
     // An installation in another namespace has its own Lease and CA, and the two would overwrite each other's objects.
+    // The installation with the older Lease wins. An operator that watches only some namespaces skips this check.
     if let Some(namespace) = installations.older().await {
         return Err(RunError::SecondInstallation(namespace));
     }
@@ -112,16 +118,18 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     let candidate = if args.leader_elect {
         Some(Candidate::new(lease_client, &args.namespace, args.lease_name.clone(), &args.pod_name, gate))
     } else {
+        // Without an election, no lease would ever open the gate.
         gate.open_forever();
         None
     };
     let mut operator = Operator { signals, tasks, health, metrics };
     tokio::select! {
         result = operator.run(candidate, clients, args) => result?,
+        // The check is repeated for as long as the operator runs: the older installation may be down at first.
         namespace = installations.until_older() => return Err(RunError::SecondInstallation(namespace)),
     }
 
-    // The HTTP server ends last, so that the shutdown can be observed.
+    // The HTTP server ends last, so that readiness and metrics show the shutdown. The server is the only task left.
     operator.health.handle_stopping();
     stop_server.cancel();
     tokio::time::timeout(SERVER_SHUTDOWN_TIMEOUT, operator.tasks.join_next()).await.ok();
@@ -140,6 +148,7 @@ struct Operator {
 
 impl Operator {
     /// Runs until a signal arrives: as a standby until `candidate` has the lease, then as the leader.
+    /// `candidate` is None without leader election, and the operator then leads at once.
     async fn run(&mut self, mut candidate: Option<Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
         if let Some(candidate) = &mut candidate {
             tracing::info!(target: log_target::RUNTIME, identity = candidate.identity(), "waiting for the lease");
@@ -154,6 +163,8 @@ impl Operator {
         self.metrics.leader.set(1);
         let result = self.lead(candidate.as_mut(), clients, args).await;
         self.metrics.leader.set(0);
+        // A lost lease is not ours to release. After any other end, releasing the lease lets a standby take over at
+        // once.
         match (&result, &mut candidate) {
             (Err(RunError::LeaseLost(error)), _) => {
                 tracing::error!(target: log_target::RUNTIME, "lost the lease, exiting at once: {error}")
@@ -164,8 +175,8 @@ impl Operator {
         result
     }
 
-    /// Runs the controller until a signal arrives, then lets it finish what has begun. Returns at once
-    /// if the lease is lost.
+    /// Runs the controller until a signal arrives, then waits for the running reconciliations to finish. Returns at
+    /// once if the lease is lost.
     async fn lead(&mut self, candidate: Option<&mut Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
         let lease_lost = async {
             match candidate {
@@ -188,6 +199,7 @@ impl Operator {
         self.health.handle_stopping();
         stop.cancel();
         tokio::select! {
+            // The HTTP server is stopped only later, so the task that ends here is the controller.
             _ = self.tasks.join_next() => Ok(()),
             error = &mut lease_lost => Err(error.into()),
             () = self.signals.next() => Err(RunError::Aborted),
@@ -195,7 +207,7 @@ impl Operator {
     }
 }
 
-/// Logs to standard error.
+/// Logs to standard error. Log lines quote text from outside, so the writer `Escaped` escapes control characters.
 fn start_logging(args: &Args) {
     let builder = tracing_subscriber::fmt().with_env_filter(args.log_level.to_filter()).with_writer(|| Escaped);
     // Reporting a closed standard error to standard error would panic.
@@ -204,7 +216,7 @@ fn start_logging(args: &Args) {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
         LogFormat::Text => builder.try_init(),
     };
-    // It fails if the process has a subscriber already, which is then used.
+    // `try_init` fails if the process has a subscriber already, which is then used.
     result.ok();
 }
 
@@ -235,7 +247,7 @@ async fn server(
 /// Creates a client for the lease, and those for everything else, whose writes pass `gate`.
 async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Clients), kube::Error> {
     let mut config = args.cluster.config().await?;
-    // Callers retry with delays of their own.
+    // Turn off the retries of kube's client, because callers retry with delays of their own.
     config.default_retry = false;
     // `contents` carries users' ConfigMaps, up to 1 MiB each, on its own connections so that they delay nothing else.
     let general = gated_client(config.clone(), gate)?;
@@ -244,6 +256,7 @@ async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Clients)
     Ok((Client::try_from(config)?, Clients { general, contents }))
 }
 
+/// A client whose writes pass `gate`. Its requests have a time limit, since TCP may never notice a broken connection.
 fn gated_client(config: Config, gate: &Arc<WriteGate>) -> Result<Client, kube::Error> {
     let timeout = tower::layer::layer_fn(time_limit::TimeLimit);
     Ok(ClientBuilder::try_from(config)?.with_layer(&timeout).with_layer(&gate::layer(gate)).build())

@@ -1,5 +1,9 @@
 //! Finds the HorizontalPodAutoscalers that never scale out because of the injected containers.
 //!
+//! Those are the two containers that the operator adds to an application's pod: the sidecar, and the follower that
+//! writes its files. `overlay-operator check` lists the autoscalers and the pods, and calls `judge` for each
+//! autoscaler.
+//!
 //! A metric of the type `Resource` divides a pod's usage by the requests of all its containers and native sidecars. The
 //! injected containers are nearly idle, so they lower the utilization that the pod can reach.
 //!
@@ -27,6 +31,7 @@ pub(super) struct Autoscaler {
     name: String,
     workload_kind: String,
     workload_name: String,
+    /// The autoscaler scales out only if the utilization exceeds a target by more than this fraction of the target.
     tolerance: f64,
     /// The targets for the utilization of whole pods. Other metrics are left out.
     targets: Vec<Target>,
@@ -38,7 +43,8 @@ struct Target {
 }
 
 impl Autoscaler {
-    /// The object is untyped, since the oldest supported API has no `tolerance`.
+    /// Reads an autoscaler. The object is untyped, since the oldest supported API has no `tolerance`. None if the
+    /// object has no namespace.
     pub(super) fn new(object: DynamicObject) -> Option<Self> {
         let spec = &object.data["spec"];
         let targets = list(&spec["metrics"]).iter().filter_map(|metric| {
@@ -59,6 +65,7 @@ impl Autoscaler {
     /// ReplicaSet with the name `WORKLOAD-HASH`.
     fn scales(&self, pod: &ScaledPod) -> bool {
         let is_owner = pod.owner_kind == self.workload_kind && pod.owner_name == self.workload_name;
+        // Those two kinds own their pods directly, so a ReplicaSet with a similar name is not theirs.
         let owns_replica_set = pod.owner_kind == "ReplicaSet"
             && !["ReplicaSet", "StatefulSet"].contains(&self.workload_kind.as_str())
             && pod.owner_name.rsplit_once('-').is_some_and(|(name, _)| name == self.workload_name);
@@ -71,13 +78,16 @@ pub(super) struct ScaledPod {
     namespace: String,
     owner_kind: String,
     owner_name: String,
+    /// The highest utilization that the pod can reach, for each resource for which it has one.
     ceilings: Vec<Ceiling>,
 }
 
 impl ScaledPod {
+    /// None if the pod has no controller, since no autoscaler can then scale it.
     pub(super) fn new(pod: &Pod) -> Option<Self> {
         let owner = owners::controller(pod)?;
         let spec = pod.spec.as_ref()?;
+        // A *native sidecar* is an init container that keeps running. Both injected containers are of that kind.
         let sidecars = spec
             .init_containers
             .iter()
@@ -101,7 +111,8 @@ struct Ceiling {
 }
 
 impl Ceiling {
-    /// Returns None if any container has no request, or if a container of the user has no limit.
+    /// Returns None if any container has no request, because Kubernetes then computes no utilization. Also returns None
+    /// if a container of the user has no limit, because the utilization then has no ceiling.
     fn of(containers: &[&Container], resource: &'static str) -> Option<Self> {
         let mut limits = 0.0;
         let mut requests = 0.0;
@@ -110,6 +121,7 @@ impl Ceiling {
             let resources = container.resources.as_ref()?;
             let Quantity(request) = resources.requests.as_ref()?.get(resource)?;
             if [names::SIDECAR_CONTAINER, names::FILES_CONTAINER].contains(&container.name.as_str()) {
+                // The injected containers are taken to be idle, so their limits don't count.
                 injected_requests += amount(request)?;
             } else {
                 let Quantity(limit) = resources.limits.as_ref()?.get(resource)?;
@@ -121,12 +133,14 @@ impl Ceiling {
         Some(Self { resource, with_injected, without_injected: 100.0 * limits / requests })
     }
 
-    /// Whether only the injected containers keep the utilization from exceeding `threshold`. Kubernetes rounds it down.
+    /// Whether only the injected containers keep the utilization from exceeding `threshold`. Kubernetes rounds the
+    /// utilization down to a whole percent.
     fn is_capped_by_injection(&self, threshold: f64) -> bool {
         self.with_injected.floor() <= threshold && threshold < self.without_injected.floor()
     }
 }
 
+/// Parses a Kubernetes quantity: `500m` is 0.5.
 fn amount(quantity: &str) -> Option<f64> {
     quantity_nanos(quantity).map(|nanos| nanos as f64 / 1e9)
 }

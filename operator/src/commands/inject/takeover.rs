@@ -7,10 +7,15 @@
 //! A pod must start even while the mesh is down, so the follower mounts the ConfigMap too. This *kubelet volume* is
 //! separate from the user's volume, whose `items` and modes could hide files from the follower.
 //!
-//! With a rollout, the kubelet volume has the *stable copy*: the operator's ConfigMap with the last version that
-//! was rolled out successfully. With the setting `newTemplates: Latest`, pods of a changed pod template start with the
-//! *latest* version instead, which is in the user's ConfigMap. The follower then mounts both, and the *template list*,
-//! which tells it which of the two versions its pod template gets.
+//! In a *rollout*, a few pods try each new version first. The kubelet volume then has the *stable copy*: the operator's
+//! ConfigMap with the last version that was rolled out successfully. With the setting `newTemplates: Latest`, pods of a
+//! changed pod template start with the *latest* version instead, which is in the user's ConfigMap. The follower then
+//! mounts both, and the *template list*: a third ConfigMap, with the hashes of the pod templates whose pods start with
+//! the stable version.
+//!
+//! An application's `files` in the OverlayNode list the keys that its pods get. Each item has its own volume of the
+//! follower, and at most one takeover. `Undo` records the overwritten fields, so that the next `inject` can restore
+//! them.
 //!
 //! `charts/overlay-operator/templates/_takeover.tpl` does the same: change both.
 
@@ -35,6 +40,8 @@ const SERVICE_ACCOUNT_VOLUME: &str = "kube-api-access";
 pub(super) struct TakeoverPlan<'a> {
     /// From the OverlayNode's status. Its `entry` is the index in the application's `files`, and its `original` is the
     /// ConfigMap of the kubelet volume: the user's, or the stable copy.
+    /// Its `config_map` is always the user's ConfigMap, and its `template_list` is set only with `newTemplates:
+    /// Latest`.
     takeover: &'a Takeover,
     /// The user's volume that the follower's volume replaces, in all mounts without `subPath`. None if the pod has no
     /// volume of the ConfigMap that can be replaced.
@@ -51,6 +58,7 @@ impl<'a> TakeoverPlan<'a> {
     pub(super) fn new(pod: &'a Value, takeover: &'a Takeover) -> Option<Self> {
         let volumes = list(&pod["spec"]["volumes"]).iter().filter_map(ConfigMapVolume::of);
         let volumes: Vec<_> = volumes.filter(|volume| volume.source["name"] == takeover.config_map).collect();
+        // `folder` is a mount's path with a final `/`. If the item names no path, any mount qualifies.
         let is_at_path =
             |mount: &Value| takeover.mount_path.as_ref().is_none_or(|path| folder(mount) == format!("{path}/"));
         // The follower's files don't belong to root, as the kubelet's do. With a mode such as 0400 and no `fsGroup`,
@@ -80,11 +88,14 @@ impl<'a> TakeoverPlan<'a> {
         self.replaced.is_some() || self.has_sub_path
     }
 
-    /// Whether the follower may start without the ConfigMap.
+    /// Whether the follower may start without the ConfigMap: no mount is replaced, or the user's volume is optional
+    /// too.
     fn is_optional(&self) -> bool {
         self.replaced.is_none_or(|volume| volume.source["optional"] == true)
     }
 
+    /// Where the follower mounts the kubelet volume. The next two paths are for the latest version and the template
+    /// list.
     fn kubelet_path(&self) -> String {
         format!("/originals/{}", self.takeover.entry)
     }
@@ -103,6 +114,8 @@ impl<'a> TakeoverPlan<'a> {
         TakeoverSettings { entry: self.takeover.entry, is_mounted: self.replaced.is_some(), volume }
     }
 
+    /// Tells the follower where its ConfigMaps are mounted, and how to lay out the files. Without a replaced volume,
+    /// the layout is the default of Kubernetes.
     fn volume_settings(&self, pod: &Value, plans: &[TakeoverPlan<'_>]) -> VolumeSettings<'a> {
         let mut settings = VolumeSettings {
             path: self.kubelet_path(),
@@ -150,8 +163,12 @@ impl<'a> TakeoverPlan<'a> {
 
     /// Gives the follower its volumes of ConfigMaps.
     ///
-    /// The kubelet shows a missing optional ConfigMap as an empty folder. So the stable copy is optional only if there
-    /// is a template list, by which the follower tells a missing copy from an empty copy.
+    /// The kubelet shows a missing optional ConfigMap as an empty folder, which the follower could take for an empty
+    /// version. So there are three cases:
+    ///
+    /// - With a template list, all three volumes are optional. The list tells a missing stable copy from an empty one.
+    /// - Without a list, a stable copy is never optional.
+    /// - The user's ConfigMap is optional if the follower may start without it.
     fn add_volumes(&self, pod: &mut Value) {
         let Takeover { entry, config_map, original: start_config_map, template_list, .. } = self.takeover;
         let is_optional = template_list.is_some() || (self.is_optional() && start_config_map == config_map);
@@ -183,6 +200,7 @@ pub(super) fn apply(
         plan.redirect_mounts(pod, &mut undo);
         plan.add_volumes(pod);
     }
+    // The follower reads the settings of all takeovers from one variable, as JSON.
     if !plans.is_empty() {
         let value = follower_settings::encode(&settings)?;
         add_to_follower(pod, "env", json!({ "name": TAKEOVERS, "value": value }));
@@ -201,6 +219,7 @@ pub(super) fn apply(
     {
         sidecar.remove("startupProbe");
     }
+    // `signal` is set if the follower tells the program of a change by a Unix signal.
     if let Some(sender) = &files.signal {
         // The next run removes the field only if this run has turned it on.
         undo.shares_processes = pod["spec"]["shareProcessNamespace"] != true;
@@ -211,7 +230,8 @@ pub(super) fn apply(
 }
 
 /// Points the user's own volumes at the stable copy, so that mounts which stay with the kubelet get no untested
-/// version. With a template list, they keep the user's ConfigMap.
+/// version. With a template list, the volumes keep the user's ConfigMap: the pod may have to start with the latest
+/// version. Without a stable copy, `original` is the user's ConfigMap, and nothing changes.
 fn mount_stable_copies(pod: &mut Value, files: &ApplicationFiles, undo: &mut Undo) {
     for Takeover { config_map, original: start_config_map, template_list, .. } in &files.takeovers {
         if start_config_map != config_map && template_list.is_none() {
@@ -222,6 +242,7 @@ fn mount_stable_copies(pod: &mut Value, files: &ApplicationFiles, undo: &mut Und
 }
 
 /// Gives the follower the hash of its pod template, which it looks up in the template list.
+/// Deployments and StatefulSets put that hash into different labels, so there is a variable for each label.
 fn add_template_hashes(pod: &mut Value) {
     for (name, label) in TEMPLATE_HASHES {
         let field = json!({ "fieldPath": format!("metadata.labels['{label}']") });
@@ -243,6 +264,7 @@ fn has_other_inputs(pod: &Value, plans: &[TakeoverPlan<'_>]) -> bool {
     list(&pod["spec"]["volumes"]).iter().any(|volume| {
         let name = text(&volume["name"]);
         let is_input = sources(volume).any(|source| source["secret"].is_object() || source["configMap"].is_object());
+        // The volumes of the ServiceAccount and of the sidecar may have such sources too, but are not the user's.
         let is_injected = name.starts_with(SERVICE_ACCOUNT_VOLUME) || SIDECAR_VOLUMES.contains(&name);
         let is_replaced = plans.iter().filter_map(|plan| plan.replaced).any(|replaced| replaced.name == name);
         is_input && !is_injected && !is_replaced
@@ -261,12 +283,13 @@ fn allow_signals(pod: &mut Value, sender: &SignalSender) {
     let context = pod.pointer_mut(&format!("{FOLLOWER}/securityContext")).filter(|context| context.is_object());
     if let (Some(user), Some(context)) = (user, context) {
         context["runAsUser"] = user.into();
+        // The kubelet would refuse to start a container as root if this stayed true.
         context["runAsNonRoot"] = (user != 0).into();
     }
 }
 
 /// The user that the program runs as: `signal.user`, or else the `runAsUser` of the first container or of the pod. None
-/// if only the image has the user.
+/// if only the image has the user. The follower then keeps its own user, and `inject` warns of that.
 pub(super) fn program_user(pod: &Value, sender: &SignalSender) -> Option<i64> {
     let stated = |owner: &Value| owner["securityContext"]["runAsUser"].as_i64();
     sender.user.or(stated(&pod["spec"]["containers"][0])).or(stated(&pod["spec"]))

@@ -1,5 +1,7 @@
 //! Records how `inject` has changed the user's own fields of a pod, so that the next run can restore them.
 //!
+//! `inject` may be run on its own output. It then first undoes the earlier run, and injects into the restored pod.
+//!
 //! Added containers and volumes are recognized by their names. But `takeover` also overwrites fields: a mount of the
 //! volume `config` becomes a mount of `overlay-files-0`, for example. The old values are saved as JSON in an annotation
 //! of the pod.
@@ -19,7 +21,9 @@ use super::pod::{for_each_container, list_mut, remove, replace_config_map};
 use crate::build::{FILES_VOLUME_PREFIX, TAKEOVERS, labels, names};
 use crate::k8s::pod_json::text;
 
-/// The follower's variables that identify its pod template, each with the label from which it comes.
+/// The follower's environment variables with the hash of its pod template, each with the pod label that supplies it. A
+/// Deployment sets the first label, and a StatefulSet or DaemonSet the second. `takeover` adds these variables if the
+/// version that a pod starts with depends on its template.
 pub(super) const TEMPLATE_HASHES: [(&str, &str); 2] = [
     ("OVERLAY_POD_TEMPLATE_HASH", "pod-template-hash"),
     ("OVERLAY_CONTROLLER_REVISION_HASH", "controller-revision-hash"),
@@ -37,7 +41,7 @@ pub(super) struct Undo {
     read_only: BTreeMap<String, bool>,
     /// Maps each of the operator's stable copies to the user's ConfigMap that it has replaced in volumes.
     pub(super) config_maps: BTreeMap<String, String>,
-    /// Whether `inject` has set `shareProcessNamespace`.
+    /// Whether `inject` has turned on `shareProcessNamespace`, which the follower needs to signal the program.
     pub(super) shares_processes: bool,
 }
 
@@ -50,13 +54,15 @@ impl Undo {
         }
     }
 
-    /// Writes the annotation, unless nothing was recorded. The pod must have its sidecar, and so a map of annotations.
+    /// Writes the annotation, unless nothing was recorded. Call it after the sidecar is added, which creates the pod's
+    /// map of annotations.
     pub(super) fn save(&self, pod: &mut Value) {
         if *self != Self::default() {
             pod["metadata"]["annotations"][ANNOTATION] = json!(self).to_string().into();
         }
     }
 
+    /// Points the container's mounts of the follower's volumes back at the user's volumes.
     fn restore_mounts(&self, container: &mut Value) {
         let name = text(&container["name"]).to_owned();
         for mount in list_mut(container.get_mut("volumeMounts")) {
@@ -76,10 +82,12 @@ impl Undo {
 
 /// Restores the user's fields, and removes the variables and mounts that `takeover` has added to the follower.
 pub(super) fn restore(pod: &mut Value) {
+    // The annotation is missing if the earlier run has overwritten nothing. An unreadable one restores nothing either.
     let saved = take_annotation(pod, ANNOTATION).unwrap_or_default();
     let undo: Undo = serde_json::from_str(text(&saved)).unwrap_or_default();
     for_each_container(pod, |container| {
         // The next injection may reuse this follower to keep the user's edits, and then adds its takeovers anew.
+        // So everything that `takeover` has added must go. `TAKEOVERS` is the variable that describes the takeovers.
         if container["name"] == names::FILES_CONTAINER {
             remove(container, "env", |variable| variable["name"] == TAKEOVERS);
             remove(container, "env", |variable| TEMPLATE_HASHES.iter().any(|(name, _)| variable["name"] == *name));
@@ -92,7 +100,8 @@ pub(super) fn restore(pod: &mut Value) {
         replace_config_map(pod, stable_copy, user_config_map);
     }
 
-    // `shareProcessNamespace` was either missing or false. A separate annotation marks the second case.
+    // Before `inject` turned it on, `shareProcessNamespace` was either missing or false. The annotation
+    // `PROCESS_SHARING` marks the second case.
     if undo.shares_processes
         && let Some(spec) = pod["spec"].as_object_mut()
     {
@@ -109,8 +118,9 @@ fn take_annotation(pod: &mut Value, name: &str) -> Option<Value> {
     pod.pointer_mut("/metadata/annotations")?.as_object_mut()?.remove(name)
 }
 
-/// Whether this mount of the follower is of a ConfigMap. The name of such a volume has a suffix after the index, as in
-/// `overlay-files-0-latest`.
+/// Whether this mount of the follower is one of the ConfigMap volumes that `takeover` has added. The name of such a
+/// volume has a suffix after the index, as in `overlay-files-0-latest`. The volume into which the follower writes has
+/// none, as in `overlay-files-0`, and its mount stays.
 fn is_config_map_mount(mount: &Value) -> bool {
     text(&mount["name"]).strip_prefix(FILES_VOLUME_PREFIX).is_some_and(|rest| rest.contains('-'))
 }

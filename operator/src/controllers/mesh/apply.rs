@@ -2,6 +2,10 @@
 //!
 //! The built objects describe the goal. Written as they are, they would let Kubernetes replace a daemon that holds the
 //! only copy of some data. So [`restart`] first adjusts them to the step that is safe now.
+//!
+//! That step sets the StatefulSet's `partition`, below which Kubernetes updates no pod, and may tighten the disruption
+//! budget. It also names the pods to delete. The *gate* is the check whether a daemon can be stopped without losing
+//! data or splitting the mesh.
 
 use super::context::Context;
 use super::dereferenced::Dereferenced;
@@ -23,11 +27,14 @@ pub(super) struct PodReport {
     pub counts: PodCounts,
     /// Why the next daemon is not stopped yet, or which data may be lost.
     pub gate: Notes,
-    /// Why a drain cannot evict the pods.
+    /// Why `kubectl drain` cannot evict the pods.
     pub warnings: Vec<String>,
 }
 
 /// Writes the `objects` that differ from the existing ones, and deletes the outdated pods that may restart now.
+///
+/// `values` is what the daemons said about their key-value store in the last poll. It shows whether a restart or an
+/// eviction may lose values. `report.gate` may already have the notes of a scale-down, which is decided earlier.
 ///
 /// # Errors
 /// A name belongs to something else, or a request fails. `report` then has the findings up to that point.
@@ -42,6 +49,8 @@ pub(super) async fn apply_objects(
     let node = mesh.node;
 
     // A shared certificate is renewed in its Secret. A pod's own certificate is renewed early only by replacing the pod.
+    // `ca_renewal` is set while a rotation of the CA needs that. Pods that were created before its `renew_before` then
+    // count as outdated.
     let ca_renewal = match mesh.certificate_mode() {
         CertificateMode::Shared => None,
         CertificateMode::PerPod { .. } => mesh.keys.renewal(),
@@ -66,7 +75,8 @@ pub(super) async fn apply_objects(
 
     apply_changes(reader, writer, node, &mesh.existing.secrets, &desired, &mut report.counts).await?;
     for pod in &step.delete {
-        // A failure does not block the spec: in most cases Kubernetes deletes the pod too.
+        // The objects are applied, so a failure here does not fail the step. The partition no longer protects this pod,
+        // so in most cases Kubernetes deletes the pod too.
         if let Err(error) = writer.delete_pod(pod).await {
             tracing::warn!(
                 target: log_target::STEPS,
@@ -80,6 +90,7 @@ pub(super) async fn apply_objects(
     // Add the messages of the restart to those of a scale-down, and warn the user if data may be lost.
     report.gate = std::mem::take(&mut report.gate).and(step.notes);
     report.warnings.extend(report.gate.eviction_warning.take());
+    // Logs each possible loss, and publishes an event for it. Does nothing if the notes have none.
     loss::record(writer, metrics, node, &report.gate).await;
     Ok(())
 }

@@ -3,14 +3,15 @@
 //! A certificate lets its holder join a mesh as a daemon, and any pod can name our signer in a volume. So a pod gets
 //! one only if its owner references lead to an OverlayNode whose daemons use a certificate for each pod.
 //!
-//! The caller reads the pod, its StatefulSet and its OverlayNode, in this order. Each check returns
-//! the owner that the next one needs.
+//! The kubelet generates a key for the pod, and creates a PodCertificateRequest with the public key. `Signer::approve`
+//! first calls `requested_key`. It then reads the pod, its StatefulSet and its OverlayNode, in this order, and passes
+//! each to its `verify_` function. Each check returns the owner that the next one needs, and the last returns the
+//! identity for the certificate.
 //!
 //! A denial is final, so it needs proof. Anything that may still become correct is pending: a pod or a
 //! StatefulSet without an owner may come from a backup, and get its owner later.
 //!
-//! The namespace is the trust boundary: who may create pods in it can also create one that passes
-//! these checks.
+//! The namespace is the trust boundary: whoever may create pods in it can also create one that passes these checks.
 
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(super) enum Rejection {
     Pending(String),
 }
 
-/// The reasons of denials. The API defines the first two.
+/// The reasons of denials. The Kubernetes API defines the first two, and the others are the operator's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DenialReason {
     /// The key is not Ed25519.
@@ -77,6 +78,7 @@ pub(super) struct Controller {
     uid: String,
 }
 
+/// A denial. Messages contain text from the request, so `quote` puts them on one line and limits their length.
 fn denied<T>(reason: DenialReason, message: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::Denied { reason, message: quote(&message.into()) })
 }
@@ -94,6 +96,8 @@ pub(super) fn requested_key(request: &PodCertificateRequest) -> Result<Requested
         let message = format!("userAnnotations are not supported: remove {annotation}");
         return denied(DenialReason::InvalidUnverifiedUserAnnotations, message);
     }
+    // The PKCS #10 request has the public key, and a signature that proves possession of the private key. `Unproven`
+    // means that this signature is wrong.
     RequestedKey::parse(&request.spec.stub_pkcs10_request.0).map_err(|error| {
         let reason = match error {
             RequestError::KeyType => DenialReason::UnsupportedKeyType,
@@ -103,17 +107,18 @@ pub(super) fn requested_key(request: &PodCertificateRequest) -> Result<Requested
     })
 }
 
-/// The lifetime of the certificate.
+/// The lifetime of the certificate: the maximum that the request allows, but at most `LEAF_LIFETIME`, a day.
 #[must_use]
 pub(super) fn lifetime(request: &PodCertificateRequest) -> Duration {
     let requested = request.spec.max_expiration_seconds.map(|seconds| Duration::from_secs(seconds.into()));
     requested.unwrap_or(LEAF_LIFETIME).min(LEAF_LIFETIME)
 }
 
-/// Verifies that `pod` matches the request. Returns its StatefulSet.
+/// Verifies that `pod` matches the request. Returns its StatefulSet. `pod` is None if the API server has no pod of that
+/// name. A missing or unscheduled pod proves no mismatch, so its request stays pending.
 ///
 /// # Errors
-/// It does not match, or no StatefulSet controls it.
+/// The pod does not match, or no StatefulSet controls it.
 pub(super) fn verify_pod(request: &PodCertificateRequest, pod: Option<&Pod>) -> Result<Controller, Rejection> {
     let requested = &request.spec;
     let Some(pod) = pod else { return pending(format!("Pod {} does not exist", requested.pod_name)) };
@@ -171,7 +176,7 @@ pub(super) fn verify_stateful_set(owner: &Controller, set: Option<&StatefulSet>)
 /// Verifies that `node` is the StatefulSet's OverlayNode. Returns the pod's identity.
 ///
 /// # Errors
-/// It is another OverlayNode, or its pods share a certificate.
+/// The OverlayNode is missing or is another one, its pods share a certificate, or no valid identity can be built.
 pub(super) fn verify_overlay_node(
     request: &PodCertificateRequest,
     owner: &Controller,
@@ -191,11 +196,13 @@ pub(super) fn verify_overlay_node(
     if node.spec.tls.source == CertificateSource::SelfManaged && !node.spec.paused {
         return pending(format!("{KIND} {} has spec.tls.source SelfManaged", owner.name));
     }
+    // The pod's SPIFFE id is that of the mesh, followed by the pod's name.
     let id = names::identity(node, trust_domain).and_then(|id| id.pod(&request.spec.pod_name));
     id.map_err(|error| Rejection::Pending(format!("the identity of Pod {}: {error}", request.spec.pod_name)))
 }
 
-/// The controller of `object`, which must be of this kind.
+/// The controller of `object`, which must be of this kind. Another controller proves that the pod belongs to no mesh.
+/// An object without a controller may still be adopted, so its request stays pending.
 fn controller<K: Resource>(object: &K, group: &str, kind: &str) -> Result<Controller, Rejection> {
     match owners::controller(object) {
         Some(owner) if owner.kind == kind && owner.api_version.split('/').next() == Some(group) => {
@@ -210,8 +217,9 @@ fn controller<K: Resource>(object: &K, group: &str, kind: &str) -> Result<Contro
     }
 }
 
-/// Returns `object` if it is the one that `owner` refers to. If it does not exist, Kubernetes will
-/// delete its pods.
+/// Returns `object` if it is the one that `owner` refers to. A missing object leaves the request pending, until
+/// Kubernetes deletes that object's pods. An object with another UID only has the owner's name, so the request is
+/// denied.
 fn expect_owner<'a, K: Resource>(owner: &Controller, kind: &str, object: Option<&'a K>) -> Result<&'a K, Rejection> {
     match object {
         None => pending(format!("{kind} {} does not exist", owner.name)),

@@ -1,4 +1,8 @@
 //! The inputs and outputs of the node. The *shell* is the code that owns the sockets and drives the node.
+//!
+//! The node is the daemon's state machine, and performs no I/O. The shell gives it sessions and frames, and polls it
+//! for each `Output`. HELLO is the first request of a session. A *peer* is another daemon that is listed in this
+//! daemon's peers file, and a `PeerIndex` is its position in that list.
 
 use std::time::Duration;
 
@@ -19,7 +23,7 @@ pub struct SessionId(pub u64);
 /// A connection that has authenticated its other end.
 #[derive(Clone, Debug)]
 pub struct NewSession {
-    /// Who is at the other end.
+    /// Who is at the other end: the SPIFFE id of a certificate, or a local process.
     pub principal: Principal,
     /// The configured peer that was dialed, if this daemon dialed.
     pub dialed_peer: Option<PeerIndex>,
@@ -27,7 +31,7 @@ pub struct NewSession {
     pub is_for_transfers: bool,
     /// None for the Unix socket.
     pub transport: Option<Transport>,
-    /// The key exchange's name in reports: `hybrid`, `classical` or `none`.
+    /// The TLS key exchange, as status and metrics name it: `hybrid` (post-quantum), `classical` or `none`.
     pub key_exchange: &'static str,
     /// The deadline for the answer to HELLO. The timeout starts with the connection, so it includes the TLS handshake.
     pub handshake_deadline: Millis,
@@ -48,6 +52,7 @@ impl NewSession {
     }
 
     /// Bytes that the transport buffers in this process. QUIC's windows count, but TCP's buffers are in the kernel.
+    /// The node charges these bytes to its memory budget.
     pub(super) fn transport_bytes(&self) -> u64 {
         match self.transport {
             Some(Transport::Quic) => QUIC_BYTES,
@@ -61,8 +66,8 @@ impl NewSession {
 pub struct Arrival {
     /// When the node gets the frame.
     pub time: Time,
-    /// When the frame was read, since any fixed moment. Latencies need more precision than [`Time`] has. The node only
-    /// hands this back in [`Output::RequestEnded`].
+    /// When the shell read the frame from the socket, since a fixed moment of the shell's choice. Latencies need more
+    /// precision than [`Time`] has. The node only hands this back in [`Output::RequestEnded`].
     pub received_at: Duration,
 }
 
@@ -84,9 +89,9 @@ pub struct GossipFrames {
 /// Something that the shell must do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Close a connection, after its writer has sent the current batch.
+    /// Close a connection, after its writer task has sent the frames that it has taken already.
     Close(SessionId),
-    /// Note whether a configured peer has a session.
+    /// Tell the dialer of a configured peer whether that peer has a session.
     PeerStatus {
         /// The peer.
         peer: PeerIndex,
@@ -94,6 +99,7 @@ pub enum Output {
         connected: bool,
     },
     /// Dial a second session with a peer, for objects, unless such a dial is in progress.
+    /// On the first session, messages would queue behind large objects.
     DialTransfers(PeerIndex),
     /// Log that messages can be exchanged with a peer again, or for the first time.
     PeerReady(PeerIndex),
@@ -110,10 +116,11 @@ pub enum Output {
         name: String,
         /// The identity in its certificate.
         identity: String,
-        /// Whether the attempts have lasted too long to be explained by scaling.
+        /// Whether the attempts have lasted too long to be explained by scaling, during which the peers files of two
+        /// daemons briefly disagree. The shell warns only then.
         has_lasted: bool,
     },
-    /// Log why the daemon may be missing data, or with None, that it is current again.
+    /// Log why the daemon may be missing messages. None means that it is *current* again: no such reason is left.
     Current(Option<Cause>),
     /// Record the latency of a request, which has ended just now.
     RequestEnded {
@@ -122,19 +129,21 @@ pub enum Output {
         /// The [`Arrival::received_at`] of its last frame.
         received_at: Duration,
     },
-    /// Count a rejection.
+    /// Count a rejection in the metrics.
     Rejected(Reason),
-    /// Note that HELLO was answered.
+    /// Count a session as active in the metrics, because its HELLO was accepted.
     Established(SessionId),
     /// Read nothing from a session until then; [`Millis::NEVER`] means never again.
+    /// The node uses this to slow down a sender that exceeds its rate, and for a session that is closing.
     PauseReading(SessionId, Millis),
 }
 
 /// When this daemon's credentials expire, in milliseconds since 1970.
+/// The shell reports these times, and the node only shows them in its status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CredentialExpiry {
     /// The certificate.
     pub certificate: u64,
-    /// The token for peers. None if it can't be read.
+    /// The token that this daemon presents to its peers. None if its expiry can't be read.
     pub token: Option<u64>,
 }

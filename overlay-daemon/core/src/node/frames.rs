@@ -6,6 +6,14 @@
 //!
 //! START is the frame that opens a stream. A *useless* frame costs work and carries no data, so a session may send only
 //! a limited number. A *record* is a frame's binary payload, and `records` is the version of the records' format.
+//!
+//! A session begins with HELLO from the side that has dialed. After the answer, either side may open streams, and a
+//! frame's `corr_id` names its stream. The side that has opened a stream sends *requests* on it, and gets *responses*.
+//! Between peers, each daemon opens a gossip stream for each tenant, and sends its records as requests.
+//!
+//! Three engines do the work: gossip for messages, one for *values* (the key-value store), and one for *objects*
+//! (blobs). The first two know a session with a peer as a *link*. Objects use a second session, the *transfer session*.
+//! `self.cx` is the state that all handlers share.
 
 use bytes::Bytes;
 
@@ -36,6 +44,7 @@ impl Node {
     ) {
         let arrival = arrival.into();
         let time = arrival.time;
+        // The state machine consumes the frame, and flow control still needs its header afterwards.
         let header = frame.header();
         let Some(event) = self.process_frame(id, frame, &header, time) else { return };
         // Any frame shows that a peer is alive. Gossip records arrive as requests, and their handlers note that.
@@ -45,15 +54,19 @@ impl Node {
             self.cx.gossip.handle_activity(peer.link, time.now);
         }
         match event {
+            // A late frame of a stream that has ended.
             Event::Ignored => self.cx.sessions.count_useless(id, 1),
             Event::Ping(ping) => self.handle_ping(id, &ping, arrival),
             Event::Pong(asked_at) => self.handle_pong(id, asked_at, time.now),
             Event::Hello(frame, hello) => self.handle_hello(id, &frame, hello, arrival),
+            // This daemon has dialed, and this is the answer to its HELLO. `schedule` updates the session's deadline,
+            // which is needed after each change to its timers.
             Event::HelloAccepted(reply) => {
                 self.cx.sessions.output(Output::Established(id));
                 self.cx.sessions.schedule(id);
                 self.handle_daemon_hello(id, reply.daemon, time);
             }
+            // The daemon that was dialed has refused the session. The problem is noted for the log.
             Event::HelloRejected(rejection) => {
                 if let Some(peer) = self.cx.peer_of(id) {
                     self.peering.health.note_problem(&mut self.cx, peer, PeerProblem::of_hello(&rejection));
@@ -66,6 +79,8 @@ impl Node {
                 self.cx.sessions.count_useless(id, 1);
                 self.streams.handle_end(&mut self.cx, id, &frame);
             }
+            // A response on a stream that this daemon has opened to a peer. On a stream for objects, it may carry data.
+            // Any other response is about a gossip stream, and carries none.
             Event::Response(frame) if frame.app == AppProto::OBJECTS => self.handle_link_response(id, frame),
             Event::Response(frame) => {
                 self.cx.sessions.count_useless(id, 1);
@@ -74,11 +89,15 @@ impl Node {
                 self.transfers.check_soon();
             }
         }
+        // Tell the sender its window if the frame asks for that. Then pause or close a session that floods.
         flow_control::acknowledge(&mut self.cx, id, &header);
         flow_control::check_flood(&mut self.cx, id, time.now);
     }
 
     /// Handles a frame whose payload could not be decompressed. Rejects the frame, and any upload that it is part of.
+    ///
+    /// The shell, which owns the sockets, calls this instead of `handle_frame`. An *upload* is a large message that
+    /// comes in chunks.
     pub fn handle_corrupt_payload(&mut self, id: SessionId, frame: Frame, rejection: &Rejection, time: Time) {
         let header = frame.header();
         match self.process_frame(id, frame, &header, time) {
@@ -91,12 +110,14 @@ impl Node {
                     Some(StreamKind::Publish { .. }) => {
                         answers::reject_message(&mut self.cx, id, header.corr_id, rejection.clone())
                     }
+                    // Such a stream may spread one request over many frames, so the whole stream ends.
                     Some(StreamKind::Objects | StreamKind::Values { .. }) => {
                         self.streams.reset_stream(&mut self.cx, id, header.corr_id, rejection.clone());
                     }
                     _ => self.cx.sessions.reject(id, &header, rejection, false),
                 }
             }
+            // The stream ends as usual, from the header alone. Any other frame is dropped without an answer.
             Some(Event::End(_)) => self.streams.handle_end(&mut self.cx, id, &header),
             Some(_) => self.cx.sessions.count_useless(id, 1),
             None => return,
@@ -125,6 +146,7 @@ impl Node {
                 // `corr_id`.
                 let is_new = state.protocol.stream(header.corr_id).is_none();
                 self.cx.sessions.reject(id, header, &rejection, is_new && header.flags.has(Flags::START));
+                // A session that doesn't begin with a valid HELLO is closed, once the rejection is sent.
                 if was_handshake {
                     self.cx.sessions.close_when_sent(id);
                 }
@@ -134,6 +156,8 @@ impl Node {
         }
     }
 
+    /// Handles the HELLO of a session that the other end has dialed. HELLO is a request, so it passes admission like
+    /// any other. The 0 is the size of its payload for that check.
     fn handle_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, arrival: Arrival) {
         match admission::begin_request(&mut self.cx, id, RequestKind::Hello, 0, arrival) {
             Ok(request) => {
@@ -144,7 +168,8 @@ impl Node {
         }
     }
 
-    /// Establishes the session, or sends the rejection that admission has stored for it.
+    /// Establishes the session, or rejects it. A connection that was not admitted when it opened stays open until now,
+    /// so that the answer to its HELLO can give the reason. `state.rejection` has that reason.
     fn answer_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, time: Time) {
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
         if let Some(rejection) = state.rejection.clone() {
@@ -154,6 +179,7 @@ impl Node {
         let reply = HelloReply::new(self.cx.hello.clone(), self.cx.config.overlay.per_peer_inflight)
             .with_transports(&self.cx.config.accepted_transports());
         let response = state.protocol.answer_hello(frame, &reply);
+        // Remember which formats of records the other end can read, since it may be an older client.
         state.records = hello.records.map(|version| ClientRecords::new(version, &self.cx.identity));
         self.cx.sessions.push(id, response);
         self.cx.sessions.output(Output::Established(id));
@@ -180,6 +206,8 @@ impl Node {
             Some(StreamKind::Objects) => self.handle_object_request(id, frame, arrival),
             Some(StreamKind::Values { .. }) => self.handle_value_request(id, &frame, arrival),
             Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, arrival.time),
+            // On these streams, only this daemon sends data. `GossipIn` is the gossip stream that the peer has opened,
+            // and `GossipOut` is this daemon's own.
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");
                 self.cx.sessions.reject(id, &frame, &rejection, false);
@@ -194,7 +222,8 @@ impl Node {
         let link = peer.link;
         let version = peer.records;
         self.cx.sessions.gossip_frames.received += 1;
-        // Values need at least the version `COUNTS_SINCE`. A peer below `ENVELOPES_SINCE` still sends version 1.
+        // The first byte tells a record of values from one of messages. A peer below the version `COUNTS_SINCE` has no
+        // values. A peer below `ENVELOPES_SINCE` sends messages in the format of version 1.
         if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
             self.handle_value_record(id, link, &frame, time);
         } else if version < ENVELOPES_SINCE {
@@ -204,6 +233,8 @@ impl Node {
         }
     }
 
+    /// Passes a record to the value engine. Like a record of messages, it counts against the peer's rate in
+    /// `limit_gossip`, which only pauses reading and drops nothing.
     fn handle_value_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
         flow_control::limit_gossip(&mut self.cx, id, None, time.now);
         self.cx.gossip.handle_activity(link, time.now);
@@ -212,6 +243,7 @@ impl Node {
             self.cx.sessions.count_rejection(Reason::Protocol);
             self.cx.sessions.count_useless(id, 1);
         }
+        // Stored values reduce the memory that is left for sessions.
         self.update_other_memory();
     }
 
@@ -234,7 +266,8 @@ impl Node {
             return self.cx.sessions.count_useless(id, 1);
         };
 
-        // A page of the peer's log can contain messages of other tenants. The peer must be authorized for all of them.
+        // A page of the peer's message log can contain messages of other tenants than the stream's. The peer must be
+        // authorized for all of them. Its open gossip stream for a tenant proves that its token covers that tenant.
         if let Record::LogPage(page) = &record
             && page.frames.iter().any(|frame| !self.cx.accepts_gossip(id, frame.tenant))
         {
@@ -242,6 +275,7 @@ impl Node {
         }
         flow_control::limit_gossip(&mut self.cx, id, Some(&record), time.now);
         // The peer needs a second session for objects. This daemon dialed the first, so it must dial that one too.
+        // `enable` makes this daemon keep a transfer session beside each gossip session from now on.
         if record == Record::DialTransfers {
             return self.transfers.enable();
         }
@@ -271,6 +305,8 @@ impl Node {
                 self.cx.sessions.close(id, None);
             }
         } else {
+            // The session becomes a peer's if it matches a configured peer. The object engine then needs to know again
+            // whether any peer is missing.
             self.peering.handle_peer_hello(&mut self.cx, id, daemon, time);
             self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
         }

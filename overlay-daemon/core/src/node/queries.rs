@@ -1,6 +1,10 @@
 //! Read-only accessors, from which the shell computes readiness and metrics, and follows the drain.
 //!
 //! The *shell* is the code that owns the sockets and drives the node. The *drain* is the graceful shutdown.
+//!
+//! The node has two engines here: *gossip* spreads messages, and the *value engine* replicates the key-value store. A
+//! peer is *connected* if it has a session. It is *ready* if that session also has a gossip stream in each direction,
+//! which requires that each side has accepted the other's token.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +31,9 @@ impl Node {
     }
 
     /// The number of distinct daemons with which messages can be exchanged.
+    ///
+    /// Several sessions with one process count once. The identity is that of the peer's certificate, which daemons may
+    /// share. The `incarnation` is a random number that identifies the peer's process.
     #[must_use]
     pub fn ready_peers(&self) -> u32 {
         let ready = self.cx.sessions.peers().filter(|(id, state, _)| self.cx.is_exchanging(*id, state));
@@ -34,7 +41,7 @@ impl Node {
         u32::try_from(distinct.len()).unwrap_or(u32::MAX)
     }
 
-    /// The number of distinct daemons that are connected as peers.
+    /// The number of distinct daemons that are connected as peers, whether they are ready or not.
     #[must_use]
     pub fn connected_peers(&self) -> u32 {
         let distinct: BTreeSet<_> =
@@ -42,7 +49,7 @@ impl Node {
         u32::try_from(distinct.len()).unwrap_or(u32::MAX)
     }
 
-    /// Whether writes are rejected because of pressure.
+    /// Whether writes are rejected because the daemon is overloaded. Reads are still served.
     #[must_use]
     pub fn is_shedding(&self) -> bool {
         self.cx.shedding.is_on()
@@ -54,16 +61,17 @@ impl Node {
         self.cx.is_draining
     }
 
-    /// Whether any session is left.
+    /// Whether any session is left. The drain waits until there is none.
     #[must_use]
     pub fn has_sessions(&self) -> bool {
         !self.cx.sessions.is_empty()
     }
 
-    /// Whether HELLO was answered. Only then may a session send compressed payloads.
+    /// Whether the session's first request, HELLO, was accepted. Only then may a session send compressed payloads.
     #[must_use]
     pub fn is_established(&self, id: SessionId) -> bool {
         let state = self.cx.sessions.get(id).map(|state| state.protocol.state());
+        // `Backoff` is an established session in which this daemon opens no new streams for a while.
         matches!(state, Some(State::Active | State::Backoff))
     }
 
@@ -85,13 +93,15 @@ impl Node {
         self.cx.gossip.stats()
     }
 
-    /// Why the daemon may be missing data. None if the daemon is current.
+    /// Why the daemon may be missing messages, which is called a *doubt*. None if the daemon is *current*: it has no
+    /// such reason in any tenant.
     #[must_use]
     pub fn doubt(&self) -> Option<Cause> {
         self.cx.gossip.doubt().map(|doubt| doubt.cause)
     }
 
-    /// The utilization of the queues that delay writes, in percent.
+    /// The utilization of the queues that delay writes, in percent: the higher of the stalled requests in flight and
+    /// the least full outbox of a peer.
     #[must_use]
     pub fn queue_utilization(&self) -> u8 {
         self.cx.sessions.queue_utilization()
@@ -103,19 +113,23 @@ impl Node {
         self.cx.gossip.is_starting(now) || self.cx.values.is_loading()
     }
 
-    /// Whether some peer is known to run, but has no session with this daemon.
+    /// Whether a peer is running, but is reachable only through other daemons. A new daemon waits for this to end
+    /// before it reports that it has joined the mesh.
     #[must_use]
     pub fn lacks_session(&self) -> bool {
         self.cx.gossip.lacks_session()
     }
 
     /// How much of the working memory is used, in percent: see [`crate::memory`].
+    ///
+    /// The *working memory* is the part of the memory budget that stored objects and values leave for sessions, queues
+    /// and messages.
     #[must_use]
     pub fn memory_utilization(&self) -> u8 {
         self.cx.sessions.memory_utilization()
     }
 
-    /// Bytes of the memory budget that are used.
+    /// Bytes of the memory budget that are used: the working memory in use, plus stored objects and values.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
         self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes + self.cx.values.stored_bytes()

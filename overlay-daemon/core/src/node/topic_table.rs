@@ -4,13 +4,16 @@
 //! so the table tracks which prefix lengths are in use. For example, with the filters `new*` and `news.*`, the lengths
 //! are 3 and 5. The topic `news.a` then takes three lookups, `news.a`, `new*` and `news.*`, however many subscriptions
 //! there are.
+//!
+//! A *tenant* is a separate set of topics within the mesh. `Subscriptions::deliver` looks up each new entry of the
+//! daemon's message log here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::events::SessionId;
 use crate::identity::{TenantId, Topic, TopicFilter};
 
-/// Identifies a subscription by its session and the `corr_id` of its stream.
+/// Identifies a subscription by its session and its `corr_id`, the number of its stream within that session.
 pub(super) type Subscriber = (SessionId, u64);
 
 /// The subscriptions of one tenant.
@@ -32,6 +35,8 @@ impl TopicTable {
         let tenant = self.0.entry(tenant).or_default();
         for filter in topics {
             let subscribers = tenant.subscribers.entry(filter.clone()).or_default();
+            // `prefix_lengths` counts filters, so only a filter's first subscriber counts. An exact topic has no
+            // prefix.
             if subscribers.is_empty()
                 && let Some(prefix) = filter.prefix()
             {
@@ -41,6 +46,7 @@ impl TopicTable {
         }
     }
 
+    /// Removes a subscription. `topics` must be the filters with which it was added.
     pub(super) fn remove(&mut self, tenant: TenantId, topics: &[TopicFilter], subscriber: Subscriber) {
         let Some(of_tenant) = self.0.get_mut(&tenant) else { return };
         for filter in topics {
@@ -66,6 +72,7 @@ impl TopicTable {
     }
 
     /// The subscribers of a topic. A subscriber appears once for each of its filters that matches.
+    /// That is harmless, since a subscription's cursor ignores an entry that it was offered before.
     pub(super) fn subscribers(&self, tenant: TenantId, topic: &Topic) -> impl Iterator<Item = Subscriber> {
         let of_tenant = self.0.get(&tenant);
         let exact = of_tenant.and_then(|of_tenant| of_tenant.subscribers.get(topic.as_str()));
@@ -77,11 +84,13 @@ impl TopicTable {
         exact.into_iter().chain(by_prefix).flatten().copied()
     }
 
-    /// Every subscriber of a tenant, some more than once.
+    /// Every subscriber of a tenant, once for each of its filters. A notice of lost messages that names no topic goes
+    /// to all of them.
     pub(super) fn all(&self, tenant: TenantId) -> impl Iterator<Item = Subscriber> {
         self.0.get(&tenant).into_iter().flat_map(|of_tenant| of_tenant.subscribers.values()).flatten().copied()
     }
 
+    /// Removes all subscribers when the graceful shutdown begins, so that they are offered no new messages.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

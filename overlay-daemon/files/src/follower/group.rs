@@ -1,13 +1,20 @@
 //! Orders the actions of followers that switch their files together. Performs no I/O.
 //!
+//! A *follower* keeps the files at one path equal to the value of a key. The *program* is the application that reads
+//! those files, and it may *refuse* a version when it is notified. Each follower's *applier* is the state machine that
+//! proposes its next action. The group only decides which proposal runs next.
+//!
 //! For example, one commit renames a backend in two ConfigMaps, and the program refuses either change without the
 //! other. So a *group* waits up to [`GATHERING_TIME`] for further changes, installs all of them, and notifies the
 //! program once. The program's answer counts for each change.
 //!
-//! Most groups have a single [`Member`], and never wait.
+//! Each follower of a group is a [`Member`]. Most groups have a single member, and never wait.
 //!
 //! A version passes three phases: `Fetch` downloads it and runs the user's check, `Install` puts it in place, and
 //! `Notify` asks the program to load it. A retry begins again with `Fetch`.
+//!
+//! The other actions need only the disk. `Confirm` records that the program has accepted a version, and `RollBack`
+//! restores earlier files after a refusal. `Inspect` checks that the files are intact, and `Tidy` deletes unused ones.
 //!
 //! Points in time are durations since the follower started.
 
@@ -33,8 +40,8 @@ pub(crate) enum Task {
     Act(usize, Action),
     /// Notify the program once. The answer is the result of each listed member's action.
     Notify(Vec<(usize, Action)>),
-    /// Signal the program again. Its first reload may have failed unnoticed, because the kubelet had not yet delivered
-    /// another file that it needs.
+    /// Signal the program again. A signal gets no answer, so the first reload may have failed unnoticed, because the
+    /// kubelet had not yet delivered another file that the program needs.
     RepeatSignal,
 }
 
@@ -53,6 +60,8 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// Adds a member with the next index. `policy` says whether and when the member retries a refused version, or
+    /// repeats its signal.
     pub(crate) fn add(&mut self, applier: Applier, policy: RetryPolicy) {
         self.members.push(Member::new(applier, policy));
     }
@@ -61,7 +70,8 @@ impl Group {
         &mut self.members[index].applier
     }
 
-    /// Tells a member which value it should have, and starts a retry if one is due.
+    /// Tells a member which value it should have, and starts a retry if one is due. `watched` is the key's value, and
+    /// how far that value can be trusted. Call it before each task, even if the value has not changed.
     pub(crate) fn handle_watch(&mut self, index: usize, watched: Watched, now: Duration) {
         self.members[index].handle_watch(watched, now);
     }
@@ -98,6 +108,7 @@ impl Group {
         for (index, member) in self.members.iter().enumerate() {
             match member.applier.poll_action(now) {
                 None => {}
+                // Of several downloads, the last member's runs now. The others are proposed again in later calls.
                 Some(action @ Action::Fetch(_)) => fetch = Some(Task::Act(index, action)),
                 Some(action @ Action::Disk(DiskAction::Install(_))) => installs.push((index, action)),
                 Some(action @ Action::Notify(_)) => notifications.push((index, action)),
@@ -111,6 +122,7 @@ impl Group {
             return fetch;
         }
 
+        // Installations go before notifications, so that the program reloads once, with all the changes in place.
         if let Some(&(index, install)) = installs.first() {
             let installs_at = self.install_time(&installs, now);
             self.installs_at = Some(installs_at);
@@ -122,7 +134,9 @@ impl Group {
 
     /// When the pending installations may begin.
     fn install_time(&self, installs: &[(usize, Action)], now: Duration) -> Duration {
-        // Waiting is pointless if every member has a change, and harmful if the program still lacks files.
+        // Waiting is pointless if every member has a change. It is harmful if a member has no intact files in place, as
+        // at the start, because the program lacks those files meanwhile. Otherwise the wait counts from the first
+        // change, and later changes don't extend it.
         let is_complete = installs.len() == self.members.len();
         let is_starting = installs.iter().any(|(index, _)| !self.members[*index].applier.has_files());
         if is_complete || is_starting { now } else { self.installs_at.unwrap_or(now + GATHERING_TIME) }
@@ -140,7 +154,7 @@ impl Group {
         task
     }
 
-    /// When there is something to do, if the watches stay as they are.
+    /// When there is something to do, if no member gets a new value before then.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         // While the group waits for further changes, the other timers wait too. An expired one would otherwise wake the
         // caller again and again, without a task.
@@ -166,7 +180,7 @@ impl Group {
         self.members[index].handle_done(action, result, in_place, now)
     }
 
-    /// The outcome that a member reports.
+    /// The outcome for a member's *report*, the value that tells the mesh which version the follower has applied.
     pub(crate) fn outcome(&self, index: usize) -> ApplyOutcome {
         self.members[index].outcome()
     }

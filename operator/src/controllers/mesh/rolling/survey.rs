@@ -2,6 +2,9 @@
 //!
 //! Neither Kubernetes nor the daemons know enough alone. An unready pod may hold an overloaded daemon with data, and a
 //! running pod may be on a node that is gone. A [`Member`] combines the state of a pod with the report of its daemon.
+//!
+//! A *report* is what a daemon's `/metrics` says about its sessions, objects and values. *Objects* are the blobs that
+//! the mesh stores, and *values* are its key-value store.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ use crate::daemon_admin::values::ValueReport;
 use crate::k8s::pods::{is_ready, is_terminating};
 
 /// How long a pod may take to become ready or to terminate, before the operator assumes that it won't. This is shorter
-/// than the time for which a new daemon waits for its sessions.
+/// than the 90 s for which a new daemon waits for sessions with all running peers (`JOIN_TIMEOUT_MS`).
 const TRANSITION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// A pod that is coming or going.
@@ -39,18 +42,23 @@ pub(super) struct Member {
     pub name: String,
     /// None if there is no pod, or if it is being deleted.
     pub pod: Option<Pod>,
+    /// None if the pod is neither coming nor going, or if there is no pod.
     pub transition: Option<Transition>,
     /// Kubernetes says that the daemon runs, so it may hold messages.
     pub is_running: bool,
     /// The daemon is ready, which implies that it has the recent messages of its peers.
     pub is_ready: bool,
-    /// The daemon is not ready, and either doesn't run or has run for less than [`TRANSITION_TIMEOUT`].
+    /// The daemon is not ready, and either doesn't run or has run for less than [`TRANSITION_TIMEOUT`]. That includes a
+    /// missing or terminating pod.
     pub is_starting: bool,
     /// The daemon's container has been restarted in this pod.
     pub has_crashed: bool,
-    /// Kubernetes has marked the pod as unready, although its kubelet last said that the daemon is ready.
+    /// Kubernetes has marked the pod as unready, although its kubelet last said that the daemon is ready. That happens
+    /// when the kubelet stops reporting: the control plane then updates the pod's condition, but not its containers.
     pub is_on_lost_node: bool,
-    /// None if the daemon was asked and did not answer. A daemon that was not asked has an empty report.
+    /// None if the daemon was asked and did not answer. A daemon that was not asked has an empty report. That is the
+    /// case if its pod is missing, if its container has not started, or if its pod is terminating and is not the last
+    /// one.
     pub report: Option<Report>,
 }
 
@@ -60,6 +68,7 @@ impl Member {
         // A missing or terminating pod counts as starting, because Kubernetes waits for its replacement.
         let without_pod = Self { name, is_starting: true, report, ..Self::default() };
         let Some(pod) = pod else { return without_pod };
+        // `deletionTimestamp` is the end of the grace period. It may be in the future, which counts as recent too.
         if let Some(deadline) = &pod.metadata.deletion_timestamp {
             let transition = if is_recent(deadline.0) { Transition::Terminating } else { Transition::StuckTerminating };
             return Self { transition: Some(transition), ..without_pod };
@@ -104,6 +113,8 @@ impl Member {
         matches!(self.transition, Some(Transition::Created | Transition::Terminating))
     }
 
+    /// The number of peers with which the daemon has a session. None if the daemon is silent, was not asked, or is of
+    /// version 0.1.
     pub(super) fn sessions(&self) -> Option<usize> {
         self.report?.sessions
     }
@@ -118,11 +129,14 @@ impl Member {
         self.report.is_some_and(|report| report.only_copies > 0)
     }
 
+    /// What the daemon says about its values. None if the daemon is silent, was not asked, or is too old to have
+    /// values.
     pub(super) fn values(&self) -> Option<ValueReport> {
         self.report?.values
     }
 
     /// The hash of the settings that the daemon reads only when it starts, such as its tenants.
+    /// The gate for values compares these hashes, because a daemon with other settings may lack a tenant's values.
     pub(super) fn restart_hash(&self) -> Option<&String> {
         self.pod.as_ref()?.annotations().get(labels::RESTART_HASH)
     }
@@ -153,6 +167,7 @@ pub(super) async fn members(reader: &Reader, node: &OverlayNode, replicas: usize
     for ordinal in 0..replicas.max(ordinals_in_use) {
         let pod_name = format!("{name}-{ordinal}");
         let pod = pods_by_ordinal.remove(&ordinal);
+        // `reports` has no entry for a daemon that was not asked, and the entry None for a silent one.
         let report = reports.remove(&pod_name).unwrap_or(Some(Report::default()));
         members.push(Member::new(pod_name, pod, report, now));
     }

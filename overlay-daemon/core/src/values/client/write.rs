@@ -1,14 +1,29 @@
 //! A client's side of one write, through all its attempts.
 //!
 //! An attempt without an answer may still be stored later. So once a daemon may have stored the write with some clock,
-//! every further attempt carries that same clock. `versioning` explains why that is enough.
+//! every further attempt carries that same clock. A late attempt is then just an older write, and can't undo a later
+//! one. `writes::versioning` has the daemon's side.
 //!
 //! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
 //! answers, or call [`Write::handle_no_answer`].
 //!
-//! A *clock* is the timestamp in a version, and *drafts* are entries that have no version yet. A *source* is a program
-//! that writes all keys of a prefix, with a *fill* or a *replace* (see `Scope`). For a replace, it gets the version
-//! with `begin` before it reads its data, so that writes made during the reading win.
+//! 1. The START frame opens a stream, and the batches carry the *drafts*: entries that have no version yet.
+//! 2. The *commit* names a *clock*, the timestamp for the version, and an intent. `Ask` stores nothing and requests a
+//!    clock. `Propose` stores the write if the clock is recent and high enough. `Insist` stores the write even if it
+//!    then loses to a later one.
+//! 3. The daemon may answer with an *offer* of another clock, and has then stored nothing. The client commits again,
+//!    and insists on that clock.
+//! 4. The last answer is `Accepted`, from which the client computes the stored entries.
+//!
+//! A daemon of version 0.3 knows no commit. It chooses the clocks itself, and answers with a *stamp* for each draft:
+//! its version and its time of expiry.
+//!
+//! A version consists of a clock and a *tag*, a hash that breaks ties. The *view* is everything that the client knows
+//! of the values. Each write updates the view, so that the application reads its own writes.
+//!
+//! A *source* is a program that writes all keys of a prefix. With a *fill* (`Scope::Complete`), it marks the prefix as
+//! complete. With a *replace*, it also deletes all older keys that it doesn't list. For a replace, the source gets the
+//! version with `begin` before it reads its data, so that writes made during the reading win.
 
 use std::borrow::Borrow;
 
@@ -28,7 +43,8 @@ use crate::values::records::write_record::{Accepted, Commit, Intent, NO_REPLACE,
 pub enum WriteId {
     /// Only this client repeats it.
     Random(u64),
-    /// The application may repeat it too, also through another client.
+    /// The application may repeat it too, also through another client, which doesn't know the clock. So daemons keep a
+    /// *receipt* of the write, by which they recognize a repetition.
     Idempotent(u64),
 }
 
@@ -38,8 +54,8 @@ pub enum WriteError {
     /// The daemon is too old for a replace. Another one may be newer.
     #[error("{}", NO_REPLACE.message)]
     OlderDaemon,
-    /// The daemon refuses the write's version. The write must not get another one, since it may have taken effect with
-    /// this.
+    /// The daemon refuses the write's version. The write must not get another version, since it may have taken effect
+    /// with the first.
     #[error("the daemon no longer accepts the version with which it was first sent")]
     TooOld,
     /// The daemon has broken the protocol.
@@ -47,15 +63,18 @@ pub enum WriteError {
     Malformed,
 }
 
+/// How far the present attempt has come.
 #[derive(Debug)]
 enum Attempt {
     /// No commit was sent.
     Sending,
+    /// This commit was sent. `sent_at` gives the round trip of the answer. Only a quick answer tells the time of the
+    /// mesh well enough for a later `Propose`.
     Committed {
         commit: Commit,
         sent_at: Millis,
     },
-    /// The daemon is of version 0.3, and has sent these stamps.
+    /// The daemon is of version 0.3, and has sent these encoded stamps so far.
     Legacy(Vec<u8>),
 }
 
@@ -63,8 +82,10 @@ enum Attempt {
 #[derive(Debug)]
 pub struct Write<D> {
     id: WriteId,
+    /// What the write does to the keys that it does not list.
     scope: Scope,
     drafts: D,
+    /// The lifetime of the values, if the writer has chosen one.
     ttl_ms: Option<u64>,
     /// The clock that every further attempt must carry. None until an attempt may have been stored with a known clock.
     /// A replace has its clock from the start.
@@ -73,7 +94,8 @@ pub struct Write<D> {
     attempt: Attempt,
 }
 
-/// The version that a source gets for a replace. Its tag is a checksum, so that no other version is mistaken for one.
+/// The version that a source gets for a replace. Its tag is a checksum of the prefix and the clock, so that
+/// `Write::replace` can refuse a version that `handle_begun` has not made for these keys.
 fn replace_version(prefix: &TopicFilter, clock: u64) -> Version {
     let mut tagger = Tagger::new(clock);
     tagger.add_text(prefix.as_str());
@@ -81,6 +103,8 @@ fn replace_version(prefix: &TopicFilter, clock: u64) -> Version {
 }
 
 /// Asks for the version of a replace. Pass the answer to [`handle_begun`].
+///
+/// `lowest_clock` is above the clocks that this client has used or seen, so that its writes win in their order.
 #[must_use]
 pub fn begin(prefix: &TopicFilter, view: &View, time: Time) -> Request {
     Request::Begin { prefix: prefix.clone(), at_least: view.lowest_clock(prefix.as_str(), time) }
@@ -108,7 +132,7 @@ impl<D: Borrow<Drafts>> Write<D> {
         }
         let write = match keys.prefix() {
             Some(_) => Self::new(WriteId::Idempotent(version.tag), Scope::Replace(keys.clone()), drafts, ttl_ms),
-            // To a daemon, this is an ordinary write that arrives late.
+            // A single key has no other keys to delete. To a daemon, this is an ordinary write that arrives late.
             None => Self::new(WriteId::Random(version.tag), Scope::Keys, drafts, ttl_ms),
         };
         Some(Self { clock: Some(version.clock), ..write })
@@ -120,10 +144,11 @@ impl<D: Borrow<Drafts>> Write<D> {
         self.is_unconfirmed
     }
 
-    /// Begins an attempt at a daemon with this version of the records.
+    /// Begins an attempt, and returns the request for its START. `records` is the version of the daemon's wire format.
+    /// A daemon below `COMMITS_SINCE` is of version 0.3.
     ///
     /// # Errors
-    /// That daemon can't carry it out.
+    /// The write replaces or deletes a prefix, which a daemon of version 0.3 can't do.
     pub fn start(&mut self, records: u16) -> Result<Request, WriteError> {
         let (WriteId::Random(id) | WriteId::Idempotent(id)) = self.id;
         if records >= COMMITS_SINCE {
@@ -145,7 +170,8 @@ impl<D: Borrow<Drafts>> Write<D> {
         self.drafts.borrow().batches(self.ttl_ms)
     }
 
-    /// The frame that follows the batches.
+    /// The frame that follows the batches: the commit, or the empty frame that ends a write for a daemon of version
+    /// 0.3.
     pub fn commit(&mut self, view: &mut View, time: Time) -> Bytes {
         if matches!(self.attempt, Attempt::Legacy(_)) {
             return Bytes::new();
@@ -157,6 +183,7 @@ impl<D: Borrow<Drafts>> Write<D> {
         // A write that may have been sent before has to ask, since only a daemon can tell whether it has a clock
         // already.
         let is_new = matches!(self.id, WriteId::Random(_)) && !self.is_unconfirmed;
+        // `now` is the present clock of the mesh, if a recent answer has told it. Proposing it saves a round trip.
         let commit = match view.clock.now(time) {
             Some(now) if is_new => Commit { intent: Intent::Propose, clock: now.max(lowest) },
             Some(_) | None => Commit { intent: Intent::Ask, clock: lowest },
@@ -175,6 +202,8 @@ impl<D: Borrow<Drafts>> Write<D> {
 
     /// Records that this commit is being sent, and returns its frame.
     fn begin_commit(&mut self, commit: Commit, view: &mut View, time: Time) -> Bytes {
+        // The write may be stored with this clock even without an answer, so the client's later writes must get a
+        // higher one. `Ask` stores nothing.
         if commit.intent != Intent::Ask {
             view.clock.handle_used(&self.subject(), commit.clock, time);
         }
@@ -182,7 +211,8 @@ impl<D: Borrow<Drafts>> Write<D> {
         commit.encode()
     }
 
-    /// Handles an answer that is not the last. Returns a frame to send.
+    /// Handles an answer that is not the last: an offer, or stamps from a daemon of version 0.3. After an offer,
+    /// returns the next commit to send.
     ///
     /// # Errors
     /// The write can't go on.
@@ -196,6 +226,7 @@ impl<D: Borrow<Drafts>> Write<D> {
             Attempt::Committed { sent_at, .. } => {
                 let offer = Offer::decode(payload).ok_or(WriteError::Malformed)?;
                 view.clock.handle_answer(offer.now_ms, *sent_at, time);
+                // The commit has insisted on the only clock that this write may have, and the offer refuses that clock.
                 if self.clock.is_some() {
                     return Err(WriteError::TooOld);
                 }
@@ -241,19 +272,25 @@ impl<D: Borrow<Drafts>> Write<D> {
 
     /// Tells the view what a committed write has changed. Returns the first entry.
     fn learn_accepted(&self, accepted: Accepted, view: &mut View) -> Option<Entry> {
+        // `stamping` is the daemon's rule for turning drafts into entries. `first` is the version of the first entry.
         let mut stamping = accepted.stamping;
         if let (Scope::Replace(_), Some(clock)) = (&self.scope, self.clock) {
-            // The daemon may have lifted the replace to a later clock. The view gets the original clock, because the
-            // replace still loses to everything that was written since then.
+            // The daemon may have *lifted* the replace: stored its entries with a later clock, because writes with the
+            // original clock are no longer accepted. The view gets the original clock, because the replace still loses
+            // to everything that was written since then.
             stamping.first.clock = clock;
         }
         let drafts = self.drafts.borrow().iter(self.ttl_ms);
+        // A replace of a wider prefix accepts drafts under `.overlay/targets/`, the operator's keys, but stores none.
         let stored = drafts.enumerate().filter(|(_, draft)| !self.scope.ignores(draft));
         let mut entries = stored.map(|(index, draft)| stamping.entry(index, &draft));
+        // `winners` is present if a replace or a removal of tombstones has overtaken the write. The write's entries may
+        // then have lost without a trace, so the view gets what the daemon has for these keys instead.
         if let Some(winners) = accepted.winners {
             view.learn_write(winners.into_iter(), None);
             return entries.next();
         }
+        // After the replace or deletion of a prefix, the *cutoff* deletes the view's older entries under that prefix.
         let cutoff = self.scope.replaced_prefix().and_then(|prefix| Entry::of_cutoff(prefix, stamping.first.clock));
         view.learn_write(entries, cutoff)
     }
@@ -262,8 +299,11 @@ impl<D: Borrow<Drafts>> Write<D> {
     /// write may be repeated.
     pub fn handle_no_answer(&mut self) -> bool {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
+            // Without a commit, or with one that only asks, the daemon has stored nothing.
             Attempt::Sending | Attempt::Committed { commit: Commit { intent: Intent::Ask, .. }, .. } => {}
+            // The write may be stored, but with clocks that the daemon has chosen and the client doesn't know.
             Attempt::Legacy(_) => self.is_unconfirmed = true,
+            // The write may be stored with this clock, so all further attempts must carry it.
             Attempt::Committed { commit, .. } => {
                 self.is_unconfirmed = true;
                 self.clock = Some(commit.clock);

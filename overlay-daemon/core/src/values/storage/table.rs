@@ -12,6 +12,13 @@
 //!   source.
 //! - A *purge* removes tombstones early, once all daemons have them. It first raises a *fence*, the time up to which
 //!   writes are refused, and *releases* that fence when the daemons have agreed (`purge`).
+//! - A *large value* only names an *object*, a blob that is stored outside the table. If no daemon has that object any
+//!   more, the value's *content is lost*, and the value becomes a forgotten tombstone.
+//! - A *report* is a value in which a follower, a process that writes a key to files, says which version it has
+//!   applied. Reports have a capacity of their own.
+//! - A *tag* is the hash in a version, which identifies the write request. A *receipt* is a note that a request was
+//!   stored.
+//! - An entry's `stamp().at_ms` is the time at which a value expires, or at which a tombstone began.
 
 use std::num::NonZeroUsize;
 
@@ -30,7 +37,8 @@ use crate::values::model::entry::{Entry, Kind, NEVER, Version};
 use crate::values::model::reports::is_report;
 use crate::values::model::store::Store;
 
-/// For this long after a source has begun to read, no later tombstone under its prefix is purged.
+/// How long a replace may take. Its source gets the clock first, and then reads its data. For this long after that, no
+/// later tombstone under its prefix is purged, or the replace could bring the deleted key back.
 pub(crate) const MAX_REPLACE_MS: u64 = 600_000;
 /// How many superseded versions are remembered. Daemons of version 0.3 leave no receipts, so only these versions show
 /// that one of their requests is a repetition.
@@ -58,7 +66,8 @@ impl TableContext<'_> {
 pub(crate) enum Merged {
     /// It is stored, or was not needed.
     Done,
-    /// It has caused a tombstone that the peer may lack.
+    /// Merging has created a tombstone that the peer may lack. The caller must send the changes back to that peer too,
+    /// which it otherwise skips.
     CreatedTombstone,
     /// It was dropped, because it would exceed the hard cap, which is twice the limits for values.
     NoCapacity,
@@ -67,10 +76,12 @@ pub(crate) enum Merged {
 #[derive(Debug)]
 pub(crate) struct ValueTable {
     store: Store,
+    /// Totals, digests and indexes that are derived from `store`, and are updated with each change of it.
     accounting: Accounting,
     notes: Notes,
     /// The clock of each version that has lost to a later one, by its tag.
     superseded: LruCache<u64, u64>,
+    /// How far back the mesh remembers. Its `purged_ms` is the time of the newest version whose tombstone was removed.
     pub(crate) horizon: Horizon,
     purge: PurgeAgreement,
     /// No value expires and no tombstone is removed before this time. With 0, [`Self::expire`] looks at all entries.
@@ -116,7 +127,8 @@ impl ValueTable {
         self.purge
     }
 
-    /// One digest for each bucket, or none if the table is empty.
+    /// One digest for each bucket of entries, or none if the table is empty. Two daemons compare their digests to find
+    /// the entries in which they differ.
     pub(crate) fn digests(&self) -> &[u64] {
         if self.is_empty() { &[] } else { &self.accounting.digests }
     }
@@ -125,10 +137,12 @@ impl ValueTable {
         self.accounting.stats
     }
 
+    /// The bytes that each application's reports take. They decide whose reports are evicted.
     pub(crate) fn report_shares(&self) -> &ReportShares {
         &self.accounting.report_shares
     }
 
+    /// What the table uses of the limits, including tombstones. Reports count only in `report_bytes`.
     pub(crate) fn usage(&self) -> Usage {
         let TableStats { report_entries, report_bytes, .. } = self.stats();
         Usage { keys: self.store.len() as u64 - report_entries, bytes: self.store.bytes() - report_bytes, report_bytes }
@@ -149,12 +163,13 @@ impl ValueTable {
         self.purge.fence_ms().max(self.horizon.purged_ms)
     }
 
-    /// Whether a later replace deletes this draft if it is written with this clock.
+    /// Whether a later replace deletes this *draft*, an entry without a version, if it is written with this clock.
     pub(crate) fn is_cut_off(&self, draft: &Entry, clock: u64) -> bool {
         clock < self.notes.cutoff(draft.key_bytes())
     }
 
-    /// The clock of the version with this tag, if the key has or had that version.
+    /// The clock of the version with this tag, if the key has or had that version. A repeated request that has no
+    /// receipt is recognized by this, and keeps its clock.
     pub(crate) fn clock_of(&self, key: &[u8], tag: u64) -> Option<u64> {
         let held = self.store.get(key)?.version();
         if held.tag == tag { Some(held.clock) } else { self.superseded.peek(&tag).copied() }
@@ -163,6 +178,8 @@ impl ValueTable {
     /// Stores an entry of a peer if it is newer than the one of its key.
     pub(crate) fn merge(&mut self, mut entry: Entry, cx: TableContext<'_>) -> Merged {
         let mut merged = Merged::Done;
+        // An entry that a replace has deleted, or that has expired on its way, is merged as its tombstone. The peer may
+        // not know of the replace, but expires the value by itself.
         let cutoff = self.notes.cutoff(entry.key_bytes());
         if let Some(tombstone) = entry.cut_off(cutoff, cx.now_ms) {
             entry = tombstone;
@@ -175,6 +192,7 @@ impl ValueTable {
         if let Some(held) = held
             && !entry.supersedes(held)
         {
+            // The entry has lost, but its request may still be repeated, and `clock_of` must then find it.
             if held.version() != entry.version() {
                 self.remember_superseded(entry.version());
             }
@@ -186,6 +204,7 @@ impl ValueTable {
             return Merged::Done;
         }
 
+        // Another daemon has accepted this write already, so only the hard cap applies, and not the limits.
         let mut growth = Growth::default();
         growth.count(&entry, held);
         let shortfall = growth.shortfall_at_hard_cap(self.usage() + cx.others, cx.limits);
@@ -196,6 +215,8 @@ impl ValueTable {
         }
 
         // A key this old would be here already, unless it was deleted, or written during a very long partition.
+        // So this may be a deleted key that has returned after its tombstone was purged. The key is stored anyway, but
+        // its prefix stops being complete until the source fills it again. With `NEVER`, a mark of any age ends.
         let is_older_than_purge = entry.version().unix_ms() <= self.horizon.purged_ms;
         if is_new_key && is_older_than_purge && !entry.is_tombstone() && !entry.is_mark() {
             self.accounting.stats.returned += 1;
@@ -210,7 +231,7 @@ impl ValueTable {
         self.superseded.put(version.tag, version.clock);
     }
 
-    /// Takes a note, from a peer or for a client's request.
+    /// Adds a note, which comes from a peer or from a client's request.
     pub(crate) fn add_note(&mut self, note: Note, cx: TableContext<'_>) {
         match note {
             Note::Receipt { tag, clock } => self.notes.add_receipt(tag, clock),
@@ -218,6 +239,8 @@ impl ValueTable {
         }
     }
 
+    /// Merges the note on a prefix, and applies its cutoff if that has risen. `outdated_ms` in a note is the time of
+    /// the latest tombstone under the prefix that may have been purged. A replace that began up to then is refused.
     fn add_prefix_note(&mut self, prefix: &TopicFilter, mut clocks: PrefixClocks, cx: TableContext<'_>) {
         let known = self.notes.prefix(prefix);
         if known.is_none() {
@@ -228,6 +251,7 @@ impl ValueTable {
         if clocks.cutoff > known.map_or(0, |known| known.cutoff) {
             self.apply_cutoff(prefix, clocks.cutoff, cx);
         }
+        // An expired note is not created anew, since `expire` would remove it at once.
         if known.is_some() || !has_note_expired(clocks, cx) {
             self.notes.add_prefix(prefix, clocks);
         }
@@ -246,6 +270,7 @@ impl ValueTable {
 
     /// Stores an entry that supersedes the one of its key.
     pub(crate) fn insert(&mut self, entry: Entry, cx: TableContext<'_>) {
+        // A prefix that has lost a value is no longer complete, unless its source has filled it since the loss.
         if entry.kind() == Kind::Forgotten {
             let cause = if entry.is_lost_content() { Unfilled::LostContent } else { Unfilled::Lifetime };
             self.end_marks(&entry, entry.stamp().at_ms, cause, cx);
@@ -266,7 +291,8 @@ impl ValueTable {
         }
     }
 
-    /// Lets a report expire now. A deletion would tell readers that its follower has stopped.
+    /// Evicts a report to make room for another application's. The report expires, because a deletion would tell
+    /// readers that its follower has stopped.
     pub(crate) fn evict_report(&mut self, report: &Entry, cx: TableContext<'_>) {
         self.accounting.stats.report_evictions += 1;
         self.insert(report.ended(Kind::Expired, cx.now_ms), cx);
@@ -276,6 +302,7 @@ impl ValueTable {
     /// from after `until_ms` stays.
     fn end_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, cx: TableContext<'_>) {
         for source in cx.limits.sources.iter().filter(|source| entry.matches(source)) {
+            // The key of a mark is the prefix itself, with its `*`. Its tombstone records `cause` as a remark.
             let Some(mark) = self.store.get(source.as_str().as_bytes()) else { continue };
             if !mark.is_tombstone() && mark.version().unix_ms() <= until_ms {
                 self.insert(mark.forgotten(cx.now_ms, cause.remark()), cx);
@@ -313,6 +340,9 @@ impl ValueTable {
     }
 
     /// The tombstones that a purge could remove now.
+    ///
+    /// A `Watermark` covers the tombstones whose version and whose beginning are both no later than its times. So a
+    /// tombstone that is ahead of the clock is left out.
     pub(crate) fn purgeable_tombstones(&self, now_ms: u64) -> impl Iterator<Item = &Entry> {
         let present = Watermark { version_ms: now_ms, ended_ms: now_ms };
         self.store.iter().filter(move |entry| {
@@ -326,8 +356,12 @@ impl ValueTable {
             return entry.stamp().at_ms;
         }
         if !is_purgeable(entry) {
+            // The tombstone of a lost content lasts until its value would have expired. That of a mark stays until the
+            // next fill replaces it.
             return entry.lost_until_ms().unwrap_or(NEVER);
         }
+        // An ordinary tombstone goes once a purge has released it or its lifetime is over. A replace that is under way
+        // can still hold it back: `kept_until_ms` is 0 otherwise, which means at once.
         let is_released = self.purge.released().covers(Watermark::of(entry));
         let lifetime_ends_ms = entry.stamp().at_ms.saturating_add(cx.limits.tombstone_ms);
         if is_released || lifetime_ends_ms <= cx.now_ms { self.kept_until_ms(entry) } else { lifetime_ends_ms }
@@ -354,15 +388,20 @@ impl ValueTable {
             if is_purgeable(&entry) {
                 self.remove_tombstone(&entry, cx);
             } else {
+                // A value or a mark has expired, or the tombstone of a lost content becomes an ordinary tombstone.
                 self.insert(tombstone_of_expired(&entry, cx.limits), cx);
             }
         }
     }
 
+    /// Removes a tombstone, and records its time in the horizon and in the notes on its prefixes. Writes up to that
+    /// time are refused from now on, and so are replaces of these prefixes, because the tombstone can no longer beat
+    /// them.
     fn remove_tombstone(&mut self, tombstone: &Entry, cx: TableContext<'_>) {
         self.store.remove(tombstone.key_bytes());
         self.accounting.remove(tombstone, cx.limits);
-        // A version that is ahead of the clocks must not make all new keys look old.
+        // The version may be far in the future, if its writer's clock was wrong. That must not make all new keys look
+        // old, so the time at which the tombstone began is the upper bound.
         let purged_ms = tombstone.version().unix_ms().min(tombstone.stamp().at_ms);
         self.horizon.purged_ms = self.horizon.purged_ms.max(purged_ms);
         // A replace that began before this deletion could now bring the key back.
@@ -374,9 +413,12 @@ impl ValueTable {
     }
 }
 
-/// Whether an entry is a tombstone that may be removed, which two kinds are not. The tombstone of a mark says which
-/// keys the next fill deletes. The tombstone of a lost content keeps its key unknown until the value would have
-/// expired.
+/// Whether an entry is a tombstone that may be removed. Two kinds of tombstones may not:
+///
+/// - The tombstone of a mark has the time at which its prefix stopped being complete. The next fill deletes the
+///   unlisted keys from before that time.
+/// - The tombstone of a lost content lets readers see its key as unknown, and not as absent, until the value would have
+///   expired.
 fn is_purgeable(entry: &Entry) -> bool {
     entry.is_tombstone() && !entry.is_mark() && !entry.is_lost_content()
 }
@@ -388,10 +430,13 @@ fn has_note_expired(clocks: PrefixClocks, cx: TableContext<'_>) -> bool {
 /// The tombstone of an entry whose lifetime is over. It says *forgotten* if the key may still exist at its source.
 fn tombstone_of_expired(entry: &Entry, limits: &ValueLimits) -> Entry {
     let has_source = entry.is_mark() || marks::has_source(entry, limits);
+    // The entry is the tombstone of a lost content. Its successor needs a higher version to win over it. The 0 sets no
+    // lower bound for the clock.
     if let Some(until_ms) = entry.lost_until_ms() {
         let kind = if has_source { Kind::Forgotten } else { Kind::Expired };
         return entry.superseding_tombstone(kind, 0, until_ms);
     }
+    // A lifetime that the writer has chosen is meant to end the value. The default lifetime is only the mesh's limit.
     let kind = if has_source && entry.has_default_lifetime() { Kind::Forgotten } else { Kind::Expired };
     entry.ended(kind, entry.stamp().at_ms)
 }

@@ -1,8 +1,11 @@
 //! The *state folder*, in which a follower keeps the files that its program must not see.
 //!
-//! A program may load everything in its own folder, the *view*. So the state is beside the view if possible: for
-//! `/etc/nginx/live`, it is in `/etc/nginx/..live.overlay`. If the view is a volume of its own, or its parent is not
-//! writable, the state is a hidden folder inside the view.
+//! A *follower* keeps a *path*, a file or folder, equal to the value of a key. The *program* is the application that
+//! reads the path. A *version* is one state of those files, named by its hash.
+//!
+//! A program may load everything in its own folder, the *view*. That is the path itself, or the parent of a single
+//! file. So the state is beside the view if possible: for `/etc/nginx/live`, it is in `/etc/nginx/..live.overlay`. If
+//! the view is a volume of its own, or its parent is not writable, the state is a hidden folder inside the view.
 //!
 //! | Name | Is |
 //! | --- | --- |
@@ -28,7 +31,7 @@ use crate::content::short_name;
 use crate::follower::disk;
 use crate::follower::selector_state::SelectorState;
 
-/// The format number of [`Record`]. Adding a member does not change the number.
+/// The format number of [`Record`]. Adding a field does not change the number.
 const FORMAT: u32 = 1;
 const RECORD: &str = "record";
 const FILES: &str = "files";
@@ -39,27 +42,32 @@ const MAX_LABEL_BYTES: usize = 200;
 /// The mode bits that let other users read and enter a folder.
 const OTHERS_MAY_LIST: u32 = 0o005;
 
-/// The state that a follower needs after a restart.
+/// The state that a follower needs after a restart. The `serde` renames are the names in the stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
-    /// The key that `newest` is about.
+    /// The key that `newest` and `fallback` belong to. Both are dropped if the follower restarts with another key.
     pub(super) key: String,
     /// The mesh's `Version` of the last write that the follower has set out to apply.
+    /// It keeps an older write, as from a lagging daemon, from replacing newer files.
     pub(super) newest: Option<String>,
     /// The hash of the version that was last installed or accepted. The next two fields describe that version.
     pub(super) content: Option<ObjectName>,
+    /// Whether the program was notified of the version, and whether it has accepted the version.
     #[serde(rename = "standing")]
     pub(super) acceptance: Acceptance,
-    /// Whether the pod has the version as a canary. Such a version never becomes the fallback, or a later rollback
-    /// could restore a rejected version.
+    /// Whether the pod is a *canary*, on which a rollout tries the version before other pods get it. Such a version
+    /// never becomes the fallback, or a later rollback could restore a rejected version.
     #[serde(rename = "is_candidate")]
     pub(super) is_on_trial: bool,
+    /// The saved version that is restored if the program refuses a new one.
     pub(super) fallback: Option<Fallback>,
+    /// The state of the `VersionSelector`, which chooses between the versions from the mesh and from the kubelet.
     #[serde(rename = "origin")]
     pub(super) selector_state: SelectorState,
 }
 
+/// The stored form of a record: its fields, and `format` beside them.
 #[derive(Serialize, Deserialize)]
 struct Versioned<T> {
     format: u32,
@@ -67,13 +75,14 @@ struct Versioned<T> {
     record: T,
 }
 
+/// An open state folder. The lock on its record keeps a second follower out.
 #[derive(Debug)]
 pub(super) struct StateFolder {
     path: PathBuf,
     record: disk::Lock,
 }
 
-/// A name for the state of a path, in a folder that many followers share.
+/// A name for the state of a path, in a folder that many followers share, such as `--state-dir` or `/tmp`.
 pub(super) fn unique_name(path: &Path) -> String {
     let normal: PathBuf = path.components().collect();
     format!("overlay-{}", short_name(ObjectName::of(normal.as_os_str().as_bytes())))
@@ -90,7 +99,8 @@ fn hidden_name(path: &Path, folder: &Path) -> String {
 /// The possible state folders, best first. All are on the view's volume, so that the state lasts as long as the files.
 fn default_locations(path: &Path, view: &Path) -> Vec<PathBuf> {
     let inside = view.join(hidden_name(path, view));
-    // A single file in a top-level folder such as /etc keeps its state there. No program loads all of such a folder.
+    // For a single file, `path` differs from `view`. If that view is a top-level folder such as /etc, the state stays
+    // inside the view. No program loads all of such a folder.
     let is_shared = |above: &Path| path != view && above.parent().is_none();
     // If an earlier run has put its state inside the view, it stays there, or the record would be lost.
     match view.parent() {
@@ -112,11 +122,12 @@ impl StateFolder {
             }
             None => default_locations(path, view),
         };
-        // If anybody may list the view, the same goes for the state. A program that walks its folder may otherwise
-        // fail.
+        // If anybody may list the view, anybody may list the state too. A program that walks its folders may otherwise
+        // fail on the state folder. The state in a `--state-dir` is always private.
         let is_public = parent.is_none() && fs::metadata(view)?.mode() & OTHERS_MAY_LIST == OTHERS_MAY_LIST;
         let mode = if is_public { 0o755 } else { 0o700 };
-        // Use the first location that works, or fail with the last error.
+        // Use the first location that works, or fail with the last error. If another user has taken the name,
+        // `own_folder` appends this user's id to it, so the result may differ from `location`.
         let mut created = Err(io::ErrorKind::NotFound.into());
         for location in locations {
             created = disk::own_folder(&location, mode);
@@ -153,7 +164,7 @@ impl StateFolder {
     }
 
     /// Reads the record. None if no record was ever written. A damaged record, as after a power loss, reads as the
-    /// default.
+    /// default. A record of another format is an error.
     pub(super) fn read(&self) -> io::Result<Option<Record>> {
         #[derive(Deserialize)]
         struct Unread {}
@@ -171,13 +182,15 @@ impl StateFolder {
         Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 
-    /// Reads the saved inventory. None if it is missing or damaged.
+    /// Reads the saved inventory, and the hash of the version that it describes. With these, a restarted follower
+    /// recognizes the files in place. None if the inventory is missing or damaged.
     pub(super) fn read_inventory(&self) -> Option<FileSet> {
         let file = File::open(self.path.join(FILES)).ok()?;
         let (content, inventory) = serde_json::from_reader(BufReader::new(file)).ok()?;
         Some(FileSet { content, inventory })
     }
 
+    /// Saves the inventory of the version `content`. The rename keeps a crash of the follower from leaving half a file.
     pub(super) fn write_inventory(&self, content: ObjectName, inventory: &Inventory) -> io::Result<()> {
         let scratch = self.path.join("files-new");
         disk::remove(&scratch)?;
@@ -187,6 +200,7 @@ impl StateFolder {
         disk::rename(&scratch, &self.path.join(FILES))
     }
 
+    /// Overwrites the record in place. The padding is spaces, which a JSON parser skips.
     pub(super) fn write(&self, record: &Record) -> io::Result<()> {
         let mut bytes = serde_json::to_vec(&Versioned { format: FORMAT, record })?;
         bytes.resize(RECORD_BYTES.max(bytes.len()), b' ');

@@ -1,5 +1,7 @@
 //! Tells the drivers of one process when a program has accepted a version from another driver.
 //!
+//! A *driver* is the main loop that keeps one folder, or several that switch together, up to date.
+//!
 //! For example, a program refuses a configuration because a certificate in another folder is still missing. Once it
 //! accepts that folder, the configuration deserves another attempt. A driver's own acceptances don't wake it.
 
@@ -32,6 +34,7 @@ impl Acceptances {
 
     /// Waits until another driver has announced an acceptance since the last such wait. Cancel safe.
     pub(super) async fn of_other_driver(&mut self) {
+        // This never fails, since `self` holds a sender.
         if self.receiver.changed().await.is_err() {
             pending().await
         }

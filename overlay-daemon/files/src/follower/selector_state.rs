@@ -1,4 +1,4 @@
-//! What a follower must remember across a restart to select the right version. The hashes are reported to the operator.
+//! What a follower must remember across a restart to select the right version.
 //!
 //! A pod gets its ConfigMap both from the mesh and from a volume that the kubelet updates, and either may lag. So the
 //! operator writes a *target*, which says which version the pod should have. In a rollout, a few pods, the *canaries*,
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SelectorState {
-    /// The version in the kubelet's volume at the pod's start. Mounts with `subPath` keep it for ever.
+    /// The version in the kubelet's volume at the pod's start. Mounts with `subPath` keep it for ever. The follower
+    /// reports this and `first`, so that the operator can tell whether the pod needs a restart.
     pub(crate) initial: Option<ObjectName>,
     /// The follower's first version, which init containers have read. None if that is `initial`.
     pub(crate) first: Option<ObjectName>,
@@ -22,7 +23,8 @@ pub(crate) struct SelectorState {
     pub(crate) stable: Option<ObjectName>,
     /// The version that was rolled back, according to the last target.
     pub(crate) failed: Option<ObjectName>,
-    /// Whether the last target has named a different ConfigMap from the one that the kubelet mounts.
+    /// Whether the last target has named a different ConfigMap from the one that the kubelet mounts, as after rollouts
+    /// were turned on. The follower then no longer falls back to the kubelet's volume.
     pub(crate) is_superseded: bool,
     /// Whether any target has called the mounted ConfigMap immutable. The kubelet then never updates the volume again.
     pub(crate) is_frozen: bool,

@@ -1,5 +1,14 @@
 //! Checks each entry that a client sends. The START of a write names no keys, so its token can be checked against them
 //! only as they arrive.
+//!
+//! An entry that a client has sent is a *draft*. The request's `Scope` says what the write does besides storing them:
+//!
+//! | Scope | Also |
+//! | --- | --- |
+//! | `Keys` | nothing |
+//! | `Complete` | marks a prefix as complete. This is called a *fill* |
+//! | `Replace` | deletes the other keys of a prefix |
+//! | `Delete` | deletes all keys of a prefix. Such a request has no drafts |
 
 use crate::config::ValueLimits;
 use crate::grant::{Action, Grant};
@@ -24,12 +33,14 @@ pub(crate) struct WriteRights {
 }
 
 impl WriteRights {
+    /// Whether the answer to a write may show this key's stored entry, as it does if a newer write has won.
     pub(crate) fn may_read(&self, key: &str) -> bool {
         let Ok(key) = key.parse::<TopicFilter>() else { return false };
         self.grant.permit(Action::Read(&key), self.tenant).is_ok()
     }
 
-    /// False for a token that only allows writing reports.
+    /// Whether one request may write several keys. The permission `WriteLarge` covers both that and large values. A
+    /// token lacks it if it only lets a follower write its report, which is one small key.
     pub(crate) fn may_write_several_keys(&self) -> bool {
         self.grant.permit(Action::WriteLarge, self.tenant).is_ok()
     }
@@ -42,6 +53,8 @@ impl WriteRights {
         }
         let key: TopicFilter = draft.key().parse().map_err(|_| MALFORMED)?;
         let naming_key = |rejection| Refusal(rejection, format!(": {key}"));
+        // A replace of a wide prefix such as `*` accepts drafts for the operator's keys under `.overlay/targets/`, but
+        // never stores them. So those drafts need no permission.
         if !scope.ignores(draft) {
             self.grant.permit(Action::Write(&key), self.tenant).map_err(naming_key)?;
         }

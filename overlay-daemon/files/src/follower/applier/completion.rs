@@ -1,5 +1,7 @@
 //! Decides when a follower with `--once` can end. Such a follower runs before a program starts, to provide its files.
 //!
+//! The `Applier` is the state machine that decides a follower's next action, and this file only reads its state.
+//!
 //! The watch's value is *believed* once it can't be a stale value from a lagging daemon. Only then is it wanted.
 //!
 //! `content` is the hash of a version's files, and a *key version* identifies one write of the key. The *wanted*
@@ -18,7 +20,8 @@ use crate::follower::freshness::WatchHealth;
 pub(crate) enum Completion {
     /// The run must continue.
     Working,
-    /// The path has the key's version. Or the mesh has no usable value, and the path has the files of an earlier run.
+    /// The path has the key's version. Or the mesh has no usable value, and the path has the files of an earlier run,
+    /// or a file that somebody else has written.
     HasFiles,
     /// There are no files, and a current daemon has no value.
     NoValue,
@@ -29,7 +32,9 @@ pub(crate) enum Completion {
 impl Applier {
     /// Whether a run with `--once` can end now.
     pub(crate) fn completion(&self) -> Completion {
-        if self.next.is_some() {
+        // `next` is the next action of a sequence that has begun, such as the installation after a download.
+        let is_round_under_way = self.next.is_some();
+        if is_round_under_way {
             return Completion::Working;
         }
         let Some(Revision { key_version, content, .. }) = self.wanted_revision() else {
@@ -44,16 +49,29 @@ impl Applier {
 
     /// Whether a run with `--once` can end although the watch has no value that is believed.
     fn completion_without_value(&self) -> Completion {
-        let will_believe_value = self.believed_from().is_some();
-        // The program gets one notification of an earlier run's unaccepted files before the run ends. That notification
-        // is due at time zero, and a failure moves the next one to a later time, for which the run doesn't wait.
+        // The mesh may still deliver a value: the daemon has not answered yet, or its value will be believed shortly.
+        let awaits_daemon = matches!(self.watched.health, WatchHealth::Awaited);
+        if awaits_daemon || self.believed_from().is_some() {
+            return Completion::Working;
+        }
+
+        // An earlier run may have installed files, and stopped before the program accepted them. This run then tries
+        // once to notify the program. That attempt is due at time zero. If it fails, the next one is due later, and the
+        // run doesn't wait for that.
         let awaits_first_notification = self.notify_at() == Some(Duration::ZERO);
+        if awaits_first_notification {
+            return Completion::Working;
+        }
+
+        // The program can start with whatever the path has, even with a single file that somebody else has changed.
+        if self.has_files() || self.files.has_edited_file {
+            return Completion::HasFiles;
+        }
+
+        // Only a daemon that is current can tell that the key has no value.
         match self.watched.health {
-            WatchHealth::Awaited => Completion::Working,
-            _ if will_believe_value || awaits_first_notification => Completion::Working,
-            _ if self.has_files() || self.files.has_edited_file => Completion::HasFiles,
             WatchHealth::CurrentSince(_) => Completion::NoValue,
-            WatchHealth::Doubtful => Completion::Working,
+            WatchHealth::Awaited | WatchHealth::Doubtful => Completion::Working,
         }
     }
 }

@@ -83,21 +83,25 @@ impl Member {
         Some(accepted)
     }
 
-    /// Sets the retry timer if a refusal or a disk error has ended an attempt at the wanted version.
+    /// Starts or advances the retry timer after a failed action, unless the applier handles that failure alone.
     fn schedule_retry(&mut self, action: Action, failure: &Failure, now: Duration) {
         let Some(wanted) = self.applier.wanted_revision() else { return };
-        let ends_attempt = match action {
-            // After a rollback, the notification is about the restored version instead.
+        // The applier keeps trying by itself while the mesh or the program is not ready.
+        if matches!(failure, Failure::NotReady(_)) {
+            return;
+        }
+        let sets_timer = match action {
+            // The program has refused the wanted version. After a rollback, the notification is about the restored
+            // version instead.
             Action::Notify(content) => content == wanted.content,
-            // A first `Fetch` that fails is no refusal by the program, and starts no timer. But a retry that fails this
-            // early must advance the timer, or it would repeat without a pause.
+            // Only the program's refusal starts the timer, so a version that fails the user's check at once gets no
+            // retry here. But if a retry fails this early, the timer must advance, or that retry would repeat without
+            // a pause.
             Action::Fetch(_) => !self.is_first_attempt(),
-            // `Install` and the other steps on the disk do not involve the program.
+            // These are `Install` and the other steps on the disk. The applier retries them after its own backoff.
             Action::Disk(_) => false,
         };
-        // `Volume` is the disk error. The only other failure is that the mesh or the program is not ready. The applier
-        // retries that by itself.
-        if ends_attempt && matches!(failure, Failure::Refused(_) | Failure::Volume(_)) {
+        if sets_timer {
             self.late_inputs.handle_refusal(wanted.content, now);
         }
     }
@@ -159,6 +163,7 @@ impl Member {
     /// When the next retry is due. There is one only if the program has refused the wanted version, and the applier
     /// plans no attempt of its own.
     fn retry_at(&self) -> Option<Duration> {
+        // `is_refused` checks both conditions.
         if self.applier.is_refused() { self.late_inputs.retry_at() } else { None }
     }
 }

@@ -5,7 +5,8 @@ use std::time::SystemTime;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-/// Drops the fraction of a second, as the API server does. Otherwise a status would never equal the stored one.
+/// Drops the fraction of a second, as the API server does. Otherwise a status that the operator has computed would
+/// differ from the stored one, even if nothing has changed.
 #[must_use]
 pub(crate) fn whole_seconds(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))

@@ -19,13 +19,17 @@ pub(super) struct Dereferenced<'a> {
     pub existing: &'a Existing,
     /// The keys that sign its certificates and tokens.
     pub keys: &'a InstallationKeys,
-    /// The daemons' image.
+    /// The daemons' image. Meshes take turns to get a new default image, so this may still be the previous default.
     pub image: &'a str,
-    /// Where the daemons' certificates come from.
+    /// Whether each new pod requests its own certificate, or all share one in a Secret. The spec's `Auto` is resolved.
     pub tls_source: TlsSource,
-    /// Whether the cluster assigns the pods' user and groups, as OpenShift does.
+    /// Whether the cluster assigns the pods' user and groups, as OpenShift does. Such a cluster rejects pods that name
+    /// other ids.
     pub cluster_assigns_user: bool,
     /// While the mesh [grows](super::rolling::growth), the ordinal of the first new daemon that has yet to join.
+    ///
+    /// The peers files mark the daemons from this ordinal on as *newcomers*, which accept nothing before they have
+    /// joined. So the running daemons know that they miss no write while a newcomer's pod is pending.
     pub first_newcomer: Option<u32>,
 }
 
@@ -36,11 +40,17 @@ impl Dereferenced<'_> {
     }
 
     /// Whether the pods share a certificate, or each has its own.
+    ///
+    /// Unlike `tls_source`, the result also says whether a switch to certificates per pod has finished, which the
+    /// StatefulSet shows. The shared key must stay in its Secret until then.
     pub(super) fn certificate_mode(&self) -> CertificateMode {
         CertificateMode::new(self.tls_source, self.stateful_set())
     }
 
     /// The oldest release among the running daemons, which must be able to read configuration and tokens.
+    ///
+    /// A `Release` is one of the two builds of version 0.1, or any later version. These read different settings and
+    /// tokens, so the operator writes both for the oldest release.
     pub(super) fn oldest_release(&self) -> Release {
         earlier_daemons::oldest(self.node, self.existing)
     }

@@ -1,5 +1,12 @@
 //! The reasons why messages can't be exchanged with a peer, as the log and `overlay-daemon status` show them.
 //!
+//! Gossip with a peer begins in three steps, and each can fail:
+//!
+//! 1. One daemon dials the other.
+//! 2. The dialer opens the session with the request HELLO.
+//! 3. Each daemon opens a *gossip stream* for each tenant, and presents its token. The other daemon checks the token,
+//!    the tenant, and whether its *peers file*, the list of its configured peers, has the sender.
+//!
 //! Some reasons are derived from a peer's rejection. A 403 has several causes, which daemons tell apart by the text. So
 //! the texts of [`NOT_A_PEER`] and [`FOREIGN_TENANT`] are part of the protocol, and must not change.
 
@@ -16,15 +23,19 @@ pub(super) const NOT_A_PEER: Rejection = Rejection::new(Status::Forbidden, "this
 /// The answer to a stream for a tenant that isn't configured. Peers recognize it by this text.
 pub(super) const FOREIGN_TENANT: Rejection = Rejection::new(Status::Forbidden, "this daemon does not carry the tenant");
 
-/// Whether a peer has rejected a stream with [`FOREIGN_TENANT`].
+/// Whether a peer has rejected a stream with [`FOREIGN_TENANT`]. Gossip must then not count on that peer to confirm
+/// the tenant's messages.
 pub(super) fn is_foreign_tenant(rejection: &Frame) -> bool {
     rejection.code == FOREIGN_TENANT.status.code() && message(rejection) == FOREIGN_TENANT.message
 }
 
-/// Why no messages can be exchanged with a peer, or soon can't be.
+/// Why no messages can be exchanged with a peer, or soon can't be. For example, if a peer rejects a renewed token,
+/// gossip continues on the old stream only until the old token expires.
+///
+/// In the texts, "it" is the peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerProblem {
-    /// Dialing the peer failed.
+    /// Dialing the peer failed, or the peer did not answer HELLO.
     #[error("{0}")]
     Unreachable(String),
     /// The last session with the peer has ended.
@@ -64,7 +75,7 @@ impl PeerProblem {
     }
 }
 
-/// The text of a peer's rejection.
+/// The text of a peer's rejection, or its status code if the payload cannot be parsed.
 fn message(rejection: &Frame) -> String {
     match crate::control::parse::<ErrorBody>(&rejection.payload) {
         Some(body) => body.message.chars().take(MAX_REASON_CHARS).collect(),

@@ -3,6 +3,12 @@
 //! A commit may change two ConfigMaps whose new versions work only together. If the first became stable while the
 //! second was still on its canaries, most pods would get a combination that nobody has tried. So partners advance
 //! together, and a rollout waits while the state of a possible partner is unknown.
+//!
+//! `decider.rs` calls both public functions, and passes the results to the *judge*, which decides a rollout's steps.
+//!
+//! A rollout is identified by its `key` in the mesh, which is the `destination` of its ConfigMap. `Plan` lists the
+//! ConfigMaps that the spec asks for. `Observed` has what the operator's tasks have seen: the pods, their reports, and
+//! the saved state of each rollout. A pod's `uses` has the keys whose files were injected into that pod.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +19,10 @@ use crate::controllers::files::observed::{ListedPod, Observed};
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 
 /// Describes all rollouts of the mesh except that of `key`, and marks its partners.
+///
+/// The judge needs the others too. A former partner's state shows whether its version became stable or was withdrawn,
+/// and its reports show which pods still have a withdrawn version. A rollout whose state is unknown is left out here,
+/// and `reason_to_wait` covers it.
 pub(super) fn other_rollouts<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> Vec<OtherRollout<'a>> {
     let partners = partner_keys(key, observed);
     let describe = |other: &PlannedConfigMap| {
@@ -27,11 +37,16 @@ pub(super) fn other_rollouts<'a>(plan: &Plan, key: &TopicFilter, observed: &'a O
 }
 
 /// Returns `key`, and the keys with a new version that share pods with it, directly or through each other.
+///
+/// A *new version* is one that is being rolled out or was rolled back. `key` counts even if its saved state has no new
+/// version yet, because the caller is about to decide on one.
 fn partner_keys<'a>(key: &'a TopicFilter, observed: &'a Observed) -> BTreeSet<&'a TopicFilter> {
     let is_changing = |other: &TopicFilter| {
         other == key || observed.rollout_state(other).is_some_and(|state| state.new_version().is_some())
     };
     // A combination is the set of changing keys that one pod mounts. Replicas have the same combination.
+    // Pods that are meant to end, such as those of a Job, take no part in a rollout, and a failed pod runs no program.
+    // `is_unmounted` means that the pod gets the key's files, but no program sees them.
     let mut combinations = BTreeSet::new();
     for pod in observed.all_pods().filter(|pod| !pod.runs_to_completion && !pod.has_failed) {
         let mounted = pod.uses.iter().filter(|(key, volume)| !volume.is_unmounted && is_changing(key));
@@ -52,7 +67,7 @@ fn partner_keys<'a>(key: &'a TopicFilter, observed: &'a Observed) -> BTreeSet<&'
 pub(super) fn reason_to_wait(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Option<String> {
     for other in plan.config_maps.iter().filter(|other| other.rollout.is_some() && other.destination != *key) {
         // A rollout's state is saved in the operator's copy of its stable version. Without a copy, there is no state to
-        // wait for.
+        // wait for. `has_copy` lacks the key until the operator has looked for the copy, which counts as unknown.
         let has_no_copy = observed.has_copy.get(&other.destination) == Some(&false);
         let is_unknown = observed.rollout_state(&other.destination).is_none() && !has_no_copy;
         let has_both = |pod: &ListedPod| pod.uses.contains_key(key) && pod.uses.contains_key(&other.destination);

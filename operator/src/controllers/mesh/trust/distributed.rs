@@ -1,4 +1,10 @@
 //! The result of [writing a mesh's credentials](super::distribution) for its daemons and applications, for the status.
+//!
+//! The *installation's keys* are the CAs and token keys that one operator uses for all its meshes. A rotation lets a
+//! new CA sign only when every mesh trusts it, and learns that from `status.trust` of each mesh.
+//!
+//! A pod can't mount a Secret of another namespace. So the operator *exports* credentials: it writes a Secret into the
+//! namespace of each application outside the mesh's own. A failure there does not block the mesh.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,11 +18,13 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Credentials that were written.
 #[derive(Clone, Debug)]
 pub(crate) struct Distributed {
-    /// The installation's keys for which all credentials of the mesh were written.
+    /// The installation's keys for which all credentials of the mesh were written. This becomes `status.trust`.
+    /// After a `renewal_failure`, it still names the previous keys, so that a rotation waits for those sidecars.
     pub trust: TrustStatus,
     /// The Secrets in other namespaces.
     pub exported: Exported,
-    /// Why `TrustReady` is false, although the mesh itself has valid credentials.
+    /// Why the condition `TrustReady` is false, although the mesh itself has valid credentials. Either there is a
+    /// `renewal_failure`, or a new signing key is unusable and the previous key still signs.
     pub problem: Option<Problem>,
 }
 
@@ -31,10 +39,12 @@ impl Distributed {
 /// The Secrets of applications in other namespaces.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exported {
-    /// The Secrets that may exist, as NAMESPACE/NAME.
+    /// The Secrets that may exist, as NAMESPACE/NAME. A Secret stays listed if a request about it fails. The status
+    /// keeps this list, so that the operator can delete a Secret after its application is removed from the spec.
     pub secrets: BTreeSet<String>,
     /// A message for each Secret that could not be written or deleted.
     pub warnings: Vec<String>,
-    /// Why a Secret that sidecars use could not be renewed.
+    /// Why a Secret that sidecars use could not be renewed. Unlike a Secret that was never created, this is more than a
+    /// warning, because running sidecars may depend on credentials that will expire.
     pub renewal_failure: Option<String>,
 }

@@ -1,5 +1,15 @@
 //! How the tables of daemons become equal, and when a write is confirmed.
 //!
+//! Each daemon has a *table* with all *entries* of a tenant. An entry is one version of one key: a value, or a
+//! *tombstone* for a deleted key. A *link* replicates one table with one peer. In each direction, the exchange is:
+//!
+//! 1. A daemon sends a *comparison*, which has the digests of its table.
+//! 2. The peer starts a *feed* of numbered *records*: first the entries that differ, and then every change.
+//! 3. The daemon merges the entries, and acknowledges the records. If a number is missing, it sends a new comparison.
+//!
+//! A write is *confirmed* once a peer has acknowledged it, and so holds a second copy. A *purge* removes tombstones
+//! early to make room, after all daemons have agreed on that.
+//!
 //! | Module | Subject |
 //! | --- | --- |
 //! | `inbound` | The receiving half of a link: lost records and acknowledgements |

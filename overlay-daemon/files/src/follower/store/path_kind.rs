@@ -1,5 +1,8 @@
 //! Finds out whether a followed path is a file or a folder.
 //!
+//! A *follower* keeps a path equal to the value of a key. That value holds one file or a whole folder, and each state
+//! of those files is a *version*. The kind of the path decides how the follower puts a version in place.
+//!
 //! An existing path keeps its kind. A missing path becomes a folder if it ends with `/`, and otherwise takes the kind
 //! of the first value.
 
@@ -30,6 +33,8 @@ impl PathKind {
         }
     }
 
+    /// The kind that a missing path takes from its first value. `form` is what the value's content type says: a folder,
+    /// or a single file.
     pub(crate) fn of(form: Form) -> Self {
         if form == Form::Folder { Self::Folder } else { Self::File }
     }
@@ -38,12 +43,17 @@ impl PathKind {
 /// Whether a path has a whole version, even one that the program has yet to accept. It takes no lock and changes
 /// nothing.
 ///
+/// `value follow --present` calls this, as the startup probe in a pod. That is a separate process, so the running
+/// follower may hold the path's lock.
+///
 /// # Errors
 /// The path cannot be read, or is neither a file nor a folder.
 pub fn has_version(path: &Path) -> io::Result<bool> {
     Ok(match PathKind::find(path)? {
         None => false,
+        // A file is put in place by one rename, so it is never partial.
         Some(PathKind::File) => true,
+        // A folder also exists before its first version, or with only some of the links to that version's files.
         Some(PathKind::Folder) => has_all_files(path),
     })
 }

@@ -3,6 +3,10 @@
 //! A value says only whether a file is executable. If the user has made `secrets.yml` private with `chmod 600`, the
 //! next version must not make it public. So a file keeps the permissions of the file that it replaces, unless `--mode`
 //! or the pod's volume chooses a mode.
+//!
+//! A *followed* file is one that the *follower* keeps equal to a value of the mesh. The *source file* is the one from
+//! which that value was written. In a pod, the follower's files may stand in for a ConfigMap volume. That is *the pod's
+//! volume* (`own_volume`), and its `defaultMode` and `items` choose modes.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -32,18 +36,25 @@ impl Permissions {
     }
 
     /// Applies the user's `chosen` mode and the source file's executable bit to these permissions.
+    ///
+    /// `chosen` comes from `chosen_mode`. A `Mode` says only whether the owner may execute a file.
     pub(super) fn for_file(self, source_mode: Mode, chosen: Option<u32>) -> Self {
         let mode = chosen.unwrap_or(self.mode);
         let mode = match (source_mode, Mode::of_bits(mode)) {
             // Whoever may read an executable may run it. The shift turns each read bit into its execute bit.
             (Mode::Executable, Mode::Plain) => mode | (mode & READ_BITS) >> 2,
+            // The source file is not executable, so drop the bits of the replaced file. Bits that the user chose stay.
             (Mode::Plain, Mode::Executable) if chosen.is_none() => mode & !EXECUTE_BITS,
+            // The two agree already, or the user has chosen an executable mode.
             _ => mode,
         };
         Self { mode, ..self }
     }
 
     /// Sets these permissions on a file as far as this process may. Returns the file's resulting permissions.
+    ///
+    /// An unprivileged process may be unable to change the group or the owner, so that is no error. The caller can
+    /// compare the result with `self`, and warn. A failure to set the mode is an error.
     pub(super) fn give_to(self, path: &Path) -> io::Result<Self> {
         let mut given = Self::of(&fs::metadata(path)?);
         if given.mode != self.mode {
@@ -61,11 +72,13 @@ impl Permissions {
 }
 
 /// The group that a file gets if it is created in this folder, as in a pod with `fsGroup`.
+/// None unless the folder has the setgid bit.
 pub(super) fn inherited_group(folder: &Path) -> Option<u32> {
     fs::metadata(folder).ok().filter(|folder| folder.mode() & disk::SET_GROUP_ID != 0).map(|folder| folder.gid())
 }
 
-/// The mode that `--mode` or the pod's volume asks for, for the file at this relative path.
+/// The mode that `--mode` or the pod's volume asks for, for the file at this relative path. None if there is neither.
+/// `group` is the `inherited_group` of the file's folder.
 ///
 /// A volume's mode gains read bits: the follower must read its own files, and with `fsGroup` the kubelet lets the
 /// `group` read them too.

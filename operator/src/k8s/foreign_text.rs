@@ -1,5 +1,7 @@
 //! Makes text from programs, pods and specs safe to store in the API server.
 //!
+//! Such text can contain any character. For example, the status quotes the reason why a program has refused its files.
+//!
 //! The API server parses the body of a server-side apply as YAML, which forbids some characters that JSON allows.
 //! [`apply_body`] escapes those characters, so that data keeps its meaning. [`clean`] replaces them in messages,
 //! because people and tools read a status or an event as YAML too.
@@ -9,9 +11,10 @@ use serde_json::value::RawValue;
 
 use crate::api::OverlayNodeStatus;
 
-/// Whether YAML forbids the character or takes it for a line break, or a terminal would obey it.
+/// Whether YAML forbids the character or takes it for a line break, or a terminal would obey it, as it obeys ESC.
 fn is_unprintable(character: char) -> bool {
     match character {
+        // These two are allowed although they are control characters. JSON already writes them as `\t` and `\n`.
         '\t' | '\n' => false,
         // Line separators, controls of the text direction, the byte order mark, and two noncharacters.
         '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => true,
@@ -19,12 +22,15 @@ fn is_unprintable(character: char) -> bool {
     }
 }
 
-/// Replaces each unprintable character of a message with U+FFFD.
+/// Replaces each unprintable character of a message with U+FFFD, the replacement character. Events use this too.
 pub(crate) fn clean(message: &str) -> String {
     message.replace(is_unprintable, "\u{fffd}")
 }
 
-/// Cleans every message of a status.
+/// Cleans every message of a status, before the status is written.
+///
+/// Only text for people is listed here. Names and keys are data, so they stay as they are, and `apply_body` escapes
+/// them.
 pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
     let mut messages: Vec<&mut String> = status.warnings.iter_mut().collect();
     messages.extend(status.conditions.iter_mut().map(|condition| &mut condition.message));
@@ -44,13 +50,17 @@ pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
     }
 }
 
-/// The body of a server-side apply: JSON that means the same as YAML.
+/// Serialises `object` for a server-side apply, as JSON that keeps its meaning when it is parsed as YAML.
+///
+/// Each unprintable character becomes `\uXXXX`, which both formats understand. The result is a `RawValue`, so that the
+/// client sends these escapes unchanged.
 ///
 /// # Errors
 /// None in practice: the escapes keep the JSON valid.
 pub(crate) fn apply_body(object: &Value) -> Result<Box<RawValue>, serde_json::Error> {
     let json = object.to_string();
     let mut escaped = String::with_capacity(json.len());
+    // Compact JSON has such characters only inside strings, where an escape is valid. All fit into four hex digits.
     for character in json.chars() {
         if is_unprintable(character) {
             escaped += &format!("\\u{:04x}", u32::from(character));

@@ -1,9 +1,16 @@
 //! Reads the metrics of a daemon through the API server, because a laptop reaches no pods.
 //!
-//! There are two ways. The API server's proxy needs the lesser permission, but a NetworkPolicy drops its connections
-//! unless the API server runs on the pod's node. No policy can allow them, since their source address depends on the
-//! network plugin. A forwarded port connects from inside the pod, so no policy applies. The proxy is tried first, and a
-//! forwarded port as soon as the proxy fails or is slow.
+//! `overlay-operator check` learns from the metrics a daemon's version, peers and values, and when its credentials
+//! expire. If the metrics can't be read, the command reports those checks as skipped. So errors are dropped here.
+//!
+//! There are two ways:
+//!
+//! - The API server's proxy needs only `get` on `pods/proxy`. But a NetworkPolicy drops its connections, unless the API
+//!   server runs on the pod's node. No policy can allow them, since their source address depends on the network plugin.
+//! - A forwarded port needs `get` and `create` on `pods/portforward`. It connects from inside the pod, so no policy
+//!   applies.
+//!
+//! The proxy is tried first, and a forwarded port as soon as the proxy fails or is slow.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -18,6 +25,7 @@ use super::request::get;
 use crate::build::ADMIN_PORT;
 use crate::daemon_admin::admin_client;
 
+/// The most bytes that are read of one response.
 const MAX_BYTES: usize = 256 * 1_024;
 /// How long the proxy may take before a forwarded port is tried too.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -29,6 +37,7 @@ pub(super) async fn metrics(client: &Client, namespace: &str, pod: &str) -> Opti
     match timeout(HEAD_START, &mut proxied).await {
         Ok(Some(text)) => Some(text),
         Ok(None) => forwarded.await,
+        // The proxy may be blocked, or only slow. So its request goes on, and the first success wins.
         Err(_) => tokio::select! {
             Some(text) = proxied => Some(text),
             Some(text) = forwarded => Some(text),

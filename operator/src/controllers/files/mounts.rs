@@ -1,14 +1,21 @@
 //! Chooses the ConfigMap that the kubelet mounts to give a new pod its first files. Performs no I/O.
 //!
 //! With a rollout, the user's ConfigMap may have an untested version. So pods should mount the *stable copy*, the
-//! operator's ConfigMap with the last version that was rolled out successfully. The first row that applies decides:
+//! operator's ConfigMap with the last version that was rolled out successfully. `build/files.rs` makes that choice from
+//! the spec alone. This module corrects the choice, because a stable copy may not exist, and a pod that needs a missing
+//! ConfigMap cannot start.
+//!
+//! With `newTemplates: Latest`, there is a *template list*: a ConfigMap that says which pod templates start with the
+//! stable version. A pod then mounts the list, the stable copy and the user's ConfigMap, and chooses at its start.
+//!
+//! The first row that applies decides:
 //!
 //! | Case | Mounted ConfigMap |
 //! | --- | --- |
-//! | There is a `template_list`: the pod mounts both, and chooses at its start | unchanged |
-//! | The key's stable copy is `missing`, so a pod that needs it could not start | the user's |
+//! | There is a `template_list`, so all three volumes are optional, and none blocks the pod's start | unchanged |
+//! | The key's stable copy is `missing` | the user's |
 //! | The key has a rollout | the stable copy |
-//! | Otherwise | unchanged |
+//! | The key has no rollout | unchanged |
 
 use std::collections::BTreeSet;
 
@@ -19,8 +26,13 @@ use crate::build::names;
 
 /// Writes the choice into `sidecar`, the part of the OverlayNode's status from which new pods get their volumes.
 ///
-/// A *takeover* is an item of `files` that replaces a ConfigMap volume of the pod. Its `config_map` is the user's
-/// ConfigMap, and its `original`, which is set here, is the one that the kubelet mounts.
+/// `mesh` is the OverlayNode's name. Each ConfigMap is written to a key of the mesh: `rollout_keys` has the keys with a
+/// rollout, and `missing` those whose stable copy does not exist. The reconciliation passes the real `missing` before
+/// it writes the status. `Plan::new` passes an empty set, so that the plan does not change when a copy is created.
+///
+/// A *takeover* says that an item of an application's `files` replaces a ConfigMap volume of the pod. Its `entry` is
+/// the index of that item, which names the key. Its `config_map` is the user's ConfigMap. Its `original`, which is set
+/// here, is the ConfigMap that the kubelet mounts.
 pub(super) fn set_mounted_config_maps(
     mesh: &str,
     rollout_keys: &BTreeSet<TopicFilter>,

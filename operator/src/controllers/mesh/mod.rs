@@ -1,24 +1,26 @@
 //! Keeps the daemon pods of an OverlayNode as its spec describes them. The daemons of one OverlayNode are a *mesh*.
 //!
-//! Start with `steps`, which shows a whole reconciliation.
+//! Start with `steps`, which shows a whole reconciliation. It has six steps, in this order: dereference, validate,
+//! build, apply, follow up and report. *Dereference* reads all that the spec needs from the cluster, so that validating
+//! and building need no request. The last two steps run even if an earlier one has failed.
 //!
 //! | Module | Role |
 //! | --- | --- |
 //! | `controller` | decides when a mesh is reconciled |
 //! | `context` | the settings, clients and caches that reconciliations share |
 //! | `steps` | one reconciliation, which calls the steps below |
-//! | `pod_template`, `dereferenced` | dereference: complete the spec with the state of the cluster |
+//! | `pod_template`, `dereferenced` | dereference: choose the image and the certificates' source, read the cluster |
 //! | `validate` | validate: check that daemons accept the configuration |
-//! | `desired` | build: credentials and objects |
-//! | `apply`, `sidecars` | apply: write the objects, and choose the sidecar of applications |
-//! | `follow_up` | follow up: look after daemons, credentials and files, even if a step has failed |
-//! | `facts`, `conditions`, `status`, `report` | report: derive the status, write it, and publish events |
+//! | `desired` | build: reuse or issue credentials, and build the Kubernetes objects |
+//! | `apply`, `sidecars` | apply: write the objects, and describe the sidecar that new pods of applications get |
+//! | `follow_up` | follow up: check the daemons, renew credentials, and keep the delivery of ConfigMaps running |
+//! | `facts`, `conditions`, `status`, `report` | report: collect the results, write the status, and publish events |
 //!
 //! The steps rely on these modules:
 //!
 //! | Module | Role |
 //! | --- | --- |
-//! | `daemons`, `values` | ask the daemons about their state and their values |
+//! | `daemons`, `values` | ask the daemons about their state, and about the contents of their key-value store |
 //! | `rolling` | restarts, scales and upgrades a mesh without losing its data |
 //! | `trust` | issues, renews and distributes certificates and tokens |
 //! | `diagnose` | finds out why daemons are not ready |
@@ -43,6 +45,9 @@ mod rolling;
 mod trust;
 mod diagnose;
 
+// `run` starts the controller, and `Triggers` has the sources of its reconciliations. `Diagnoses`, `RolloutChecks` and
+// `ValuePolls` keep state from one reconciliation to the next, so that daemons are not queried in each of them. A
+// *rollout* here is the loading of a new configuration by running daemons, not the canary rollout of a ConfigMap.
 pub(crate) use context::Context;
 pub(crate) use controller::{Triggers, run};
 pub(crate) use diagnose::Diagnoses;

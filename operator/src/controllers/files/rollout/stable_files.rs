@@ -1,7 +1,10 @@
 //! Finds the files of the *stable* version, the last one that was rolled out successfully.
 //!
-//! The operator needs them to restore the *stable copy*, its ConfigMap with that version. A version is named by the
-//! hash of its files, so every source with the right hash has the same files.
+//! The operator keeps that version in a ConfigMap of its own, the *stable copy*. If the copy is missing or was edited,
+//! `ensure_copy` first learns which version is stable, and then calls `find` for the files to write to the copy.
+//!
+//! A version is named by the hash of its files, which is an `ObjectName` and is called `content`. So every source with
+//! the right hash has the same files.
 
 use futures::TryStreamExt;
 use hyper::body::Bytes;
@@ -12,7 +15,12 @@ use super::context::RolloutContext;
 use super::desired::Desired;
 use super::owned::{NewFiles, StoredConfigMap};
 
-/// Looks in the copy (`stored`), the user's ConfigMap (`desired`) and the mesh. None if the files are lost.
+/// Looks for the version `stable` in the copy (`stored`), the user's ConfigMap (`desired`) and the mesh, in that order.
+/// Either ConfigMap may be missing.
+///
+/// The result tells the write of the copy where to take the files from: `Unchanged` keeps the copy's files, `OfUser`
+/// reads the user's ConfigMap again, and `OfMesh` holds the downloaded files. None means that the files are lost, and
+/// the caller then makes another version the stable one. After an error, the files may still exist.
 pub(super) async fn find<'a>(
     context: &RolloutContext<'a>,
     stable: ObjectName,
@@ -29,26 +37,33 @@ pub(super) async fn find<'a>(
 }
 
 /// Downloads the files of the stable version from the mesh. None if the mesh does not have this version.
+///
+/// The ConfigMap's key has the stable version even during a rollout, so only that key is read.
 async fn download_stable<'a>(
     context: &RolloutContext<'a>,
     stable: ObjectName,
 ) -> Result<Option<NewFiles<'a>>, ValueError> {
+    // `topic` is None only for a prefix such as `flags/*`, and a ConfigMap with a rollout is written to a single key.
     let Some(key) = context.key().topic() else { return Ok(None) };
     let (value, daemon_state) = match context.values.get(&key).await {
         // The mesh has answered, but cannot tell whether the key has a value. So it has no files to offer.
         Err(ValueError::Unknown(_)) => return Ok(None),
         read => read?,
     };
+    // The files of a ConfigMap are stored as one tar archive of type `FOLDER_TYPE`. `content_name` is its hash.
     let stable_value = value.filter(|value| value.content_type() == Some(FOLDER_TYPE) && content_name(value) == stable);
     let Some(value) = stable_value else {
-        // A daemon that is not current may yet receive the version, so the caller must retry.
+        // A *doubt* says why the daemon that answered is not current. That daemon may yet receive the version, so the
+        // caller must retry. Only the answer of a current daemon shows that the files are lost.
         return match daemon_state.doubt() {
             Some(doubt) => Err(ValueError::Unavailable(doubt.to_string())),
             None => Ok(None),
         };
     };
     // A download shares the memory quota of uploads, since it too holds a whole ConfigMap while daemons answer.
+    // The reservation stays with the files, and is released when they are dropped.
     let reservation = context.config_maps.reserve_upload().await;
     let pieces: Vec<Bytes> = context.values.content(&value).await?.try_collect().await?;
+    // An archive that cannot be unpacked counts as lost.
     Ok(folder_files(&pieces.concat()).ok().map(|files| NewFiles::OfMesh { files, _reservation: reservation }))
 }

@@ -1,5 +1,9 @@
 //! Maintains `lastChange` of a key: when its version came, and which applications have failed on it. Performs no I/O.
 //!
+//! Pods get the value of a key in the mesh as files. A *version* is one state of those files, named by their hash,
+//! `content`. `lastChange` is a field of the key's item in `status.files`, and its type is `FileChange`. `file.rs`
+//! builds that item: it calls `last_change` for the key, and then `failure_to_remember` for each application.
+//!
 //! Counting the present pods is not enough. For example, if the only pod crashes on a version and is then deleted, "0
 //! of 0 pods" would look like success. So a failure is remembered until another pod disproves it, or the version
 //! changes. `lastChange` is a part of the status, so it outlasts the pods, the mesh and the operator.
@@ -18,8 +22,11 @@ use crate::api::{FileChange, FileFailure, PodBehind};
 
 /// Returns the key's new `lastChange`, given the `previous` one and the key's `present` value in the mesh.
 ///
-/// `present` is None if the key has no value, or may not show the operator's last write. The previous change then
-/// stays, with its failures, as it does if the same files are written again. Other files begin without failures.
+/// - `present` is None if the key has no value, no daemon has answered, or the mesh does not show the operator's last
+///   write yet. The previous change then stays, with its failures.
+/// - If the same files were written again, the previous change stays too.
+/// - Different files are a new change, which begins without failures.
+///
 /// Returns None until the key has first had a value.
 pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeyStatus>) -> Option<FileChange> {
     let Some(write) = present.and_then(latest_write) else { return previous.cloned() };
@@ -28,6 +35,7 @@ pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeySta
 }
 
 /// Describes the last write of `value`. Its time is cut to whole seconds, like the times in a pod's status.
+/// None if the key is absent or unknown.
 fn latest_write(value: &KeyStatus) -> Option<FileChange> {
     // The field `version` is the mesh's timestamp of the write. The version of the files is `content`, their hash.
     let written_at = value.version?;
@@ -39,13 +47,15 @@ fn latest_write(value: &KeyStatus) -> Option<FileChange> {
 /// Returns the failure to remember for an application with these `pods`. None if it has not failed, or has recovered.
 ///
 /// A pod that fails now replaces the `remembered` failure. Otherwise, that failure stays until a pod disproves it.
+/// `pod_state` has already judged each pod: its `state` is `Applied`, `Pending`, `Unhealthy` or `Refused`.
 pub(super) fn failure_to_remember(
     application: &str,
     remembered: Option<&FileFailure>,
     pods: &[CountedPod],
 ) -> Option<FileFailure> {
-    // Only one failure is kept, so prefer an unhealthy pod: that is harder to disprove than a refusal. While it is
-    // remembered, `pod_health` keeps pods pending that have only just started, because they may yet crash too.
+    // Only one failure is kept, so prefer an unhealthy pod, whose failure is harder to disprove than a refusal. While
+    // such a failure is remembered, `pod_health` counts a pod that has only just started as `Pending`, because that pod
+    // may yet crash too. A pending pod disproves nothing.
     let first_in = |state| pods.iter().find(|pod| pod.state == state);
     if let Some(failed) = first_in(PodFileState::Unhealthy).or_else(|| first_in(PodFileState::Refused)) {
         return describe_failure(application, failed);
@@ -55,8 +65,9 @@ pub(super) fn failure_to_remember(
     if is_disproved { None } else { Some(remembered.clone()) }
 }
 
+/// Builds the status entry for a pod that has failed. The message is the pod's name, followed by the reason.
 fn describe_failure(application: &str, failed: &CountedPod) -> Option<FileFailure> {
-    // `behind` is set for every pod that has not applied the version.
+    // `behind` is set for every pod that has not applied the version, so this never returns None for a failed pod.
     let PodBehind { pod, reason } = failed.behind.as_ref()?;
     Some(FileFailure {
         application: application.to_owned(),

@@ -1,16 +1,25 @@
 //! Computes the part of an OverlayNode's status that is about ConfigMaps and files. Performs no I/O.
 //!
-//! The status answers two questions of a pipeline: has the mesh got my ConfigMap, and have all pods applied it? The
-//! controller of the mesh writes the result, together with the rest of the status.
+//! The operator writes each ConfigMap to a *key* of the mesh. In each pod, a *follower* writes the key's value to
+//! files, and reports which *version*, or state of those files, it has applied. A deployment pipeline therefore has two
+//! questions:
+//!
+//! - Has the mesh got my ConfigMap? `status.configMaps` answers that, with one item for each ConfigMap.
+//! - Have all pods applied it? `status.files` answers that, with one item for each key.
+//!
+//! The input is `Observed`, the operator's knowledge of the ConfigMaps, pods and reports. The controller of the mesh
+//! writes the result, together with the rest of the status. Start with `summary`.
 //!
 //! | Module | Does |
 //! | --- | --- |
-//! | `objection`, `pod_health`, `pod_state` | decide for each pod whether it has applied a version |
+//! | `objection` | defines a pod's states, and the reasons why a pod does not count as having applied a version |
+//! | `pod_health` | decides whether a version is to blame for a pod's crashes or unreadiness |
+//! | `pod_state` | decides from a pod's health, report and mounts whether it has applied a version |
 //! | `history` | remembers when a version came, and which applications have failed on it |
 //! | `warnings` | collects the warnings about a key |
-//! | `key_value` | decides whether the mesh shows the right version of a key |
-//! | `counts`, `file` | add these up to one item of `status.files` |
-//! | `rollout` | adds a rollout to one item of `status.configMaps` |
+//! | `key_value` | decides whether the mesh shows the operator's last write, before which no report counts |
+//! | `counts`, `file` | combine the results above into one item of `status.files` |
+//! | `rollout` | adds the state of a canary rollout to one item of `status.configMaps` |
 //! | `summary` | assembles both lists as a `FilesStatus` |
 //! | `condition`, `events` | derive the condition `FilesApplied` and the events |
 //! | `pacing` | decides when a new status is published |

@@ -1,7 +1,10 @@
 //! What scaling and restarting tell the rest of a reconciliation: messages for the user, and when to requeue.
 //!
 //! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
-//! It is *closed* while they cannot.
+//! It is *closed* while they cannot. The data are *objects*, which are stored blobs, and the *values* of the key-value
+//! store. With `spec.stopRegardless`, the user lets daemons be stopped although the gate is closed.
+//!
+//! Scaling down and restarting each return `Notes`, and `apply.rs` merges them.
 
 use std::time::Duration;
 
@@ -17,15 +20,18 @@ pub(super) const GATE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Notes {
     /// Why the next daemon is not stopped yet. The ordinary wait for a pod that is being replaced has no message.
     pub waiting: Option<String>,
-    /// Whether the operator waits because objects or values would be lost.
+    /// Whether the operator waits because objects or values would be lost, rather than for a pod, an answer or
+    /// sessions. During an upgrade, `upgrade::held_since` does not blame such a wait on the new image.
     pub waits_for_copies: bool,
-    /// A warning that objects may be lost, because daemons are stopped without the gate's consent.
+    /// A warning that objects may be lost, because daemons are stopped without the gate's consent, as with
+    /// `spec.stopRegardless` or after a crash. `loss::record` logs it, and publishes it as an event.
     pub object_loss: Option<String>,
     /// A warning that values may be lost, for the same reason.
     pub value_loss: Option<String>,
-    /// Why the disruption budget allows no eviction. There is no message while pods are being replaced.
+    /// Why the PodDisruptionBudget allows no eviction, for `status.warnings`. The operator blocks evictions while a
+    /// node drain could lose data. There is no message while pods are being replaced.
     pub eviction_warning: Option<String>,
-    /// The delay after which to reconcile again.
+    /// The delay after which to reconcile again. None if scaling and restarting need no further check.
     pub next: Option<Duration>,
 }
 
@@ -36,6 +42,8 @@ impl Notes {
     }
 
     /// Says why `member` is not stopped yet, and asks for another check soon.
+    ///
+    /// A `Member` is one daemon of the StatefulSet. `wait` is the reason, and displays as a clause of the message.
     pub(super) fn waiting(member: &Member, wait: &Wait) -> Self {
         let message = format!("{} is not stopped yet: {wait}. To go on anyway, set spec.stopRegardless", member.name);
         let waits_for_copies = matches!(wait, Wait::Objects { .. } | Wait::Values(_));

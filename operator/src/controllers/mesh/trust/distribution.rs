@@ -1,10 +1,12 @@
 //! Brings the installation's keys to all users of a mesh, after the Secrets in the mesh's own namespace are written.
 //!
-//! A new CA may sign only when everybody trusts it, and the rotation learns that from `status.trust` of each mesh. So the
-//! status names new keys only after the Secrets in other namespaces are written too, and the kubelets were prompted to
-//! update the daemons' files.
+//! The *installation's keys* are the CAs and the token keys that one operator uses for all its meshes. A *rotation*
+//! replaces such a key. A new CA may sign only when everybody trusts it, and the rotation learns that from
+//! `status.trust` of each mesh. So the order is:
 //!
-//! The *installation's keys* are the CAs and the token keys that one operator uses for all its meshes.
+//! 1. `export` writes the Secrets for the sidecars of applications in other namespaces.
+//! 2. If the keys have changed, the kubelets are prompted to update the daemons' mounted files.
+//! 3. Only then is `keys.status`, the description of the present keys, returned as the new `status.trust`.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -22,10 +24,15 @@ use crate::controllers::mesh::rolling::loss;
 use crate::controllers::problem::{Problem, Reason};
 use crate::key_secrets::InstallationKeys;
 
-/// Brings `keys` to everybody who uses the mesh.
+/// Brings `keys` to everybody who uses the mesh. Returns the new `status.trust`, the state of the exported Secrets, and
+/// the problem, if any, that makes the condition `TrustReady` false.
+///
+/// `profile` describes the mesh for which credentials are issued. `mode` is `FollowSpec` when the spec is applied, and
+/// exported Secrets are then also created and deleted. It is `RenewOnly` while the spec is not applied, as during a
+/// pause.
 ///
 /// # Errors
-/// A request about the daemons' pods fails.
+/// A request about the daemons' pods fails. A failed export is no error, but a part of the result.
 pub(crate) async fn distribute(
     context: &Context,
     node: &OverlayNode,
@@ -42,33 +49,39 @@ pub(crate) async fn distribute(
         updated.map_err(|error| Problem::request_failed("the pods of StatefulSet", names::name(node), &error))?;
     }
 
+    // `renewal_failure` means that an existing exported Secret, which sidecars may be using, could not be updated.
     let failure = exported.renewal_failure.clone().map(|message| Problem { reason: Reason::RenewalFailed, message });
-    // A rotation must wait for sidecars that lack the new keys.
+    // Those sidecars may lack the new keys. So the status goes on naming the previous keys, and a rotation waits.
     let trust = match previous {
         Some(previous) if failure.is_some() => previous.clone(),
         _ => keys.status.clone(),
     };
+    // `keys.rejection` says why the operator cannot use a desired new key. A failed renewal takes precedence.
     let rejection = keys.rejection.as_ref().map(|why| format!("the previous key still signs, because {why}"));
     let problem = failure.or(rejection.map(|message| Problem { reason: Reason::CaInvalid, message }));
     Ok(Distributed { trust, exported, problem })
 }
 
-/// Annotates the daemons' pods, so that their kubelets update the mounted files now.
+/// Annotates the daemons' pods, so that their kubelets update the mounted files now, instead of within two minutes.
+/// Any change of an annotation has that effect, so the value is a hash of the keys' description.
 ///
 /// A CA is *revoked* if a rotation has dropped it early, as after a leak. A pod that may have its own certificate from
 /// such a CA is deleted instead. Nothing makes a kubelet renew a certificate early, and a daemon loads no CAs that
-/// reject its certificate. So the daemon would trust the revoked CA for hours.
+/// reject its certificate. So a daemon that kept running would trust the revoked CA for hours.
 async fn update_daemons(
     Context { reader, writer, metrics, .. }: &Context,
     node: &OverlayNode,
     keys: &InstallationKeys,
     mode: CertificateMode,
 ) -> Result<(), kube::Error> {
+    // Pods that were created before this time may have a certificate of a revoked CA. With `Shared`, no pod has its own
+    // certificate: the shared one is in a Secret, and is updated like the other mounted files.
     let revoked_before = if mode == CertificateMode::Shared { None } else { keys.revoked_before };
     let is_revoked =
         |pod: &Pod| pod.creation_timestamp().zip(revoked_before).is_some_and(|(created, limit)| created.0 < limit);
     let pods = reader.pods(names::namespace(node), names::name(node)).await?;
-    // These pods are deleted at once, whatever data they hold, so warn the user first.
+    // These pods are deleted at once, whatever data they hold. So first publish warnings about the objects and values
+    // that may be lost.
     if pods.iter().any(is_revoked) {
         loss::record_all(reader, writer, metrics, node).await;
     }

@@ -1,14 +1,25 @@
-//! The versions of keys, and the order in which readers get them.
+//! The data structures of the key-value store: the versions of keys, and the order in which readers get them.
+//!
+//! This is the lowest layer of `values`. Daemons use it for their tables, and clients for their local copies. Start
+//! with `entry` and `store`.
+//!
+//! - An *entry* is one version of one key: a value, or a *tombstone*, which says that the key has no value.
+//! - A *filter* selects one key, or all keys with a prefix, such as `flags/*`. A *watcher* reads the entries that match
+//!   its filters, and then their changes.
+//! - A *replace* is a write that sets all keys under a prefix, and deletes the rest.
+//! - A *follower* is a client that writes the value of a key to files. The operator tells followers in a *target* which
+//!   version to have, and each follower says in a *report* which version it has applied. Both are values under
+//!   reserved prefixes.
 //!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `targets` | Which keys of the operator a replace of a wider prefix spares |
-//! | `entry` | One version of one key: a value or a tombstone |
+//! | `targets` | Keeps a replace or deletion of a wide prefix, such as `*`, from deleting targets |
+//! | `entry` | An entry and its encoding |
 //! | `filters` | Finds the filters that match a key |
 //! | `store` | The newest entry of each key, ordered by key and by arrival |
 //! | `cursor` | Reads a changing store for one watcher, piece by piece |
-//! | `reports` | The values in which followers of files report their state |
-//! | `wire` | Encodings that several records share |
+//! | `reports` | Recognises reports, and limits their size |
+//! | `wire` | Encodings that several messages of the protocol share |
 
 pub(super) mod targets;
 pub(super) mod entry;

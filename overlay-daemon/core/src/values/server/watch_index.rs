@@ -1,4 +1,14 @@
 //! Finds the watchers that a changed key may concern, without asking each of them.
+//!
+//! A *watcher* is the daemon's side of a stream on which a client receives values. Its `StreamId` identifies it. There
+//! are two kinds:
+//!
+//! - A *watch* names its filters once, and `Watcher::fixed_keys` returns them. A *filter* is a key, or a prefix such as
+//!   `flags/*`.
+//! - A *copy* feeds a client's local cache, and adds and removes keys while it runs. Its `fixed_keys` is None.
+//!
+//! `watchers.rs` owns the watchers and this index. After keys have changed, it calls `concerned_by` to learn which
+//! watchers to poll. Each watcher selects its own entries, so the index may name too many watchers, but never too few.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +19,16 @@ use crate::values::model::filters::FilterMap;
 /// The streams of watchers by their keys. The daemon's limit on streams bounds it.
 #[derive(Debug, Default)]
 pub(crate) struct WatchIndex {
-    /// The streams of each filter are sorted. Most filters have one, for which a set would take much more memory.
+    /// The watches that have each filter, as a sorted list. Most filters have only one watch, for which a set would
+    /// take much more memory.
     watches: FilterMap<Vec<StreamId>>,
-    /// A copy may have thousands of keys, and to index them would double their memory. So every change finds all copies.
+    /// All copies. A copy may have thousands of keys, and indexing them would double their memory. So every change is
+    /// assumed to concern every copy.
     copies: BTreeSet<StreamId>,
 }
 
 impl WatchIndex {
+    /// Adds a watch under each of its filters, or a copy to `copies`.
     pub(crate) fn insert(&mut self, stream: StreamId, watcher: &Watcher) {
         let Some(keys) = watcher.fixed_keys() else {
             self.copies.insert(stream);
@@ -32,6 +45,7 @@ impl WatchIndex {
         }
     }
 
+    /// Undoes `insert`. The filters of a watch never change, so `watcher` still names all lists that have the stream.
     pub(crate) fn remove(&mut self, stream: StreamId, watcher: &Watcher) {
         self.copies.remove(&stream);
         for filter in watcher.fixed_keys().unwrap_or_default() {
@@ -42,13 +56,16 @@ impl WatchIndex {
             if streams.is_empty() {
                 self.watches.remove(filter);
             } else {
+                // Free the memory of a list that was once long, but leave capacity for new watches.
                 streams.shrink_to(2 * streams.len());
             }
         }
     }
 
-    /// The streams that these keys may concern. A stream may be named once for each of its filters.
+    /// The streams that a change of these keys may concern: the watches with a matching filter, and all copies. A watch
+    /// appears once for each of its filters that matches.
     pub(crate) fn concerned_by<'a>(&self, keys: impl Iterator<Item = &'a str>) -> Vec<StreamId> {
+        // Collect by filter, so that a prefix that matches many keys contributes its streams only once.
         let mut matching = BTreeMap::new();
         for key in keys {
             matching.extend(self.watches.matching(key));

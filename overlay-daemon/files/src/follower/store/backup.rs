@@ -1,23 +1,29 @@
 //! Saves the *fallback*, the version that a rollback restores.
 //!
-//! If the program refuses version B, the follower must put A back, but the key no longer has A. So the store saves A
-//! before it installs B. It saves a small version earlier still, as soon as the program has accepted it.
+//! If the program refuses version B, the follower must put A back, but the key no longer has A. So the `Store`, the
+//! follower's part that owns the disk, saves A at one of two moments:
+//!
+//! - `install` calls `save_outgoing_if_needed` before it replaces A with B.
+//! - `confirm` calls `renew_fallback` as soon as the program has accepted A, unless A is on trial. That saves A earlier
+//!   if A is small.
 //!
 //! A replaced version is normally deleted, as by the kubelet (`Previous::Delete`). The fallback is then an *archive*, a
 //! tar file in the follower's private state folder. If a replaced version may stay (`Previous::Keep`, by default above
 //! 1 MiB), the fallback is *retained* instead: its files are kept as they are, which saves the copy.
 //!
-//! Only the version in place is ever saved. `self.present` describes its files, and `self.record` says whether it is
-//! accepted or on trial. `stored().in_place` is a summary of those two.
+//! Only the version *in place*, which the program sees now, is ever saved. `self.present` describes its files, and
+//! `self.record` says whether it is accepted or on trial. `stored().in_place` is a summary of those two.
 //!
 //! | Term | Meaning |
 //! | --- | --- |
 //! | content | the hash of a version |
 //! | record | the follower's saved state, which also names the fallback |
 //! | view | the folder that the program reads |
+//! | inventory | the list of a version's files, with their sizes and permissions |
+//! | layout | the code that arranges the versions of a single file, or of a folder, on the disk |
 //! | on trial | a version that a rollout tries on a few pods, the canaries, and may still reject |
 //! | acceptance | whether the program was not notified of a version, was `Asked`, or has `Accepted` it |
-//! | listener | how the follower learns whether the program accepts a version |
+//! | listener | how the follower learns whether the program accepts a version: by a command, an endpoint, or never |
 
 use std::io;
 
@@ -34,8 +40,10 @@ impl Store {
     /// The listener to assume when deciding whether the installation of `incoming` needs a fallback. It is the
     /// follower's real listener, unless a pinned pod is about to become a canary.
     ///
-    /// A *pinned* pod keeps a different version from the other pods, and returns to it if the trial fails. By then,
-    /// the mesh and the kubelet may both lack that version. So the pod needs a fallback even if it notifies no program.
+    /// A rollout can let the pods of a changed Deployment start with a version that is not stable yet, since their
+    /// image may not work with older files. Such a pod is *pinned* to that version. If the pod becomes a canary and the
+    /// trial fails, it must return to the pinned version. By then, the mesh and the kubelet's ConfigMap volume may
+    /// both lack that version. So the pod needs a fallback even if it notifies no program.
     pub(super) fn listener_for_fallback(&self, incoming: Revision) -> Listener {
         let is_pinned_canary = incoming.is_on_trial && self.record.selector_state.pinned.is_some();
         // No endpoint is contacted because of this result. `Endpoint` only selects a rule of `becomes_fallback`: it is
@@ -53,6 +61,7 @@ impl Store {
     pub(super) fn save_outgoing_if_needed(&mut self, listener: Listener) -> io::Result<()> {
         let fallback_acceptance = self.record.fallback.as_ref().map(|fallback| fallback.acceptance);
         let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
+        // Saving the fallback again must not change its acceptance.
         if is_fallback && let Some(acceptance) = fallback_acceptance {
             self.save_fallback(acceptance)?;
         } else if !self.record.is_on_trial && becomes_fallback(self.record.acceptance, fallback_acceptance, listener) {
@@ -67,8 +76,9 @@ impl Store {
         // don't count: after a rollback, they are the files in the view, and no separate copy.
         self.record.fallback.take_if(|fallback| fallback.content != content || fallback.retained.is_some());
         self.state.write(&self.record)?;
-        // Archive a small version at once, so that there is a fallback even if the files are damaged later. With
-        // `Previous::Keep`, `save_fallback` would only retain the files in the view, which the same damage would hit.
+        // Archive a small version (up to 1 MiB) at once, so that there is a fallback even if the files are damaged
+        // later. A larger one is saved only before the next installation. So is one with `Previous::Keep`:
+        // `save_fallback` would only retain the files in the view, which the same damage would hit.
         let bytes = self.present.inventory.bytes();
         if bytes <= MAX_CONFIG_MAP_BYTES && self.previous_policy(bytes) == Previous::Delete {
             self.save_fallback(Acceptance::Accepted)?;
@@ -79,7 +89,8 @@ impl Store {
     /// Saves the version in place as the fallback. If there is no intact version, the old fallback stays, and that is
     /// no error.
     ///
-    /// This function doesn't look for damage itself: `install` and `confirm` have just called `forget_if_damaged`.
+    /// This function doesn't look for damage itself: `install` and `confirm` have just called `forget_if_damaged`,
+    /// which clears `present.content` if a file was changed or deleted.
     fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
         // `content` is None if that check has found damage, or if the path has no version yet.
         let Some(content) = self.present.content else { return Ok(()) };
@@ -95,9 +106,10 @@ impl Store {
             return Ok(());
         }
 
-        // The state folder has one file for the fallback, so the old one goes first. It leaves the record before that,
-        // so that the record never names a half-written archive. A crash or an error below leaves no fallback, but the
-        // version to be saved is then still in place: an installation switches only after this has succeeded.
+        // The state folder has only one file for the fallback, so the old file must be deleted first. Before that, the
+        // fallback is removed from the record, so that the record never names a half-written archive. A crash or an
+        // error below leaves no fallback. But the version to be saved is then still in place, because an installation
+        // replaces the files only after this function has succeeded.
         self.save_record(Record { fallback: None, ..self.record.clone() })?;
         disk::remove(&self.state.fallback())?;
         let may_stay = self.previous_policy(self.present.inventory.bytes()) == Previous::Keep;

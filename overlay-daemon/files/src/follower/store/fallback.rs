@@ -1,5 +1,9 @@
 //! Decides which version is the *fallback*, which a follower restores after a refusal. Performs no I/O.
 //!
+//! A follower installs each new version as files, and then notifies the *program* that reads them. If the program
+//! refuses the version, the follower puts the fallback back, which is a *rollback*. Only one fallback is kept. Before
+//! an installation, `backup.rs` asks `becomes_fallback` whether to save the outgoing version as that fallback.
+//!
 //! The previous version is not always the right one. For example, the program accepts A and goes down. B and C are
 //! installed meanwhile, and the program then refuses C. It has never run B, so the fallback must still be A.
 //!
@@ -11,9 +15,10 @@ use serde::{Deserialize, Serialize};
 /// How a follower learns whether the program accepts a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Listener {
-    /// By `--exec`. A failure may mean either that the program refuses or that it is down.
+    /// By the command of `--exec`. A failure may mean either that the program refuses or that it is down.
     Command,
-    /// By `--notify` or a signal. Both can tell when the program is down.
+    /// By the HTTP request of `--notify`, or by a signal. Both can tell when the program is down. The follower then
+    /// keeps the version pending, and does not roll back.
     Endpoint,
     /// This follower notifies nobody and then ends, as with `--once`. A later follower may still ask the program.
     NextFollower,
@@ -34,34 +39,43 @@ impl Listener {
 pub(super) enum Acceptance {
     /// The program was not notified, as after `--once`. It has probably started with this version.
     Unasked,
-    /// The program was notified or is about to be, and has not accepted the version. The version may have killed it.
+    /// The program was notified or is about to be, and has not accepted the version. The program may be down, or the
+    /// version may have killed it.
     #[default]
     Asked,
+    /// The program was notified, and has accepted the version.
     Accepted,
 }
 
-/// The saved version that a rollback restores.
+/// The saved version that a rollback restores. This description is a part of the follower's state on the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Fallback {
+    /// The hash of the version.
     pub(super) content: ObjectName,
+    /// The version's acceptance when it was saved.
     #[serde(rename = "standing")]
     pub(super) acceptance: Acceptance,
     /// The name under which the files are kept on the disk, unpacked. None if they were packed into an archive.
     pub(super) retained: Option<String>,
 }
 
-/// Whether the version that is about to be replaced becomes the fallback. `fallback` describes the present fallback.
+/// Whether the version that is about to be replaced becomes the fallback.
+///
+/// `replaced` is the acceptance of that version. `fallback` is that of the present fallback, or None if there is none.
 pub(super) fn becomes_fallback(replaced: Acceptance, fallback: Option<Acceptance>, listener: Listener) -> bool {
     match (replaced, listener) {
+        // A program that is never asked refuses nothing, so it needs no fallback.
         (_, Listener::Nobody) => false,
+        // The ordinary case: the program runs the replaced version.
         (Acceptance::Accepted, _) => true,
-        // If the program is never asked, no fallback is needed. But an existing fallback must not grow old through many
-        // runs of `--once`.
+        // This follower asks nobody, so it creates no fallback. But a later follower may restore an existing one, which
+        // must therefore not fall behind through many runs of `--once`.
         (Acceptance::Unasked, Listener::NextFollower) => fallback.is_some(),
         // The program has probably started with this version, but an accepted fallback is safer.
         (Acceptance::Unasked, _) => fallback != Some(Acceptance::Accepted),
-        // An unaccepted version is better than no fallback, but only with an endpoint. If that version has killed the
-        // program, a command fails on the correction too, and the rollback would restore the fatal version.
+        // An unaccepted version is better than no fallback, but only with an endpoint. Suppose that version has killed
+        // the program, and the next version corrects it. A command then fails because the program is down, which looks
+        // like a refusal, and the rollback would restore the fatal version. An endpoint tells the two cases apart.
         (Acceptance::Asked, _) => listener == Listener::Endpoint && fallback.is_none(),
     }
 }

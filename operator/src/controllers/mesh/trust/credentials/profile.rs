@@ -1,4 +1,10 @@
-//! The mesh for which credentials are issued.
+//! Describes the mesh for which credentials are issued.
+//!
+//! *Credentials* are the TLS certificates and the tokens of daemons and clients. A token is a signed JWT that lists
+//! what its holder may do. Each reconciliation builds a `MeshProfile`. The parent module uses the profile to decide
+//! whether the credentials in the mesh's Secrets can be reused, and to issue new ones.
+//!
+//! This is unrelated to `spec.profile` of an OverlayNode.
 
 use overlay_core::identity::{SpiffeId, TenantId};
 
@@ -8,25 +14,29 @@ use crate::controllers::mesh::trust::tls_source::CertificateMode;
 /// The properties of a mesh that go into its certificates and tokens.
 #[derive(Clone, Copy)]
 pub(crate) struct MeshProfile<'a> {
-    /// The UID of the OverlayNode.
+    /// The UID of the OverlayNode. An unused private key is removed only from a Secret that this UID owns.
     pub uid: &'a str,
-    /// The mesh's identity.
+    /// The mesh's identity: the SPIFFE id in the certificate that its daemons share.
     pub id: &'a SpiffeId,
-    /// The tenants whose messages the mesh may carry.
+    /// The tenants whose messages the mesh may carry. A tenant is a separate set of topics and keys.
     pub tenants: &'a [TenantId],
-    /// How the daemons' pods get their certificates.
+    /// Whether the daemons share one certificate, which is issued into a Secret, or each pod requests its own.
     pub mode: CertificateMode,
-    /// The clients in other pods, which get credentials together with the daemons.
+    /// The clients in other pods, which get credentials together with the daemons. Each has a Secret of its own.
     pub clients: &'a [MeshClient<'a>],
-    /// The version of the token format to issue, if the mesh has an old daemon that can read no other. With None, new
-    /// tokens keep the version of those in the mesh's Secret, or get the current version if there are none.
+    /// The token format to issue. It is set only if the mesh has a daemon of version 0.1: each of the two releases of
+    /// 0.1 reads only one format, while later daemons read all.
+    ///
+    /// With None, new tokens keep the format of those in the mesh's Secret, because running daemons may depend on it.
+    /// A new mesh gets the current format.
     pub token_version: Option<u16>,
 }
 
 impl MeshProfile<'_> {
-    /// Whether tokens may allow objects and values. Daemons of version 0.1 reject a token that does.
+    /// Whether tokens may grant permissions for the object store and the key-value store. Daemons of version 0.1 reject
+    /// a token that does.
     pub(super) fn allows_objects_and_values(self) -> bool {
-        // Only daemons of version 0.1 are limited to one version of tokens.
+        // `token_version` is set exactly if the mesh has such a daemon.
         self.token_version.is_none()
     }
 }

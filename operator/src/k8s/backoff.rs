@@ -1,4 +1,8 @@
 //! Growing delays between attempts, counted per OverlayNode.
+//!
+//! The mesh controller has two `Backoff`s. One delays the retry of a failed reconciliation. The other spaces out the
+//! checks whether the daemons have loaded a new configuration. Other retry loops count by themselves, and use
+//! `doubled`.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -30,6 +34,8 @@ impl Backoff {
     pub(crate) fn failed(&self, node: &OverlayNode, existing: &Store<OverlayNode>) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let key = ObjectRef::from_obj(node);
+        // Nothing tells this map that an OverlayNode was deleted. More entries than OverlayNodes prove that some are
+        // stale, so the map is scanned only then.
         let entries_needed = if failures.contains_key(&key) { failures.len() } else { failures.len() + 1 };
         if entries_needed > existing.len() {
             failures.retain(|node, _| existing.get(node).is_some());
@@ -40,7 +46,7 @@ impl Backoff {
         delay
     }
 
-    /// Starts again with the shortest delay.
+    /// Forgets the failures of `node`, so that its next failure gets the shortest delay.
     pub(crate) fn reset(&self, node: &OverlayNode) {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).remove(&ObjectRef::from_obj(node));
     }
@@ -49,6 +55,7 @@ impl Backoff {
 /// `first`, doubled `times` times, but at most `longest`.
 pub(crate) fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
     let delays = ExponentialBuilder::new().with_min_delay(first).with_max_delay(longest).without_max_times().build();
+    // The delays never end. `take_while` stops at `longest`, so that a huge `times` takes only a few iterations.
     delays.take_while(|delay| *delay < longest).nth(times as usize).unwrap_or(longest)
 }
 

@@ -1,6 +1,13 @@
 //! The PodCertificateRequest of `certificates.k8s.io/v1`, with the fields that a signer reads.
+//!
+//! A daemon's pod can get its certificate through a projected volume that names a *signer*. The kubelet generates a
+//! key, and creates this request with the public key. The signer, here `controllers/signer/`, answers in the request's
+//! status with a certificate or a denial. The kubelet then puts the certificate into the volume.
+//!
+//! The resource is built into Kubernetes. `CustomResource` only generates the Rust type `PodCertificateRequest` from
+//! the spec below. The operator installs no CRD for it, so the schema is disabled.
 
-// The derive creates a public type.
+// The derive creates a `pub` type, although this module is not visible outside the crate.
 #![allow(unreachable_pub)]
 
 use std::collections::BTreeMap;
@@ -42,11 +49,11 @@ pub struct PodCertificateRequestSpec {
     /// The public key and a proof of its possession: PKCS #10, DER.
     #[serde(rename = "stubPKCS10Request")]
     pub stub_pkcs10_request: ByteString,
-    /// Options for the signer from the pod's manifest.
+    /// Options for the signer from the pod's manifest. Our signer supports none, and denies a request that has any.
     pub unverified_user_annotations: BTreeMap<String, String>,
 }
 
-/// The answer.
+/// The signer's answer. The signer writes the certificate too, as plain JSON, but never reads it back.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodCertificateRequestStatus {
@@ -55,7 +62,8 @@ pub struct PodCertificateRequestStatus {
 }
 
 impl PodCertificateRequest {
-    /// Whether the request has an answer.
+    /// Whether the request has a final answer. The signer skips such a request, which it sees again after its own
+    /// write of the status.
     #[must_use]
     pub(crate) fn is_answered(&self) -> bool {
         let answers = ["Issued", "Denied", "Failed"];

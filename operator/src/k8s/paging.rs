@@ -31,6 +31,7 @@ impl<K: Clone + DeserializeOwned + Debug> Pages<K> {
             return Ok(None);
         }
         let page = self.api.list(&self.params).await?;
+        // The API server sends a `continue` token if another page follows. The last page has none, or an empty one.
         self.params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
         self.is_finished = self.params.continue_token.is_none();
         Ok(Some(page.items))

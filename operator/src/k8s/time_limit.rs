@@ -1,4 +1,6 @@
-//! Ends requests whose connection is broken, which TCP may never notice.
+//! A tower layer that gives the operator's requests to the API server a time limit.
+//!
+//! TCP may never notice that a connection is broken. Without a limit, a request on that connection would wait for ever.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -9,11 +11,14 @@ use hyper::{Request, Response};
 use kube::client::{Body, DynBody};
 use tower::{BoxError, Service};
 
-/// Time limit for the response to one request. The API server usually needs milliseconds. It gives
-/// up after a minute itself, and calls of admission webhooks may take 10 seconds.
+/// Time limit for the response to one request. The API server usually needs milliseconds. The limit leaves time for an
+/// admission webhook, which may take 10 seconds, and is below the API server's own limit of a minute.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Applies [`REQUEST_TIMEOUT`] to a whole response, or to the start of a watch, which has a limit of its own.
+/// Applies [`REQUEST_TIMEOUT`] to a whole response, including its body.
+///
+/// For a watch, the limit covers only the headers, because the body is a stream of events that lasts for minutes.
+/// kube's `watcher` reconnects by itself when that stream has been silent for about five minutes.
 pub(crate) struct TimeLimit<S>(pub S);
 
 impl<S> Service<Request<Body>> for TimeLimit<S>
@@ -34,6 +39,7 @@ where
         let whole = async move {
             let (head, mut body) = response.await?.into_parts();
             // The body is read here, so that the limit also covers a connection that breaks after the headers.
+            // The collected bytes become the new body, which the caller then reads from memory.
             if !is_watch {
                 body = Box::new(body.collect().await?.map_err(BoxError::from));
             }

@@ -6,11 +6,15 @@
 //!
 //! Terms:
 //!
-//! - A *link* is the task that syncs the ConfigMaps of one mesh.
+//! - A *link* is the task in which the operator is a client of one mesh. It writes that mesh's ConfigMaps to keys.
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
 //! - A *survey* reads keys, and the reports about them, from the mesh.
-//! - A *target* is a small value in the mesh that tells followers which version to have.
+//! - A *target* is a small value in the mesh that tells followers which version to have. The operator writes it again
+//!   every `RENEWAL_INTERVAL` (20 s). Without such a *renewal*, the target *lapses* after `LAPSE` (2 minutes).
+//! - The *status* is the part of an OverlayNode's status about ConfigMaps and keys. A key is *applied* if the pods have
+//!   its version, and *pending* while some have yet to report that.
 //! - A *director* runs the rollout of one ConfigMap. Each *step* gives the new version to more pods, and observes them.
+//!   Those pods are the *canaries*. By default, a step lasts at least `MIN_OBSERVATION` (30 s).
 //! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
 //! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
 //!   `newTemplates: Latest` needs it.
@@ -28,7 +32,8 @@ use crate::k8s::time_limit::REQUEST_TIMEOUT;
 /// The pause after the mesh has refused a request. Daemons admit the operator only once they have their new
 /// configuration.
 pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// The longest time that a new link waits for the first result of each of its parts, before it publishes a status.
+/// The longest time that a new link waits for its first writes, surveys and lists of pods, before it publishes a
+/// status. Without the wait, a new leader would clear the status that the previous leader has written.
 pub(super) const WARM_UP: Duration = Duration::from_secs(5);
 /// The time that a new link has to create its stable copies. After that, new pods mount the users' ConfigMaps instead.
 pub(super) const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +42,8 @@ pub(super) const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Changes within this time are handled together, because preparing a target scans all reports.
 pub(super) const TARGET_BATCH_TIME: Duration = Duration::from_millis(20);
-/// The time between two writes of a target after a failure, or while followers keep connecting.
+/// The time between two writes of a target after a failure, or while followers keep connecting. A follower that has
+/// just connected waits to hear a target, and should not have to wait for the regular renewal.
 pub(super) const SHORTEST_RENEWAL: Duration = Duration::from_secs(1);
 /// A warning is logged when this many writes of a target have failed in a row.
 pub(super) const WARN_AFTER_FAILURES: u64 = 10;
@@ -46,33 +52,40 @@ pub(super) const WARN_AFTER_FAILURES: u64 = 10;
 
 /// The pause between two decisions while canaries have a new version.
 pub(super) const DECISION_INTERVAL: Duration = Duration::from_millis(250);
-/// The shortest pause between two decisions at other times, when only the list of templates or a failure can change.
+/// The shortest pause between two decisions outside a step. A decision can then change only the list of templates, or
+/// the message about a version that was rolled back.
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// During a step, the ConfigMaps are read again this often. That shows whether the API server is still reachable.
 pub(super) const REREAD_INTERVAL: Duration = RENEWAL_INTERVAL;
 /// The pause before the director of a rollout retries after an error.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(2);
-/// This many errors in a row neither reach the status nor restart the time of a step.
+/// A director retries after this many errors in a row without showing them in the status. A further error is shown, and
+/// restarts the time of the step, because the pods' health was unknown meanwhile.
 pub(super) const TOLERATED_FAILURES: u64 = 2;
 /// How long an attempt to write the stable copy to its key waits for the director to confirm the copy's version.
 /// Without that confirmation, the attempt fails and is retried.
 ///
-/// The wait is needed because the watch may report a new version before the director has the response to its own write.
+/// Only the director can tell whether the copy is outdated. The wait is needed because the watch of ConfigMaps may show
+/// a changed copy before the director has the response to its own write of that copy.
 pub(super) const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a director that has lost its state waits for the reports of running pods.
+/// How long a director waits for the reports of running pods, if neither the stable copy nor the status says which
+/// version is stable. The reports name that version. At the timeout, those that have arrived decide.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
 
 // Publishing the status.
 
 /// Changes within this time are handled together, because each survey result and each status scans all pods.
 pub(super) const STATUS_BATCH_TIME: Duration = Duration::from_millis(100);
-/// While a key is not applied, the status is computed this often, because no event announces a pod's recovery.
+/// While a key is not applied, the status is computed this often. A crashed pod counts as recovered once it has run for
+/// long enough, and no event announces that.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
-/// The first delay of a status in which only counts have changed.
+/// The first delay of a status in which only the counts of pods have changed. Each report changes a count, and must not
+/// cause its own write to the API server. The delay doubles while the counts keep changing.
 pub(super) const FIRST_DELAY: Duration = Duration::from_secs(2);
 /// The limit up to which that delay doubles.
 pub(super) const LONGEST_DELAY: Duration = Duration::from_secs(30);
-/// How long an applied version may be pending again before the status shows it.
+/// How long an applied version may be pending again before the status shows it. Such a *relapse* is normal when the
+/// same files are written again, as by a new leader: the pods are pending until they have seen that write.
 pub(super) const RELAPSE_GRACE: Duration = Duration::from_secs(3);
 
 // Judging the health of a pod.
@@ -80,7 +93,8 @@ pub(super) const RELAPSE_GRACE: Duration = Duration::from_secs(3);
 /// A version is not blamed for a failure once the program has run well with it for this long. The kubelet forgets a
 /// container's crashes after the same time.
 pub(super) const ATTRIBUTION_WINDOW: SignedDuration = SignedDuration::from_mins(10);
-/// After a crash, a container must outlive its liveness probe by at least this long before it counts as recovered.
+/// After a crash, a container counts as recovered only once it has run for the time that its liveness probe needs to
+/// fail, and then for at least this long.
 pub(super) const MIN_RECOVERY: SignedDuration = SignedDuration::from_secs(30);
 
 const _: () = {
@@ -103,7 +117,8 @@ const _: () = {
     // If the API server refuses connections, the director notices that within one step of the default length.
     let tolerated_time = TOLERATED_FAILURES as u128 * FAILURE_PAUSE.as_millis();
     assert!(REREAD_INTERVAL.as_millis() + DECISION_INTERVAL.as_millis() + tolerated_time < MIN_OBSERVATION.as_millis());
-    // Pods can report to a new mesh only once their kubelets have delivered new tokens, which takes up to `LAPSE`.
+    // Pods can report to a new mesh only once their kubelets have delivered new tokens. That takes up to `LAPSE`, which
+    // is defined as the time that a kubelet may need to update a volume.
     assert!(LAPSE.as_millis() < REPORT_TIMEOUT.as_millis());
 
     // A report is batched twice, in the survey and before the status. That alone must not use up the grace.

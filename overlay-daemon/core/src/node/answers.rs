@@ -1,7 +1,13 @@
 //! Sends the answers to published messages.
 //!
+//! A client publishes on a *stream* of its session. All frames of the stream carry the same `corr_id`. Each message
+//! gets one answer: the message's id, or a rejection. The daemon normally accepts a message only once a peer has
+//! *confirmed* that it has a copy.
+//!
 //! A client matches answers to messages by their order. So if message 1 still waits for a peer's confirmation, the
 //! rejection of message 2 waits too. The stream's `Publisher` keeps the queue, and this module sends from its front.
+//!
+//! All functions do nothing if the session or the stream is gone, or if the stream is not a publish stream.
 
 use bytes::Bytes;
 
@@ -13,13 +19,15 @@ use crate::status::{Reason, Rejection};
 
 /// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the wire format.
 ///
-/// Call it before a *renewal*, which gives the stream a new token and a new `corr_id`. Such a client expects the
-/// answers to all complete messages before that.
+/// Call it before a *renewal*, which gives the stream a new token and a new `corr_id`. A client of that older format
+/// expects the answers to all its messages before the answer to the renewal, so the daemon can't wait for a peer. For a
+/// newer client, the messages go on waiting, and are answered after the renewal.
 pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
     if cx.sessions.get(id).is_none_or(|state| state.version1().is_none()) {
         return;
     }
     if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
+        // An unconfirmed message counts as a request in flight. Ending the request frees its slot in the quota.
         for request in publisher.accept_unconfirmed() {
             cx.sessions.end_request(id, request);
         }
@@ -28,6 +36,8 @@ pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
 }
 
 /// Sends a publish stream's answers, up to the first message that is still unconfirmed.
+///
+/// Call it whenever a message has been published or confirmed, since an answer may then be ready.
 pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(stream) = cx.sessions.stream(id, corr_id) else { return };
     // This frame is never sent. It only supplies the header fields of the responses.
@@ -35,6 +45,7 @@ pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
     while let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id)
         && let Some(answer) = publisher.poll_answer()
     {
+        // In both arms, `false` leaves out the flag END, so the stream stays open for further messages.
         match answer {
             Ok(message) => {
                 let payload = Bytes::copy_from_slice(&message.0);
@@ -49,6 +60,8 @@ pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
 pub(super) fn reject_message(cx: &mut Context, id: SessionId, corr_id: u64, rejection: Rejection) {
     if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
         publisher.handle_rejected(rejection);
+        // Rejections don't count as requests in flight, so no quota stops them from piling up behind an unconfirmed
+        // message.
         if publisher.has_too_many_answers() {
             cx.sessions.close(id, Some(Reason::Overflow));
         }

@@ -1,11 +1,15 @@
 //! Lets the followers of one program take turns.
 //!
+//! A *follower* installs the files of one key, tells a program to reload, and rolls back if the reload fails. One
+//! process can run several followers. Those that notify the same program share one `Turns`.
+//!
 //! A program reloads all its files at once. If one follower installs a good `rules.yml` while another installs a broken
 //! `alerts.yml`, the reload fails and both would roll back. So a follower holds the *turn* from its installation until
 //! the program has answered.
 //!
-//! The followers also share the time of the last `--exec`. That command may edit the files of any of them, and such
-//! edits must not count as damage.
+//! The followers also share the time of the last `--exec`, the user's command that makes the program reload. That
+//! command may edit the files of any of them. A follower normally treats an edit of its files as *damage*, and restores
+//! the files. Undoing the command's edits would only cause another reload, so those edits are kept.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +18,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 /// The kernel stamps files with a coarse clock, which may be behind by this much.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 
-/// When a command ran.
+/// When an `--exec` command ran, by the wall clock, so that the times can be compared with those of files.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandRun {
     began: SystemTime,
@@ -32,6 +36,7 @@ impl CommandRun {
 /// The state that the followers of one program share.
 pub(super) struct Turns {
     turn: Semaphore,
+    /// The latest run of any of these followers' commands. The channel serves only as a shared cell: nobody subscribes.
     last_run: watch::Sender<Option<CommandRun>>,
 }
 
@@ -54,6 +59,9 @@ impl Turns {
         result
     }
 
+    /// The latest run of a command, which may still be under way. None before the first.
+    ///
+    /// Before a follower inspects or installs files, it accepts the edits whose times this run `covers`.
     pub(super) fn last_run(&self) -> Option<CommandRun> {
         *self.last_run.borrow()
     }

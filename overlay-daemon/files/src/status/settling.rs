@@ -1,5 +1,9 @@
 //! Decides whether the followers have had time to report after the mesh has started or lost its data.
 //!
+//! A *follower* keeps a key's files up to date in a folder. Its *report* is a value in the mesh that says which version
+//! it has applied. A *survey* watches keys and their reports, and computes a status from them. The survey passes the
+//! times that it sees to `Settling`, and adds a doubt to the status of each key with a value while `remaining` is Some.
+//!
 //! A data loss removes all reports. If the first of ten followers then reports again, the status reads "1 of 1 has
 //! applied", and a wait would succeed too early. So the status is not trusted until the reports have *settled*.
 //!
@@ -46,20 +50,22 @@ impl Settling {
         }
     }
 
-    /// Records when the mesh started, or last lost data.
+    /// Records when the mesh started, or last lost data, as the watch's daemon has stated it. The mesh's clock has
+    /// passed that time, so the time also advances the estimate of that clock.
     pub(super) fn handle_remembers_since(&mut self, remembers_since: Duration, now: Instant) {
         self.remembers_since = remembers_since;
         self.handle_time(remembers_since, now);
     }
 
-    /// A follower has been reporting since this time.
+    /// Records a report. `since` is the time of that follower's first report after the last data loss it knows of.
     pub(super) fn handle_report(&mut self, since: Duration) {
         self.first_report = Some(self.first_report.map_or(since, |first| first.min(since)));
     }
 
     /// The time until the reports have settled. None once they have.
     pub(super) fn remaining(&self, now: Instant) -> Option<Duration> {
-        // By then, every follower would have renewed its report anyway.
+        // A report expires after `DEFAULT_REPORT_TTL`, so by then every follower would have renewed its report anyway.
+        // This limit also ends the wait if no follower ever reports.
         let at_the_latest = self.remembers_since + DEFAULT_REPORT_TTL;
         // A follower that has not noticed the data loss yet still names a time before it.
         let after_first = self.first_report.map(|first| first.max(self.remembers_since) + SETTLING_TIME);

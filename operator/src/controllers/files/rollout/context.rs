@@ -1,5 +1,9 @@
 //! The clients and the shared state that all parts of one rollout use.
 //!
+//! A *rollout* tries each new version of a user's ConfigMap on a few pods first. Meanwhile, the other pods keep the
+//! *stable version*, the last one that was rolled out successfully. The operator saves that version in a ConfigMap of
+//! its own, the *stable copy*, which pods mount instead of the user's ConfigMap.
+//!
 //! Each ConfigMap that is written to a single key has a context, even if the spec has no `rollout` for it. The user may
 //! have turned `rollout` off while pods still mount the stable copy, which must then follow the user's ConfigMap.
 
@@ -11,22 +15,25 @@ use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::files::sync::config_maps::ConfigMaps;
 
+/// What the rollout of one ConfigMap borrows from `link.rs`, the task in which the operator is a client of the mesh.
 pub(crate) struct RolloutContext<'a> {
+    /// Lists the applications' pods and their events, in any namespace.
     pub cluster: &'a kube::Client,
     /// Reads and writes the ConfigMaps in the mesh's namespace.
     pub config_maps: &'a ConfigMaps,
-    /// All ConfigMaps and applications of the mesh.
+    /// The ConfigMaps that the OverlayNode's spec wants in the mesh, and the applications whose pods follow keys.
     pub plan: &'a Plan,
     /// The name, the key and the settings of the user's ConfigMap. Its `rollout` is None if the spec has none.
     pub config_map: &'a PlannedConfigMap,
-    /// A client that may read the key of that ConfigMap.
+    /// A client of the mesh's key-value store. If the stable copy is lost, its files may still be read from the key.
     pub values: Values,
-    /// The latest knowledge about the mesh's keys and pods. The rollout publishes its decisions here.
+    /// The latest knowledge about the mesh's keys and pods. The rollout publishes its decisions here. Other tasks read
+    /// them to compute the status, and to tell the pods which version to use.
     pub observed: &'a watch::Sender<Observed>,
 }
 
 impl RolloutContext<'_> {
-    /// The key in the mesh that has the stable version: the last version that was rolled out successfully.
+    /// The key in the mesh that has the stable version. A new version is written to another key.
     ///
     /// The type is a filter because other ConfigMaps are written to a prefix, such as `flags/*`. Those have no context,
     /// so this filter always names exactly one key.
@@ -35,7 +42,8 @@ impl RolloutContext<'_> {
     }
 
     /// Whether the rollout has `newTemplates: Latest`, with which pods of a changed pod template start with the user's
-    /// ConfigMap. Pods then need a list of the templates that start with the stable version.
+    /// ConfigMap, since a new image may not start with the old files. The operator then keeps a further ConfigMap,
+    /// which lists the pod templates that start with the stable version.
     pub(super) fn starts_with_latest(&self) -> bool {
         self.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }

@@ -11,8 +11,19 @@
 //!                  pods and reports
 //! ```
 //!
-//! `sync` writes a ConfigMap to a key of the mesh. The *target* tells pods which version they should have, and their
-//! *reports* say which version they have applied.
+//! `sync`, the folder beside this one, writes a ConfigMap to a key of the mesh. The *target* is a small value in the
+//! mesh that tells pods which version they should have. Their *reports* say which version they have applied.
+//!
+//! The *director* is the task that runs the rollout of one ConfigMap. After an edit:
+//!
+//! 1. `sync` writes the new version to a key of its own. The main key keeps the stable version.
+//! 2. The director chooses canaries, and the target tells those pods to use the new version.
+//! 3. If the canaries stay healthy, the director saves the new version in the stable copy, from which it reaches all
+//!    pods. If a canary fails, the canaries return to the stable version.
+//!
+//! A new pod starts with the stable copy, which its kubelet mounts. With `newTemplates: Latest`, that holds only if its
+//! pod template is in the *list of templates*, another ConfigMap of the operator. Other pods start with the user's
+//! ConfigMap, because a new release of a program may not start with the old files.
 //!
 //! | Module | Does |
 //! | --- | --- |

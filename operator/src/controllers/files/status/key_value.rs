@@ -6,6 +6,10 @@
 //! The *survey*, which reads the key and the pods' reports from the mesh, sees a write a little late. Just after an
 //! edit, for example, it still shows that all pods have applied the key, but that is about the old version. So no
 //! report counts until the survey shows the written version.
+//!
+//! A ConfigMap's `destination` is either one key for the whole ConfigMap, or a prefix under which each of its entries
+//! gets a key. A key's `content` is the hash of its value. The survey has a `doubt` if the value may be old, or if
+//! reports may be missing.
 
 use overlay_client::TopicFilter;
 use overlay_core::counts::Cause;
@@ -14,15 +18,17 @@ use overlay_files::status::KeyStatus;
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 
-/// The message until a daemon answers. A watch that times out gives the same words, so a new leader leaves the status of
-/// an unreachable mesh as it is.
+/// The message "no daemon answers", for a key about which the survey has no result yet.
+///
+/// A survey whose watch times out has a doubt with the same words. So when another operator becomes the leader and
+/// starts without results, the status of an unreachable mesh does not change.
 pub(super) const NO_ANSWER: &str = Cause::Disconnected.detail();
 
 /// The value of a key, as far as the operator knows it.
 pub(super) enum KeyValue<'a> {
     /// The key has the right version.
     Present(&'a KeyStatus),
-    /// The key has no value, for this reason.
+    /// The key has no value, for this reason. Applications for which the key is optional then have nothing to apply.
     Absent(String),
     /// The key may not have the right version, for this reason.
     Unsure(String),
@@ -46,6 +52,10 @@ impl<'a> KeyValue<'a> {
     }
 }
 
+/// Classifies the value of `key`, which pods follow.
+///
+/// `plan` lists the ConfigMaps that the spec wants in the mesh. `observed.keys` has the survey's results, and
+/// `observed.sources` has the last write of each ConfigMap that the mesh has accepted.
 pub(super) fn key_value<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> KeyValue<'a> {
     let Some(surveyed) = observed.keys.get(key) else { return KeyValue::Unsure(NO_ANSWER.to_owned()) };
 
@@ -53,18 +63,26 @@ pub(super) fn key_value<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observ
     let config_map = plan.config_maps.iter().find(|config_map| config_map.destination.covers(key));
     let written = config_map.and_then(|config_map| observed.sources.get(&config_map.destination)?.written.as_ref());
     if let (Some(PlannedConfigMap { name, .. }), Some(written)) = (config_map, written) {
+        // `contents` has the hash of each key that was written. Under a prefix, pods may follow a key that is not among
+        // them.
         let Some(expected) = written.contents.get(key.as_str()) else {
             return KeyValue::Absent(format!("ConfigMap {name} has no entry for this key"));
         };
+        // The survey still shows the write that the operator's write has replaced. Hashes can't reveal that, because
+        // the operator may have written the same files again.
         if written.is_ahead_of(key, surveyed) {
             return KeyValue::Unsure(format!("ConfigMap {name} has only just been written"));
         }
+        // The key has another value, or none. A doubt of the survey may explain that. Otherwise, suspect another
+        // writer.
         if surveyed.content.as_ref() != Some(expected) {
             let other =
                 || format!("the key does not have the content of ConfigMap {name}: somebody else may have set it");
             return KeyValue::Unsure(surveyed.doubt.clone().unwrap_or_else(other));
         }
     }
+    // Either the key has the operator's write, or the operator has not written it and any value is right. A missing
+    // value counts as absent only if the survey has no doubt.
     match (&surveyed.content, &surveyed.doubt) {
         (Some(_), _) => KeyValue::Present(surveyed),
         (None, Some(doubt)) => KeyValue::Unsure(doubt.clone()),

@@ -2,6 +2,9 @@
 //!
 //! With a single semaphore, one slow mesh could hold all permits and block the other meshes. With a total of 6 and a
 //! share of 2, for example, it leaves 4 to the others.
+//!
+//! `config_maps.rs` gives each mesh two quotas, which bound the operator's memory. In one, a unit is a request for a
+//! whole ConfigMap. In the other, a unit is a byte of a ConfigMap that is on its way to or from the daemons.
 
 use std::sync::Arc;
 
@@ -18,21 +21,26 @@ pub(super) struct Quota {
 pub(crate) struct Permit<'a>(Vec<SemaphorePermit<'a>>);
 
 impl Quota {
+    /// Creates the quota of one mesh. All meshes pass the same `total`.
     pub(super) fn new(share: usize, total: &Arc<Semaphore>) -> Self {
         Self { share: Semaphore::new(share), total: Arc::clone(total) }
     }
 
     /// Waits for `units`, which must not exceed the share. Cancel safe.
     pub(super) async fn acquire(&self, units: u32) -> Permit<'_> {
-        // The share comes first, so that one mesh can't fill the queue for the total. Neither semaphore is ever closed.
+        // The share comes first, so that one mesh can't fill the queue for the total.
         let of_share = self.share.acquire_many(units).await;
         let of_total = self.total.acquire_many(units).await;
+        // Neither semaphore is ever closed, so both results are `Ok`, and the vector gets both permits.
         Permit(of_share.into_iter().chain(of_total).collect())
     }
 }
 
 impl Permit<'_> {
-    /// Returns all but `units` to the quota.
+    /// Keeps `units`, and returns the rest to both the share and the total.
+    ///
+    /// An upload reserves the largest possible size before it reads its ConfigMap, and calls this once it knows the
+    /// real size.
     pub(super) fn shrink_to(&mut self, units: usize) {
         for permit in &mut self.0 {
             let surplus = permit.num_permits().saturating_sub(units);

@@ -1,4 +1,7 @@
 //! Reads a mesh's StatefulSet, and the fields that Kubernetes nests in several optional structs.
+//!
+//! The StatefulSet runs the mesh's daemons, one in each pod. The other modules of this folder read these fields to
+//! decide how to restart, upgrade or scale the mesh.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -7,8 +10,8 @@ use crate::build::names;
 use crate::controllers::dereference::Reader;
 use crate::controllers::problem::Problem;
 
-/// Gets the StatefulSet of `node` from the API server. A decision to stop a daemon can't rely on the cache, which may
-/// not show the operator's previous step yet.
+/// Gets the StatefulSet of `node` from the API server, or None if it does not exist. A decision to stop a daemon can't
+/// rely on the cache, which may not show the operator's previous step yet.
 ///
 /// # Errors
 /// The request fails.
@@ -25,6 +28,9 @@ pub(super) fn replicas(set: &StatefulSet) -> usize {
 }
 
 /// The partition of the rolling update. Kubernetes updates only the pods whose ordinal is at least this high.
+///
+/// The operator paces a restart by raising the partition, and then lowering it one pod at a time. Between restarts, the
+/// partition is 0.
 pub(super) fn partition(set: &StatefulSet) -> usize {
     let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition);
@@ -38,7 +44,10 @@ pub(super) fn image(set: &StatefulSet) -> Option<&str> {
     daemon.image.as_deref()
 }
 
-/// The revision of the pod template. None until the StatefulSet's controller has seen the latest spec.
+/// The revision of the pod template, by which a restart tells outdated pods from updated ones.
+///
+/// None until the StatefulSet's controller has seen the latest spec, because `updateRevision` may still name the
+/// previous template until then.
 pub(super) fn latest_revision(set: &StatefulSet) -> Option<&str> {
     let status = set.status.as_ref()?;
     if status.observed_generation < set.metadata.generation {

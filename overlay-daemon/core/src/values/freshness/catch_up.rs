@@ -9,6 +9,12 @@
 //!
 //! 1. Each sends its peers its entries and the count 0. Each then counts 1, and B has the entries of C.
 //! 2. B passes those on to A, followed by its count 1. A then counts 2, and has the entries of C too.
+//!
+//! The round is *complete* when the count covers the longest possible path in the mesh. Until then, the daemon is not
+//! *current*: it marks its answers to readers as possibly stale.
+//!
+//! `Replica` owns this state. It sends `round` and `hops` to its peers in a `ReplicaStatus`, whose `echo` is the last
+//! round that the sender has heard from the receiver.
 
 use crate::values::records::hop_countdown::max_hops;
 use crate::values::records::peer_record::ReplicaStatus;
@@ -41,6 +47,13 @@ impl CatchUpRound {
     }
 
     /// Discards the count. The next call of [`Self::advance`] begins a new round.
+    ///
+    /// The replica calls this when the daemon may lack entries:
+    ///
+    /// - A part of the mesh may be out of reach.
+    /// - The daemon fetches entries again that it has dropped for lack of memory.
+    /// - A peer that has not caught up has sent a new *mark*, an entry which says that a prefix is complete. That mark
+    ///   may be outdated.
     pub(crate) fn restart(&mut self) {
         self.hops = 0;
         self.has_round_begun = false;
@@ -53,8 +66,10 @@ impl CatchUpRound {
     ///
     /// Without any peers there is nothing to wait for, so the round is complete at once. That can't make an isolated
     /// daemon current: the caller restarts the round instead of advancing it while gossip suspects that a part of the
-    /// mesh is out of reach. `currency` has its own check for a daemon whose peers have all dropped entries.
+    /// mesh is out of reach. `peers` is also empty if all peers have dropped entries. The module `currency`, which
+    /// decides whether the daemon is current, has its own check for that case.
     pub(crate) fn advance(&mut self, peers: impl Iterator<Item = Option<ReplicaStatus>>, daemons: usize) {
+        // Only `restart` undoes a complete round. A new peer, for example, does not.
         if self.is_complete() {
             return;
         }
@@ -63,7 +78,9 @@ impl CatchUpRound {
             self.round = self.round.wrapping_add(1);
         }
         let through_slowest_peer = peers.map(|progress| self.hops_through(progress)).min().unwrap_or(ALL_HOPS);
+        // The count never falls within a round: a peer that connects or starts over takes no entries away.
         self.hops = self.hops.max(through_slowest_peer);
+        // No two daemons are more than `max_hops` apart, which is the size of the mesh, but at most 32.
         if self.hops >= max_hops(daemons) {
             self.hops = ALL_HOPS;
         }
@@ -72,7 +89,9 @@ impl CatchUpRound {
     /// The count that one peer's progress justifies.
     fn hops_through(&self, progress: Option<ReplicaStatus>) -> u8 {
         match progress {
+            // The addition saturates at `ALL_HOPS`: through a peer that has the whole mesh, this daemon has it too.
             Some(progress) if progress.echo == self.round => progress.hops.saturating_add(1),
+            // The peer has not answered this round yet, so even its own entries may be missing.
             Some(_) | None => 0,
         }
     }

@@ -1,4 +1,8 @@
 //! Refuses the reads and writes that a daemon can't serve correctly now, with a message that names the remedy.
+//!
+//! A `Replica` is the daemon's copy of one tenant's values, with what the daemon knows about its peers. During an
+//! upgrade, two kinds of older daemons matter. Those before version 0.3 have no values at all. Those of version 0.3
+//! have values, but can't replace or delete a whole prefix.
 
 use super::replica::Replica;
 use crate::routine::LOADING;
@@ -21,13 +25,19 @@ fn has_daemon_without_values(replica: &Replica) -> bool {
     replica.peers().situation.has_older
 }
 
-/// The answer to a token that lacks a right. The operator grants no rights for values while a daemon of version 0.1
-/// runs, so during an upgrade that daemon is the real reason.
+/// Chooses the answer to a request whose token lacks a permission. `rejection` is the ordinary answer.
+///
+/// The operator grants no permissions for values while a daemon of version 0.1 runs. During such an upgrade, the old
+/// daemon is the real reason, so the answer names that daemon instead of the token.
 pub(crate) fn explain_missing_right(replica: &Replica, rejection: Rejection) -> Rejection {
     if has_daemon_without_values(replica) { OLDER_PEER } else { rejection }
 }
 
 /// Checks that the daemon can answer readers.
+///
+/// A daemon starts without values. It is *loaded* once it has had the entries of all its connected peers, and stays so.
+/// Before that, it would report existing keys as absent. A loaded daemon serves reads even if it is not current, or if
+/// the mesh has an older daemon. For a daemon that is not loaded, an older daemon only changes the message.
 pub(crate) fn admit_read(replica: &Replica) -> Result<(), Rejection> {
     if replica.is_loaded() {
         Ok(())
@@ -41,18 +51,26 @@ pub(crate) fn admit_read(replica: &Replica) -> Result<(), Rejection> {
 /// Checks that a write can get a version, and can be stored and confirmed.
 pub(crate) fn admit_write(replica: &Replica, scope: &Scope) -> Result<(), Rejection> {
     admit_read(replica)?;
+    // Unlike a read, a write is refused even by a loaded daemon: the older daemon could neither store nor forward it.
     if has_daemon_without_values(replica) {
         return Err(OLDER_PEER);
     }
+    // `replaced_prefix` is Some if the write replaces or deletes all keys of a prefix. `older_daemon` is on while a
+    // daemon of version 0.3 is anywhere in the mesh. Peers pass that signal on.
     if scope.replaced_prefix().is_some() && replica.peers().older_daemon().is_on() {
         return Err(NO_REPLACE);
     }
+    // *Full* means that the daemon has dropped entries for lack of memory, and has not got them again yet. Whether this
+    // particular write fits is checked later, when it is stored.
     if replica.is_full() {
         return Err(FULL);
     }
+    // A write is acknowledged once a peer has *confirmed* that it has a copy. That needs a connected peer that is
+    // neither full nor draining. A daemon without configured peers needs no confirmation, and passes.
     if !replica.peers().can_confirm() {
         return Err(NO_PEER);
     }
+    // Versions and lifetimes are made from the time, and the later version of a key wins.
     if replica.clock().is_far_from_peers() {
         return Err(WRONG_CLOCK);
     }

@@ -1,4 +1,8 @@
-//! The entries of a ConfigMap as files.
+//! Turns the entries of a ConfigMap into files, and computes the hash that identifies them.
+//!
+//! The operator writes a ConfigMap to the mesh as one archive of a folder, with a file for each entry. The hash of that
+//! archive names the ConfigMap's *version*. Pods report the same hash for the files that they have applied, so the
+//! operator can compare a ConfigMap with the mesh and with the pods.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +18,10 @@ pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
     texts.chain(binaries).collect()
 }
 
-/// The version of these files: their hash, by which the mesh names them too.
+/// The version of these files: the hash of their archive, which the code calls `content`.
+///
+/// `ObjectName` is the mesh's type for such a hash. A `Snapshot` is the list of files from which the archive is made.
+/// Fails if a name can't be that of a file directly in a folder. Nothing is written to the mesh.
 pub(crate) fn content(files: &BTreeMap<String, Bytes>) -> Result<ObjectName, SyncError> {
     Snapshot::of_files(files.clone())?.content_name()
 }

@@ -1,4 +1,11 @@
 //! Compares the versions of this program, the operator and the daemons, and reports unfinished upgrades.
+//!
+//! This is the section "versions" of `overlay-operator check`. *This program* is the binary that runs the check, and
+//! *the operator* is the one in the cluster. An operator works with daemons up to its own minor version. So versions
+//! are compared by `minor_version`, which is the pair of major and minor number.
+//!
+//! `Workloads` has what the check has read from the cluster: the OverlayNodes, as `nodes()`, and the daemons' pods. The
+//! second argument of `Report::warning` is the advice for the user.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +13,9 @@ use super::facts::{PodFacts, Workloads, mesh_id, minor_version};
 use super::report::{Report, short_list};
 use crate::api::{OverlayNode, UpgradePhase, Versions};
 
+/// Warns if this program and the operator differ in their minor versions, or a daemon is newer than the operator.
 pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
+    // This program is a build of the operator too, so its own version is in the field `operator`.
     let own = Versions::current().operator;
     // The operator writes its version into the status of every mesh, so any mesh will do.
     let reported = workloads.nodes().find_map(|node| node.status.as_ref()?.versions.as_ref());
@@ -19,6 +28,8 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
         report
             .warning(format!("the operator has version {operator}, this program {own}"), "check with the same version");
     }
+    // `workloads.daemons` is an error if the pods could not be listed, and then yields none. A pod's version comes from
+    // its daemon's metrics, so a pod whose metrics could not be read is left out.
     let daemons = || workloads.daemons.iter().flatten();
     for version in daemons().filter_map(PodFacts::version).collect::<BTreeSet<_>>() {
         let pods: Vec<_> = daemons().filter(|pod| pod.version() == Some(version)).map(PodFacts::id).collect();
@@ -33,6 +44,10 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
 }
 
 /// Reports the meshes that don't run the operator's default image yet.
+///
+/// The default image is the Helm chart's `daemonImage`. A bad image must not break all meshes at once, so they take
+/// turns, up to the chart's `upgrades.maxConcurrent` at a time. A `Rolling` mesh has its turn, and keeps it until its
+/// pods are updated and ready. A `Waiting` mesh is in the queue. Setting `spec.paused` gives up a turn.
 fn upgrades(workloads: &Workloads, report: &mut Report) {
     let rolling = meshes_in_phase(workloads, UpgradePhase::Rolling);
     if !rolling.is_empty() {
@@ -50,6 +65,7 @@ fn upgrades(workloads: &Workloads, report: &mut Report) {
     }
 }
 
+/// The meshes whose `status.upgrade` is in `phase`, as `NAMESPACE/NAME`.
 fn meshes_in_phase(workloads: &Workloads, phase: UpgradePhase) -> Vec<String> {
     let phase_of = |node: &OverlayNode| Some(node.status.as_ref()?.upgrade.as_ref()?.phase);
     workloads.nodes().filter(|node| phase_of(node) == Some(phase)).map(mesh_id).collect()

@@ -1,10 +1,13 @@
 //! The JSON that tells the follower which volumes of its pod it takes over. It is the value of `OVERLAY_TAKEOVERS`.
 //!
-//! `charts/overlay-operator/templates/_takeover.tpl` writes the same text, so the order of the fields matters: change
-//! both.
+//! `overlay-operator inject` sets that environment variable. Where the cluster injects the sidecar, the admission
+//! policy in `charts/overlay-operator/templates/_takeover.tpl` does. Both must write the same text, so the order of the
+//! fields matters: change both.
 //!
 //! The *follower* is the injected container that writes an application's `files` from the mesh into volumes. In a
-//! *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
+//! *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume. The *user's volume* is the
+//! ConfigMap volume that those mounts named before. `files` is a list in the OverlayNode's `spec.sidecar.applications`,
+//! and each of its items names a key of the mesh.
 //!
 //! A pod must start even while the mesh is down, so the follower mounts a ConfigMap too. With a rollout, that is the
 //! operator's copy of the *stable* version, the last one that was rolled out successfully. The user's ConfigMap has the
@@ -17,12 +20,15 @@ use serde_json::Value;
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct TakeoverSettings<'a> {
-    /// The index of the item.
+    /// The index of the item in `files`.
     pub(super) entry: usize,
     /// Whether any of the user's containers mounts the follower's files.
-    /// If none does, the follower treats the item as optional, and does not ask the program to reload.
+    /// If none does, the pod may start without these files, and the follower does not ask the program to reload.
     pub(super) is_mounted: bool,
     /// None if no volume is taken over, and the pod does not mount the ConfigMap with `subPath` either.
+    ///
+    /// Mounts with `subPath` are not taken over, and keep the version from the pod's start. The follower still needs
+    /// the ConfigMap to report that version, so that the status can tell whether the pod needs a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) volume: Option<VolumeSettings<'a>>,
 }
@@ -35,15 +41,16 @@ pub(super) struct VolumeSettings<'a> {
     pub(super) path: String,
     /// The user's ConfigMap or, with a rollout, the operator's copy of the stable version.
     pub(super) config_map: &'a str,
-    /// Whether the follower may start without the ConfigMap.
+    /// Whether the follower may start without the ConfigMap: the user's volume is optional, or is not taken over.
     pub(super) optional: bool,
     /// The `defaultMode` of the user's volume.
     pub(super) default_mode: u64,
-    /// The `items` of the user's volume. Empty if that lists none.
+    /// The `items` of the user's volume, which select and rename keys. If empty, each key becomes a file.
     pub(super) items: Vec<Item<'a>>,
     /// The relative paths at which other volumes are mounted within the user's volume. The follower creates them,
     /// since the program's mount is read-only.
     pub(super) mount_points: Vec<String>,
+    /// None unless the ConfigMap's rollout has `newTemplates: Latest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) latest: Option<LatestSettings>,
 }
@@ -53,6 +60,7 @@ pub(super) struct VolumeSettings<'a> {
 pub(super) struct Item<'a> {
     pub(super) key: &'a Value,
     pub(super) path: &'a Value,
+    /// The item's own `mode`, or else the volume's `defaultMode`.
     pub(super) mode: u64,
 }
 
@@ -63,10 +71,12 @@ pub(super) struct Item<'a> {
 pub(super) struct LatestSettings {
     /// Where the follower mounts the user's ConfigMap.
     pub(super) path: String,
-    /// Where the follower mounts the list of pod templates that start with the stable version.
+    /// Where the follower mounts the list of pod templates that start with the stable version. The operator keeps that
+    /// list in a ConfigMap. A pod whose template is not listed starts with the latest version.
     pub(super) template_list: String,
     /// Whether the pod has a volume with a Secret or a ConfigMap that the follower does not take over.
-    /// A new version may depend on that volume, which the kubelet updates later. The follower then retries for longer.
+    /// A new version may depend on that volume, which the kubelet updates later. If the program refuses the version,
+    /// the follower then keeps retrying, and reports the refusal only when the kubelet has had time to catch up.
     pub(super) has_other_inputs: bool,
 }
 

@@ -3,6 +3,10 @@
 //!
 //! The lease of another operator has expired if it has not changed for its whole duration, measured
 //! by our own monotonic clock. So the clocks of different machines are never compared.
+//!
+//! At each attempt, the `Candidate` in `mod.rs` passes the current Lease to `Election::step`. Unless the result is
+//! `Wait`, the candidate then writes the Lease that `with_holder` returns. If two operators do so at once, the API
+//! server accepts only one of the writes.
 
 use std::time::Duration;
 
@@ -34,21 +38,25 @@ pub(super) struct Election {
     observed: Option<ObservedLease>,
 }
 
+/// Another operator's lease, as last read. Each renewal changes `spec`, because it sets `renewTime`.
 struct ObservedLease {
     spec: LeaseSpec,
+    /// When this operator first saw this `spec`.
     unchanged_since: Instant,
 }
 
 impl Election {
-    /// Decides what the operator `identity` does about `current`.
+    /// Decides what the operator `identity` does about `current`, which is None if the Lease does not exist.
     pub(super) fn step(&mut self, current: Option<&Lease>, identity: &str, now: Instant) -> Step {
         let Some(current) = current else { return Step::Create };
         let spec = current.spec.clone().unwrap_or_default();
         match spec.holder_identity.as_deref() {
             Some(holder) if holder == identity => return Step::Renew,
+            // The last holder has released the lease.
             None | Some("") => return Step::Take,
             Some(_) => {}
         }
+        // A lease that is renewed, or seen for the first time, gets its whole duration from now.
         let since = match &self.observed {
             Some(observed) if observed.spec == spec => observed.unchanged_since,
             _ => now,
@@ -71,6 +79,7 @@ pub(super) fn with_holder(current: Option<&Lease>, name: &str, identity: &str, n
     });
     let mut spec = lease.spec.take().unwrap_or_default();
     if spec.holder_identity.as_deref() != Some(identity) {
+        // The holder changes. `leaseTransitions` counts these changes, and is 0 for the first holder.
         spec.acquire_time = Some(MicroTime(now));
         spec.lease_transitions = Some(spec.lease_transitions.map_or(0, |n| n.saturating_add(1)));
         spec.holder_identity = Some(identity.to_owned());
@@ -88,6 +97,7 @@ pub(super) fn without_holder(current: &Lease, now: Timestamp) -> Lease {
     let spec = lease.spec.get_or_insert_default();
     spec.holder_identity = None;
     spec.renew_time = Some(MicroTime(now));
+    // `step` ignores the duration of a released lease. The value is the one that client-go writes.
     spec.lease_duration_seconds = Some(1);
     lease
 }

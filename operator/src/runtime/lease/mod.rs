@@ -1,11 +1,20 @@
 //! Leader election: of several operators, only the one that holds the lease writes.
 //!
+//! The *lease* is a Kubernetes Lease object that names its holder, the *leader*. The other operators are *standbys*.
+//! The runtime calls `acquire`, runs the controllers beside `renew_until_lost`, and calls `release` when it stops.
+//!
+//! The *gate* is a layer of the Kubernetes client that blocks all writes while it is closed. Each renewal opens the
+//! gate only until a deadline, so even a leader that was paused and has missed its replacement stops writing.
+//!
 //! Others may take the lease [`election::DURATION`] after they saw its last renewal. The leader
 //! itself relies on it only for the shorter [`TRUSTED`], counted from before it sent the renewal.
 //! The difference is for writes that are still in transit when the [`WriteGate`] closes.
 //!
 //! A leader that loses the lease exits. This discards its caches and unfinished work, and Kubernetes
 //! restarts it as a standby.
+//!
+//! `election` decides whether to take, renew or wait. `installations` reads the Leases of other namespaces, to notice a
+//! second deployment of the operator.
 
 mod election;
 pub(crate) mod gate;
@@ -60,21 +69,27 @@ enum Attempt {
 /// An operator that waits for the lease or holds it.
 pub(crate) struct Candidate {
     api: Api<Lease>,
+    /// The name of the Lease.
     name: String,
+    /// This process's `holderIdentity`: the pod's name and a random suffix.
     identity: String,
     gate: Arc<WriteGate>,
+    /// Remembers since when another operator's lease is unchanged, to tell when it has expired.
     election: Election,
-    /// The Lease as this operator last wrote it. None unless the last attempt has succeeded, so that the next reads it.
+    /// The Lease as this operator last wrote it, which saves the next renewal a read. None unless the last attempt has
+    /// succeeded. The next attempt then reads the Lease first.
     written: Option<Lease>,
     /// Until when the operator may write. None if it has never held the lease.
     trusted_until: Option<Instant>,
 }
 
 impl Candidate {
-    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must bypass `gate`.
+    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must bypass `gate`, since the gate
+    /// opens only after a write of the Lease has succeeded.
     #[must_use]
     pub(crate) fn new(client: Client, namespace: &str, name: String, pod: &str, gate: Arc<WriteGate>) -> Self {
         // A restarted container has the same pod name, but must not continue the previous lease.
+        // `RandomState` serves as a source of a random number.
         let unique = RandomState::new().build_hasher().finish();
         Self {
             api: Api::namespaced(client, namespace),
@@ -94,18 +109,21 @@ impl Candidate {
     }
 
     /// Waits until this operator holds the lease, and opens the gate.
+    ///
+    /// Meanwhile, `health` learns whether each attempt has worked, which decides the readiness of a standby.
     pub(crate) async fn acquire(&mut self, health: &Health) {
         let mut last_error = None;
         loop {
             match self.attempt().await {
                 Ok(Attempt::Holding) => return,
                 Ok(Attempt::Contended) => {
-                    // For the readiness of a standby, it counts that it can read the Lease, whoever holds it.
+                    // A standby is ready as long as it can read the Lease, whoever the holder is.
                     health.handle_lease(true);
                     last_error = None;
                 }
                 Err(error) => {
                     health.handle_lease(false);
+                    // Attempts come every second, so log an error only when it changes.
                     if last_error.as_ref() != Some(&error) {
                         tracing::warn!(
                             target: log_target::LEASE,
@@ -144,6 +162,7 @@ impl Candidate {
                     );
                     last_error = error;
                 }
+                // `trusted_until` has passed during the attempt. The check below ends the loop.
                 Err(_timeout) => {}
             }
             if Instant::now() >= trusted_until {
@@ -157,6 +176,7 @@ impl Candidate {
     /// fails, the lease expires.
     pub(crate) async fn release(&mut self) {
         self.gate.close();
+        // This operator has never held the lease.
         if self.trusted_until.is_none() {
             return;
         }
@@ -169,6 +189,7 @@ impl Candidate {
                     "released the lease"
                 )
             }
+            // The Lease is gone, or no longer names this operator.
             Ok(Ok(false)) => {}
             Ok(Err(error)) => {
                 tracing::warn!(
@@ -205,6 +226,7 @@ impl Candidate {
         }
     }
 
+    /// Creates, takes or renews the lease if `election` allows that, and opens the gate on success.
     async fn try_acquire(&mut self) -> Result<Attempt, kube::Error> {
         let started = Instant::now();
         // A renewal needs no read: the API server rejects it if the Lease has changed since.
@@ -212,6 +234,8 @@ impl Candidate {
             Some(written) => Some(written),
             None => self.api.get_opt(&self.name).await?,
         };
+        // The Lease with this operator as its holder. It keeps the resource version of `current`, so only one of two
+        // competing writes succeeds.
         let lease = election::with_holder(current.as_ref(), &self.name, &self.identity, Timestamp::now());
         let result = match self.election.step(current.as_ref(), &self.identity, started) {
             Step::Wait => return Ok(Attempt::Contended),
@@ -221,12 +245,14 @@ impl Candidate {
         match result {
             Ok(lease) => {
                 self.written = Some(lease);
+                // Count from before the request. Other operators may have seen the write, and begun to wait for its
+                // expiry, long before the response arrived here.
                 let trusted_until = started + TRUSTED;
                 self.trusted_until = Some(trusted_until);
                 self.gate.open_until(trusted_until);
                 Ok(Attempt::Holding)
             }
-            // Another operator was faster.
+            // Somebody else has written the Lease first, usually another operator.
             Err(kube::Error::Api(status)) if status.is_conflict() || status.is_already_exists() => {
                 Ok(Attempt::Contended)
             }
@@ -234,7 +260,8 @@ impl Candidate {
         }
     }
 
-    /// The holder of the lease, if it is another operator.
+    /// The holder of the lease, if it is another operator. Also None if the Lease can't be read: the leader then keeps
+    /// trying to renew until `trusted_until`.
     async fn other_holder(&self) -> Option<String> {
         let live = timeout(ATTEMPT_TIMEOUT, self.api.get_opt(&self.name)).await.ok()?.ok()?;
         let holder = live?.spec?.holder_identity.filter(|holder| !holder.is_empty())?;

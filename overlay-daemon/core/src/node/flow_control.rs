@@ -5,6 +5,13 @@
 //! | Publish and gossip streams | With the flag ACK_REQ, the sender asks how many more bytes it may send. |
 //! | A peer's gossip | Above a rate limit, the daemon pauses reading. |
 //! | *Useless* frames, which cost work and carry no data: see [`crate::flood`] | The daemon pauses reading, and finally closes the session. |
+//!
+//! Useless frames are, for example, pings and rejected frames. Handlers count them with `count_useless`. After handling
+//! a frame, the node calls `acknowledge` and then `check_flood`. It calls `limit_gossip` for each *record*, which is
+//! the payload of a peer's gossip frame.
+//!
+//! `Output::PauseReading` asks the code that owns the socket to stop reading until a given time. The transport's own
+//! backpressure then slows the sender down. So ACK_REQ is optional, and the daemon itself never sets it.
 
 use bytes::Bytes;
 
@@ -19,7 +26,10 @@ use crate::status::{Rejection, Status};
 use crate::time::Millis;
 
 /// Counts a gossip record, and pauses reading if the peer exceeds its rate. This drops no message and closes no
-/// session. `record` is None for a record of the value engine.
+/// session.
+///
+/// `record` decides the cost: a record with a long list of ids counts as several. `record` is None for a record of the
+/// key-value store, which has its own format and counts as one.
 pub(super) fn limit_gossip(cx: &mut Context, id: SessionId, record: Option<&Record>, now: Millis) {
     let Some(state) = cx.sessions.get_mut(id) else { return };
     let is_within_limit = state.limits.admit_gossip(record, now);
@@ -29,33 +39,47 @@ pub(super) fn limit_gossip(cx: &mut Context, id: SessionId, record: Option<&Reco
 }
 
 /// Answers ACK_REQ with the bytes that the sender may send on this stream before it asks again.
+///
+/// That number is the *window*. It is the largest size of a message, less the chunks of an unfinished message. The
+/// answer comes in addition to any answer to the frame itself.
 pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     if !request.flags.has(Flags::ACK_REQ) {
         return;
     }
+    // `corr_id` identifies the stream. There is no window if the stream has ended, perhaps with this very frame.
     let Some(stream) = cx.sessions.stream(id, request.corr_id) else { return };
+    // Windows are only for streams that the other end has opened to send on.
     if stream.opened_here {
         return;
     }
     let buffered = match &stream.kind {
+        // An open *upload* is a large message of which only some chunks have arrived.
         StreamKind::Publish { upload: Upload::Open(upload), .. } => upload.received_bytes,
+        // A publisher between two messages, or a peer's gossip: no chunks are held for the stream.
         StreamKind::Publish { .. } | StreamKind::GossipIn => 0,
+        // The protocol defines no window for subscriptions, objects and values.
         _ => return,
     };
     let window = u32::try_from(MAX_MESSAGE_BYTES.saturating_sub(buffered)).unwrap_or(u32::MAX);
     // Each answer costs work, so asking too often counts as a flood.
     cx.sessions.count_useless(id, 1);
     let payload = Bytes::copy_from_slice(&window.to_be_bytes());
+    // `PARTIAL` is the status 206 of an interim response, and `false` leaves the stream open.
     cx.sessions.push(id, Frame::response(request, PARTIAL, false, payload));
 }
 
 /// Slows down or closes a session that sends too many useless frames.
+///
+/// The frames counted since the last call are charged to the session's token bucket. While the bucket is empty, reading
+/// pauses for 100 ms at a time. After 10 s of such pauses, the session is closed.
 pub(super) fn check_flood(cx: &mut Context, id: SessionId, now: Millis) {
+    // None if the session is gone, or is closing already.
     let verdict = cx.sessions.open_mut(id).map(|state| state.limits.check_flood(now));
     match verdict {
         None | Some(FloodVerdict::Continue) => {}
         Some(FloodVerdict::Pause(until)) => cx.sessions.output(Output::PauseReading(id, until)),
         Some(FloodVerdict::Close) => {
+            // The session stays open until the rejection is sent. Read no more of the flood meanwhile.
             cx.sessions.output(Output::PauseReading(id, Millis::NEVER));
             let message = "a session may send at most 1,000 useless frames a second";
             let rejection = Rejection::retry_after(Status::QuotaExhausted, message, 1_000);

@@ -1,5 +1,9 @@
 //! Decides whether a peer on this daemon's own Kubernetes node may hold the second copy of a message or an object.
 //!
+//! A write is acknowledged only after a peer has *confirmed* that it holds a second copy. In this file, *node* always
+//! means a Kubernetes node. `peering.rs` passes in each peer's node, and hands the result to the engines for messages
+//! and objects.
+//!
 //! Two copies on one node are lost together. So peers on the own node are *excluded* if there are peers on at least two
 //! other nodes. With fewer nodes, exclusion would stop all publishing whenever another node is down.
 //!
@@ -34,6 +38,7 @@ impl Placement {
         Self { seen: BTreeMap::new(), unseen: peers.collect() }
     }
 
+    /// Records the node that a peer names in its HELLO. A peer that names none counts for no node at all.
     pub(super) fn handle_hello(&mut self, peer: PeerIndex, node: Option<&str>) {
         self.unseen.remove(&peer);
         match node {
@@ -42,13 +47,14 @@ impl Placement {
         };
     }
 
+    /// Forgets the peers that a new peers file has removed or changed, since their indexes may now stand for others.
     pub(super) fn retain(&mut self, is_configured: impl Fn(PeerIndex) -> bool) {
         self.seen.retain(|peer, _| is_configured(*peer));
         self.unseen.retain(|peer| is_configured(*peer));
     }
 
     /// Whether the exclusion is certain: HELLOs have shown peers on the node `own` and on at least two other nodes.
-    /// Only then is it announced to other daemons.
+    /// Only then is it announced to other daemons, and applied to objects. `own` is this daemon's node.
     pub(super) fn excludes(&self, own: &str) -> bool {
         self.excludes_with(own, 0)
     }
@@ -59,8 +65,10 @@ impl Placement {
         self.excludes_with(own, self.unseen.len())
     }
 
+    /// Applies the rule as if there were peers on `further_nodes` nodes beyond those that HELLOs have named.
     fn excludes_with(&self, own: &str, further_nodes: usize) -> bool {
         let nodes: BTreeSet<&str> = self.seen.values().map(String::as_str).collect();
+        // Without a known peer on the own node, there is nobody to exclude.
         nodes.contains(own) && nodes.len() + further_nodes >= MIN_NODES_TO_EXCLUDE
     }
 }

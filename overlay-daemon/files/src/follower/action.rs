@@ -6,6 +6,9 @@
 //!
 //! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
 //! [`Revision`] has both.
+//!
+//! The *program* is the process that reads the files at the follower's *path*. The version there is *in place*, and is
+//! *damaged* if somebody else changes or deletes its files. The *wanted* revision is the one that should be in place.
 
 use overlay_client::{ObjectName, Version};
 
@@ -18,9 +21,10 @@ use crate::content::Revision;
 /// files refuses the version, `RollBack` and a second `Notify` follow the first `Notify`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Download the version into the staging folder, and run the user's check.
+    /// Download the version into the staging folder, and run the user's check. The program can't see that folder, and
+    /// the check is a command that may refuse the version.
     Fetch(Revision),
-    /// Notify the program of the version that is in place.
+    /// Ask the program to load the version that is in place, which has this hash.
     Notify(ObjectName),
     Disk(DiskAction),
 }
@@ -28,7 +32,10 @@ pub(crate) enum Action {
 /// A step that needs only the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskAction {
-    /// Check whether the files are intact, and record the wanted revision.
+    /// Check whether the files are intact. This runs on a timer, and when a new revision is wanted.
+    ///
+    /// The argument is the wanted revision, if there is one. The store saves its key version as `Stored::newest`, and
+    /// whether its files are still on trial. Both can change while the files stay the same.
     Inspect(Option<Revision>),
     /// Put the staged version in place.
     Install(Revision),
@@ -43,6 +50,9 @@ pub(crate) enum DiskAction {
 impl Action {
     /// Whether this action changes the program's files or notifies the program. Followers of one program take turns for
     /// these actions.
+    ///
+    /// A program reloads all its files at once. Without turns, one follower's broken files would fail the reload for
+    /// another follower's good files, and both would roll back.
     pub(super) fn needs_turn(self) -> bool {
         matches!(self, Self::Notify(_) | Self::Disk(DiskAction::Install(_) | DiskAction::RollBack))
     }
@@ -54,11 +64,12 @@ pub(crate) struct InPlace {
     pub(crate) content: ObjectName,
     /// Whether the program has accepted this version. Always true if the follower notifies no program.
     pub(crate) is_accepted: bool,
-    /// Whether a different version is saved as the fallback.
+    /// Whether a different version is saved as the fallback. Only then can a refusal of this version be rolled back.
     pub(crate) has_fallback: bool,
-    /// Whether this version is itself the fallback.
+    /// Whether this version is itself the fallback. Its files can then be restored after damage, without a download.
     pub(crate) is_fallback: bool,
     /// Whether a rollout is trying this version on a few pods, including this one, and may still reject it.
+    /// If the rollout withdraws the version and its replacement can't be fetched, the follower restores the fallback.
     pub(crate) is_on_trial: bool,
 }
 
@@ -68,10 +79,12 @@ pub(crate) struct Stored {
     /// None if the path has no version, or its files are damaged.
     pub(crate) in_place: Option<InPlace>,
     /// Whether the path is a single file that somebody else has changed. It counts as damaged, but a run with `--once`
-    /// still succeeds with it if the mesh has no usable value.
+    /// still succeeds with it if the mesh has no usable value. Such a run provides the files before a program starts.
     pub(crate) has_edited_file: bool,
     /// The key version of the last write that a follower of this path has set out to apply.
+    /// After a restart, it keeps an older write from a lagging daemon from undoing a change.
     pub(crate) newest: Option<Version>,
-    /// Saved for the selector, which chooses the wanted version. The applier does not read it.
+    /// Saved for the *selector*, which chooses the wanted version among those in the mesh and in the kubelet's volumes.
+    /// The applier does not read this field.
     pub(crate) selector_state: SelectorState,
 }

@@ -1,6 +1,11 @@
 //! The settings of a follower. They come from the flags of `value follow`, or from the operator.
 //!
-//! The *program* is the process that reads the files.
+//! A *follower* keeps a file or folder equal to the value of a key. The *program* is the process that reads the files,
+//! and a *version* is one state of the files. For each version, the follower does this:
+//!
+//! 1. It downloads the version into a staging folder, and runs `check` on that *staged* version.
+//! 2. It installs the version at `path`.
+//! 3. It notifies the program as `reload` says. If the program *refuses* the version, the last good one is restored.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,23 +27,28 @@ pub struct FollowOptions {
     pub path: PathBuf,
     /// A shell command that may refuse a version before it is installed. `$OVERLAY_CANDIDATE` is the staged version.
     pub check: Option<String>,
-    /// How the program is notified of a new version.
+    /// How the program is notified of a new version. With None, the follower only writes the files.
     pub reload: Option<Reload>,
-    /// How long a command or a notification may take.
+    /// How long a command, including `check`, or a notification may take.
     pub reload_timeout: Duration,
-    /// The size limits of a version.
+    /// The most bytes and files that a version may have.
     pub limits: Limits,
     /// The mode of all files. By default, a file keeps the mode of the file that it replaces, and a new file gets 644.
     pub mode: Option<u32>,
-    /// Whether a folder keeps its previous version for slow readers. By default, only folders above 1 MiB do.
+    /// Whether a folder keeps its previous version until the next change, for a program that is still reading it. By
+    /// default, only folders above 1 MiB do. Smaller ones would fit into a ConfigMap, and behave like its volume.
     pub keep_previous: Option<bool>,
     /// An absolute path below which the follower keeps its state. By default, that is beside the program's folder.
+    /// The state outlasts a restart, and includes the last good version.
     pub state_dir: Option<PathBuf>,
-    /// Whether to retry when the program refuses a version, and when the mesh refuses the token. Pods set this.
-    /// Otherwise, a token that is refused at the start ends the follower.
+    /// Whether to retry when the program refuses a version, and when the mesh refuses the token. Pods set this,
+    /// because the kubelet may yet deliver a file that the version needs, or a new token.
+    ///
+    /// Without it, a token that is refused at the start ends the follower.
     pub retries_refusals: bool,
-    /// The kubelet's volume of the same ConfigMap. The program mounts `path` instead, and the follower reads this
-    /// volume at its start and when the mesh is unavailable.
+    /// Set if the key holds a ConfigMap that the pod also declares as a volume, which the kubelet updates. The program
+    /// mounts `path` instead, and the follower reads the kubelet's volume at its start and when the mesh is
+    /// unavailable.
     pub own_volume: Option<OwnVolume>,
 }
 
@@ -66,21 +76,25 @@ impl FollowOptions {
 /// How a program is notified of a new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reload {
-    /// By a shell command.
+    /// By a shell command. Exit code 0 accepts the version, 75 asks for another attempt, and any other code refuses it.
     Exec(String),
-    /// By a POST.
+    /// By a POST. A 2xx status accepts the version, a 503 or a closed port is retried, and anything else refuses it.
     Notify(NotifyUrl),
-    /// By a signal.
+    /// By a signal. The program can't answer a signal, and so can't refuse the version.
     Signal(ProcessSignal),
 }
 
-/// How a follower reports.
+/// How a follower writes its *report*: a value in the mesh that says which version the follower has applied.
+///
+/// `value status` and the operator combine the reports of a key's followers into a *status*.
 #[derive(Clone, Debug)]
 pub struct ReportOptions {
     /// The follower's name in a status, such as the pod's name. It contains no `/`.
     pub name: String,
-    /// The client's token. Its permission to write reports names the application.
+    /// The token with which the follower connects. A report's key contains the name of the follower's application. The
+    /// follower takes that name from the prefix of report keys that this token may write.
     pub token: Token,
-    /// The lifetime of a report. A killed follower stays in the status for up to this long.
+    /// The lifetime of a report, which a running follower keeps renewing. A killed follower stays in the status for up
+    /// to this long.
     pub ttl: Duration,
 }

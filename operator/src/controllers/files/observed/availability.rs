@@ -2,6 +2,10 @@
 //!
 //! A canary whose node loses power turns unready, but that must not roll back a good version. The pod itself shows the
 //! difference: on an unreachable node, `Ready` is false while `ContainersReady` stays true.
+//! Only the kubelet sets `ContainersReady`. When the kubelet stops answering, Kubernetes' node controller clears only
+//! `Ready`.
+//!
+//! A *canary* is a pod that tries a new version of a ConfigMap before the other pods. A pod is *down* while unready.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -11,17 +15,19 @@ use super::vitals::transition_time;
 use crate::k8s::pods::{condition, is_ready, is_true};
 
 /// The kubelet sets a pod's start time and its first conditions together, and both are rounded to seconds.
+/// So two times that differ by no more than this may be the same moment.
 const ROUNDING: SignedDuration = SignedDuration::from_secs(1);
 /// The values of `status.reason` for pods that the kubelet stops, or does not admit, while its node shuts down.
 const SHUTDOWN_REASONS: [&str; 2] = ["Terminated", "NodeShutdown"];
 
+/// The facts about a pod's readiness from which a rollout decides whether a new version is to blame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Availability {
-    /// None while the pod is ready.
+    /// When the pod turned unready, or started if it was never ready. None while the pod is ready.
     pub(crate) down_since: Option<Timestamp>,
-    /// Whether the pod has ever been ready.
+    /// Whether the pod has ever been ready. This tells a pod that has stopped working from one that never worked.
     pub(crate) was_ready: bool,
-    /// Whether the pod's node is unreachable or shuts down.
+    /// Whether the pod's node is unreachable or shuts down. A rollout replaces such a canary with another pod.
     pub(crate) has_lost_node: bool,
 }
 
@@ -31,6 +37,8 @@ impl Availability {
         if is_ready(pod) {
             return Self { down_since: None, was_ready: true, has_lost_node: false };
         }
+        // A pod that no kubelet has started yet has no start time, and may have no `Ready` condition. Its creation time
+        // stands in for both.
         let created = pod.creation_timestamp().map(|time| time.0).unwrap_or_default();
         let started = status.and_then(|status| status.start_time.as_ref()).map_or(created, |time| time.0);
         let down_since = condition(pod, "Ready").and_then(transition_time).unwrap_or(created);
@@ -39,6 +47,7 @@ impl Availability {
         // controller has cleared it.
         let mut gates = pod.spec.iter().flat_map(|spec| &spec.readiness_gates).flatten();
         let is_unreachable = is_true(pod, "ContainersReady") && gates.all(|gate| is_true(pod, &gate.condition_type));
+        // A node that shuts down gracefully stops the containers first, so only the pod's reason shows the cause.
         let is_shut_down =
             status.and_then(|status| status.reason.as_deref()).is_some_and(|reason| SHUTDOWN_REASONS.contains(&reason));
         Self {

@@ -3,14 +3,22 @@
 //! The status and the rollouts are both computed from [`Observed`]. Whole pods would take too much memory there, so
 //! each pod is reduced to a [`ListedPod`] as it arrives.
 //!
+//! The operator writes each ConfigMap to a *key* of the mesh. In each pod, a *follower* container writes that key to
+//! files, and says in a *report*, another value in the mesh, which version it has applied. A *rollout* tries a changed
+//! ConfigMap on a few pods first, and rolls the change back if it harms them. An *application* is the pods of one
+//! ServiceAccount.
+//!
+//! Reports alone are not enough: a broken pod sends none, and a program can accept a version and then crash on it. So
+//! the operator also watches the pods, and most modules here read facts from them.
+//!
 //! | Module | Does |
 //! | --- | --- |
 //! | `vitals` | reads restarts, readiness and probes from a pod |
-//! | `health` | judges whether a change has harmed a pod |
-//! | `availability` | reads since when a pod is down, and whether its node is lost |
-//! | `revision` | finds the pods that a rolling update is replacing |
+//! | `health` | judges whether a change of the files has harmed a pod |
+//! | `availability` | reads since when a pod is down, and whether its node is unreachable or shuts down |
+//! | `revision` | finds the pods that a rolling update is replacing, whose failures need not condemn a release |
 //! | `listed_pod` | collects these facts for one pod |
-//! | `state` | holds the pods, their reports, and the results of writes and rollouts |
+//! | `state` | defines `Observed`: the pods, their reports, and the results of writing and rolling out ConfigMaps |
 //! | `pods` | watches and lists the pods of one application |
 
 pub(super) mod vitals;

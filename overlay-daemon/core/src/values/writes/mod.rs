@@ -1,13 +1,25 @@
 //! How a daemon checks, versions and commits a client's write.
 //!
+//! An *entry* is one version of one key. A version has a *clock*, a timestamp, and the higher clock wins. Each write
+//! has a stream of its own, and `../client/` has the other side of this exchange:
+//!
+//! 1. The client opens the stream with a START frame, and sends *drafts*: entries that have no version yet. The daemon
+//!    checks them against the token, and *stages* them in memory.
+//! 2. The client sends a *commit*, which names a clock. The daemon takes that clock, or offers another one, with which
+//!    the client commits again.
+//! 3. The daemon stores all drafts or none, and sends its last answer once a peer has them too.
+//!
+//! A write may first have to wait for a *purge*: an agreement among all daemons to remove the tombstones of deleted
+//! keys early. Clients of release 0.3 send no commit, and each of their drafts is stored at once.
+//!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `stage` | Collects a write's drafts, and plans their effect |
+//! | `stage` | Collects a write's drafts, and works out what storing them would change |
 //! | `versioning` | Chooses a version, so that a retry never undoes a later write |
 //! | `storing` | Stores a write as a whole or not at all |
 //! | `write_rights` | Checks each entry against the client's token |
 //! | `commit` | Stores a committed write, or starts the purge that must come first |
-//! | `legacy_write` | The write protocol of version 0.3 |
+//! | `legacy_write` | The write protocol of release 0.3 |
 //! | `writer` | The stream of one write, from its START to its last answer |
 
 mod stage;

@@ -6,7 +6,11 @@
 //! Files are identified by their hash, an [`ObjectName`]. A write of the key is identified by its *key version*, a
 //! [`Version`]. Writing the same files again changes only the key version.
 //!
-//! Points in time are durations since the follower started.
+//! The *program* is the process that reads the files. After an installation, the follower *notifies* the program, which
+//! accepts or refuses the files. After a refusal, a *rollback* restores the last good files. An *inspection* is a
+//! periodic check for *damage*: somebody else has changed or deleted the files.
+//!
+//! The `Applier` updates these fields, mostly in `round.rs`. Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -20,19 +24,24 @@ use crate::timing::{INSPECTION_INTERVAL, LONGEST_NOTIFY_PAUSE, STARTUP_GRACE};
 pub(super) struct PathState {
     /// The installed files. None if the path has no files, or they are damaged.
     pub(super) in_place: Option<InPlace>,
-    /// Whether the path is a single file that somebody else has changed: see [`Stored::has_edited_file`].
+    /// Whether the path was, at the follower's start, a single file that somebody else had changed. That is damage, but
+    /// a run with `--once` still succeeds with such a file if the mesh has no usable value.
     pub(super) has_edited_file: bool,
     /// Whether the program had accepted the files that the last installation replaced. If not, the program may only
     /// have been down, so a first refusal of the new files is retried.
     pub(super) has_accepted_predecessor: bool,
-    /// The time of the last installation or rollback.
+    /// The time of the last installation or rollback. Damage soon after this time counts as repeated damage, and too
+    /// many repetitions make the follower give up.
     pub(super) switched_at: Duration,
     /// The key version of the last write that is known to match the files. None at the start, after a rollback and
     /// after damage, until a write is installed or an inspection finds its files in place.
     pub(super) key_version: Option<Version>,
     /// Until this time, the program may be starting, and a failed notification is not a refusal.
+    /// The grace begins at the follower's start, and again when files are put in place with no other version to roll
+    /// back to. Those may be the program's first usable files.
     pub(super) grace_until: Duration,
     /// When the program is next notified of the installed files, with a backoff between attempts.
+    /// This timer is used only while the program has yet to accept the files.
     pub(super) notification: Retry,
     /// When the files are next checked for damage.
     pub(super) inspect_at: Duration,
@@ -63,7 +72,8 @@ impl PathState {
         self.in_place.is_some_and(|in_place| !in_place.is_accepted)
     }
 
-    /// The key version of the write that is applied.
+    /// The key version of the write that is applied. None until the program has accepted the files, and while no write
+    /// is known to match them.
     pub(super) fn applied_key_version(&self) -> Option<Version> {
         if self.awaits_acceptance() { None } else { self.key_version }
     }

@@ -1,20 +1,22 @@
 //! The three control loops, and the reads and writes that they share. [`crate::runtime`] starts them.
 //!
+//! An OverlayNode is the custom resource for one *mesh*: a StatefulSet of daemons that spread data by gossip.
+//!
 //! | Loop | Task |
 //! | --- | --- |
 //! | `mesh` | keeps the daemons of each OverlayNode as its spec describes them, and writes its status |
-//! | `files` | brings ConfigMaps through a mesh to the files of pods, and rolls out new versions |
-//! | `signer` | answers the kubelets' requests for the certificates of daemon pods |
+//! | `files` | brings ConfigMaps through a mesh to the files of pods, and can try a new version in canary pods first |
+//! | `signer` | answers the kubelets' PodCertificateRequests, which give each daemon pod its own certificate |
 //!
 //! | Shared module | Role |
 //! | --- | --- |
 //! | `problem` | why something has failed, as the reason and message of a condition |
-//! | `watch`, `dereference` | keep caches, and read from them or from the API server |
-//! | `capabilities` | finds out which features the cluster has |
-//! | `diff` | compares desired objects with existing objects |
-//! | `events`, `writer` | publish events, and send and count writes |
-//! | `apply` | writes the objects that `diff` finds |
-//! | `installation` | creates and rotates the CA and the token root |
+//! | `watch`, `dereference` | keep caches, and read a reconciliation's objects from them or from the API server |
+//! | `capabilities` | finds out whether the cluster supports pod certificates, and whether it assigns user ids |
+//! | `diff` | compares the objects that the operator wants with those that exist |
+//! | `events`, `writer` | publish Kubernetes events, and send and count writes to the API server |
+//! | `apply` | writes the objects that `diff` finds missing or different |
+//! | `installation` | creates and rotates the keys that all meshes share: the CA, and the key that signs tokens |
 
 pub(crate) mod problem;
 pub(crate) mod watch;

@@ -4,15 +4,17 @@
 //! | --- | --- |
 //! | `cluster`, `time_limit` | connect to the API server, and limit how long a request takes |
 //! | `backoff`, `retry` | growing delays, and a watch that goes on after errors |
-//! | `namespace`, `scope` | the managed namespaces, and one watch over all of them |
-//! | `shutdown` | stops a controller whose cache was never filled |
+//! | `namespace`, `scope` | the namespaces that the operator manages, and their watches joined into one stream |
+//! | `shutdown` | ends a controller that is stopped before its first list, for which kube would wait forever |
 //! | `paging` | reads a long list in pages |
-//! | `owners`, `pods` | the controller of an object, and the state of a pod |
+//! | `owners`, `pods` | the owner that controls an object, and the state of a pod |
 //! | `time` | times as the API server stores them |
 //! | `kind` | the kinds of object that an OverlayNode owns |
-//! | `foreign_fields`, `foreign_text` | server-side apply: fields that others have set, and text that YAML forbids |
-//! | `config_map`, `pod_json` | read a ConfigMap as files, and a pod's spec as JSON |
-//! | `certificate_request` | the type PodCertificateRequest |
+//! | `foreign_fields` | removes fields that others have added to our objects, which server-side apply would keep |
+//! | `foreign_text` | escapes or replaces characters that YAML forbids, since the body of an apply is parsed as YAML |
+//! | `config_map` | reads a ConfigMap as files |
+//! | `pod_json` | reads a pod or pod template as JSON, since a user's manifest may not fit the type `Pod` |
+//! | `certificate_request` | the type PodCertificateRequest, with which a kubelet requests a pod's certificate |
 
 pub(crate) mod cluster;
 pub(crate) mod time_limit;

@@ -1,19 +1,28 @@
 //! Splits the keys that pods follow into groups, one for each survey. Performs no I/O.
 //!
-//! A *survey* watches some keys in the mesh, and the pods' reports about them. Its watch and its token each name all
-//! these keys, and both are limited in size.
+//! A pod *follows* a key if it gets the key's value as files, and *reports* to the mesh which version it has applied.
+//! The operator needs those reports for the status and for rollouts. The `Plan` lists the followed keys of one mesh.
+//!
+//! A *survey* watches some keys in the mesh, and the reports about them. The operator issues a token for each survey,
+//! a JWT that permits reading these keys. The watch and the token each name all the keys, and both are limited in size.
+//! So `link.rs` starts one survey for each group.
+//!
+//! A key with a *rollout* counts as a pair. The key itself keeps the last good version, while a few pods try the new
+//! version from a second key, `Plan::new_version_key`. The same survey watches both keys.
 
 use overlay_client::TopicFilter;
 
 use super::plan::Plan;
 
-/// The most followed keys in one group. A key with a rollout adds a second key, for its new
-/// version. A watch of the mesh has at most 64 filters, and the reports need one, which leaves 31 pairs.
+/// The most followed keys in one group. A watch of the mesh has at most 64 *filters*, each a key or a prefix. The
+/// prefix of the reports needs one, which leaves enough for 31 pairs.
 const MAX_SURVEYED_KEYS: usize = 31;
-/// The most bytes that the keys of a survey take in its token, whose size is limited.
+/// The most bytes that the keys of a survey take in its token. A daemon rejects a token of more than 2,048 bytes,
+/// which includes the other claims, the signature and the base64 encoding.
 const MAX_SURVEYED_BYTES: usize = 600;
 
-/// Returns the keys of each survey. Most meshes need only one.
+/// Returns the keys of each survey. Most meshes need only one. The second key of a pair is not listed:
+/// `link.rs` adds it.
 pub(super) fn split(plan: &Plan) -> Vec<Vec<TopicFilter>> {
     let mut surveys: Vec<Vec<TopicFilter>> = Vec::new();
     for key in plan.followed_keys() {
@@ -25,8 +34,10 @@ pub(super) fn split(plan: &Plan) -> Vec<Vec<TopicFilter>> {
     surveys
 }
 
+/// Whether `survey` stays within both limits if `next` is added.
 fn has_capacity(plan: &Plan, survey: &[TopicFilter], next: &TopicFilter) -> bool {
-    // The token has the keys as a JSON array. Only the user's key may need escapes.
+    // The token has the keys as a JSON array. The user's key may need escapes, so it is serialized to get its length.
+    // The key of the new version needs none: it consists of fixed text and a hash.
     const QUOTES: usize = 2;
     const COMMA: usize = 1;
     let json_bytes = |key: &TopicFilter| {

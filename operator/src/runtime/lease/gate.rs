@@ -1,8 +1,12 @@
-//! Blocks writes to the API server while the operator does not hold the lease. The gate is a layer of
-//! the client, so no write can bypass it.
+//! Blocks writes to the API server while the operator does not hold the Lease of the leader election.
+//!
+//! The *gate* is a tower layer of the controllers' clients, so none of their writes can bypass it. Only the election
+//! has a client without the gate, because the Lease must be written before the gate opens.
 //!
 //! A leader that is paused or cut off may not notice that another operator has taken over. So each renewal of the lease
-//! opens the gate only until a deadline. It is unrelated to the gate that decides whether a daemon may be stopped.
+//! opens the gate only until a deadline, 10 s after the renewal began. Other operators wait 15 s before they take over.
+//!
+//! This gate is unrelated to the gate that decides whether a daemon may be stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +22,9 @@ const FOREVER: u64 = u64::MAX;
 
 /// Lets writes pass until the lease may have expired.
 pub(crate) struct WriteGate {
+    /// The origin of `open_until`. An `Instant` can't be stored in an atomic, but its distance from this one can.
     started: Instant,
-    /// When the gate closes, in milliseconds after `started`.
+    /// When the gate closes, in milliseconds after `started`. With 0, the gate is always closed.
     open_until: AtomicU64,
     rejected: IntCounter,
 }
@@ -36,17 +41,17 @@ impl WriteGate {
         Self { started: now, open_until: AtomicU64::new(0), rejected }
     }
 
-    /// Lets writes pass until `until`.
+    /// Lets writes pass until `until`. The election calls this each time it has taken or renewed the lease.
     pub(super) fn open_until(&self, until: Instant) {
         self.open_until.store(self.millis_since_start(until), Ordering::Release);
     }
 
-    /// Lets all writes pass, for an operator without a lease.
+    /// Lets all writes pass, for an operator that runs without leader election.
     pub(crate) fn open_forever(&self) {
         self.open_until.store(FOREVER, Ordering::Release);
     }
 
-    /// Blocks all writes.
+    /// Blocks all writes. The election calls this when the lease is lost, and before it releases the lease.
     pub(super) fn close(&self) {
         self.open_until.store(0, Ordering::Release);
     }
@@ -55,6 +60,7 @@ impl WriteGate {
         self.millis_since_start(now) < self.open_until.load(Ordering::Acquire)
     }
 
+    /// Converts a time to the unit of `open_until`. An overflow yields less than `FOREVER`, which is reserved.
     fn millis_since_start(&self, at: Instant) -> u64 {
         u64::try_from(at.saturating_duration_since(self.started).as_millis()).unwrap_or(FOREVER - 1)
     }

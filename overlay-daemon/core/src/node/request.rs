@@ -1,8 +1,11 @@
-//! A request between its beginning and its end.
+//! What a daemon keeps about a request that it has not answered yet, for its quotas and its latency metrics.
 //!
-//! Every request begins in [`super::admission::begin_request`], which applies the rules of its kind. It ends in
+//! Every request begins in [`super::admission::begin_request`], which admits or refuses it. It ends in
 //! [`super::sessions::SessionTable::end_request`], which releases its quota and records its latency. In between, the
 //! [`Request`] is stored with the state that will produce the answer, such as an upload.
+//!
+//! The daemon limits the requests in flight. A *slot* is one unit of those limits. A request that is answered at once
+//! takes no slot. A request that has to wait takes one, unless its kind is exempt, as a read is.
 
 use std::time::Duration;
 
@@ -12,15 +15,20 @@ use super::request_kind::RequestKind;
 #[derive(Debug)]
 #[must_use = "pass it to end_request"]
 pub(super) struct Request {
+    /// What is requested. The kind decides which limits apply, and under which label the latency is recorded.
     pub(super) kind: RequestKind,
-    /// When the request's latest frame was read, on the clock of [`super::Arrival::received_at`]. Latency is measured
-    /// from then, so it excludes the time of an upload.
+    /// When the request's latest frame was read from the socket, as the time since a fixed moment that the I/O code
+    /// chooses. See [`super::Arrival::received_at`]. Latency is measured from then, so it excludes the time of an
+    /// upload.
     pub(super) received_at: Duration,
-    /// Whether the request holds a *slot*, that is, counts against the limits on requests in flight.
+    /// Whether the request holds a slot now, which `end_request` must then release.
     pub(super) has_slot: bool,
 }
 
-/// Whose turn it is in a request of several frames.
+/// Which side acts next in a request of several frames, such as an upload.
+///
+/// `sessions/requests.rs` decides by this whether a long write holds a slot. A few slow uploads must not block all
+/// other requests. So after a second or two, a write holds a slot only during the daemon's turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
     /// The client has more to send.

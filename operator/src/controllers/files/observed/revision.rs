@@ -2,7 +2,10 @@
 //!
 //! A release may change the image and the ConfigMap together. If only the old pods fail on the new files, the release
 //! is still good. The operator may not read Deployments, so it tells old from new by the pods alone: within a workload,
-//! the pod template that has appeared last supersedes the others.
+//! the pod template that has appeared last *supersedes* the others. A *revision* is one pod template of one workload.
+//!
+//! The status of a ConfigMap does not count the failure of a superseded pod against the new files. A rollout, which
+//! tries new files in a few pods first, prefers pods that are not superseded as these canaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +15,14 @@ use kube::ResourceExt;
 
 use crate::k8s::owners;
 
-/// The labels in which Deployments, and StatefulSets and DaemonSets, identify the template of a pod.
+/// The labels that identify the template of a pod. Deployments set the first, StatefulSets and DaemonSets the second.
 const TEMPLATE_LABELS: [&str; 2] = ["pod-template-hash", "controller-revision-hash"];
 
-/// One pod template of one workload. All pods without a controller have the default.
+/// One pod template of one workload. All pods without a controller share the default value, so none of them
+/// supersedes another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Revision {
-    /// The kind of the pod's controller.
+    /// The kind of the pod's controller. That is `ReplicaSet` for the pod of a Deployment.
     pub(crate) kind: String,
     /// The name of the Deployment, or else of the pod's controller.
     pub(crate) workload: String,
@@ -30,23 +34,29 @@ impl Revision {
     pub(crate) fn of(pod: &Pod) -> Self {
         let Some(controller) = owners::controller(pod) else { return Self::default() };
         let template = TEMPLATE_LABELS.iter().find_map(|label| pod.labels().get(*label)).cloned().unwrap_or_default();
-        // A Deployment names each ReplicaSet after itself and the template.
+        // A Deployment names its ReplicaSets NAME-HASH. Without the hash, all of them belong to one workload.
         let workload = controller.name.strip_suffix(&format!("-{template}")).unwrap_or(&controller.name);
         Self { kind: controller.kind.clone(), workload: workload.to_owned(), template }
     }
 
+    /// Whether the pod belongs to a Job. Such a pod is never a canary. Its containers end and are retried by design, so
+    /// its health says nothing about the files.
     pub(crate) fn is_job(&self) -> bool {
         self.kind == "Job"
     }
 }
 
-/// Returns the revisions whose workload has a later revision, given each pod's revision and creation time. A revision
-/// for which `is_stuck` holds supersedes no other.
+/// Returns the revisions whose workload has a later revision, given each pod's revision and creation time.
+///
+/// A revision for which `is_stuck` holds supersedes no other. The status uses that for an update whose pods have not
+/// started within the default progress deadline of a Deployment: the old pods then stay, so their failures count. A
+/// rollout treats no revision as stuck.
 pub(crate) fn superseded<'a>(
     pods: impl Iterator<Item = (&'a Revision, Timestamp)>,
     is_stuck: impl Fn(&Revision) -> bool,
 ) -> BTreeSet<&'a Revision> {
-    // The oldest pod dates a revision, because an old ReplicaSet still replaces the pods that it loses.
+    // A revision began when its oldest pod was created. The newest pod would mislead: during an update, the old
+    // ReplicaSet still creates a pod for each one that it loses.
     let mut began: BTreeMap<&Revision, Timestamp> = BTreeMap::new();
     for (revision, created) in pods {
         let first = began.entry(revision).or_insert(created);

@@ -1,15 +1,22 @@
 //! Issues the certificates and tokens of a mesh, and brings them to its pods.
 //!
-//! [`crate::controllers::installation`] has the keys that sign them, and [`crate::trust`] has the cryptography.
+//! Daemons and their clients, such as sidecars, need two kinds of *credentials*: a TLS certificate that proves their
+//! identity, and a *token*, a signed JWT with their permissions in the mesh. The operator writes both to Secrets.
+//! Alternatively, each daemon pod gets a certificate of its own, which its kubelet requests.
+//!
+//! The *keys* that sign the credentials are a CA and a token key, which all meshes of one operator share.
+//! [`crate::controllers::installation`] has the keys and rotates them, and [`crate::trust`] has the cryptography.
+//! In a rotation, a new key may sign only when everybody trusts it. So each mesh confirms in `status.trust` which keys
+//! it has distributed.
 //!
 //! | Module | Question |
 //! | --- | --- |
-//! | `tls_source` | Do the pods share a certificate, or does each request its own? |
+//! | `tls_source` | Do the daemon pods share a certificate, or does each request its own? |
 //! | `credentials` | Which certificates and tokens are reused, and which are issued? |
-//! | `renewal` | How do credentials stay valid while the spec is not applied? |
-//! | `distribution` | How do running daemons learn of new keys? |
+//! | `renewal` | How do credentials stay valid while a pause or a problem keeps the spec from being applied? |
+//! | `distribution` | How do new keys reach running daemons and other namespaces, before the status confirms them? |
 //! | `exported_secrets` | How do applications in other namespaces get credentials? |
-//! | `distributed` | What does the status say about all this? |
+//! | `distributed` | What does the status say about the distributed keys and the exported Secrets? |
 
 pub(crate) mod tls_source;
 pub(crate) mod credentials;

@@ -1,12 +1,22 @@
-//! A client's copy of the keys that it uses.
+//! A client's copy of the keys that it uses, called a *mirror*.
+//!
+//! The client answers its application's reads and watches from the mirror, at once, and also while no daemon can be
+//! reached. The keys and prefixes that the application has asked for lately are the mirror's *interests*. The client
+//! names them to a daemon. The daemon sends their *entries*, which are values or the tombstones of deleted keys, and
+//! then every later change. An interest is *loaded* once a daemon has sent all its entries.
+//!
+//! Daemons keep values only in memory. So after a reconnect, the new daemon may lack an entry that the mirror has. The
+//! key may have been deleted, the mesh may have lost it, or it may not have reached that daemon yet.
+//!
+//! This folder performs no I/O. `overlay-client` does that, and drives the mirror.
 //!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `state` | The answers and changes that an application gets |
-//! | `interests` | Decides which keys and prefixes a mirror holds |
-//! | `selection` | Tells the daemon about these keys, and tracks which are loaded |
-//! | `mirror_entries` | A mirror's entries, including those that its daemon lacks |
-//! | `mirror` | The copy itself, called a *mirror*, which outlasts sessions and daemons |
+//! | `state` | The answers and changes that an application gets, and how far it can trust them |
+//! | `interests` | Decides which interests a mirror holds, and which it evicts |
+//! | `selection` | Tells the daemon about the interests, and tracks which are loaded |
+//! | `mirror_entries` | Stores the entries, and decides what becomes of those that the daemon lacks |
+//! | `mirror` | Combines these parts, and keeps them from one session and daemon to the next |
 
 pub(super) mod state;
 pub(super) mod interests;

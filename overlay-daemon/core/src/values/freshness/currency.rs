@@ -2,6 +2,20 @@
 //!
 //! A daemon can't see the writes that it lacks, so it has to rule out each way of lacking one. [`Evidence`] has the
 //! findings, and [`doubt`] is the only place that combines them. `promise` adds up their timers.
+//!
+//! Two protocols run between daemons. *Replication* passes *entries*, the written versions of keys, from peer to peer.
+//! *Gossip* spreads pub/sub messages, knows which daemons are within reach, and *announces* the number of each write.
+//! An announcement can overtake the entries, and so shows that a write is missing.
+//!
+//! A `Doubt` says that the daemon is not current, since when, and for which `Cause`. Readers get the doubt with their
+//! answers. Gossip and values use the same causes, of which these matter here:
+//!
+//! | Cause | Meaning |
+//! | --- | --- |
+//! | `Starting` | The daemon still fetches the data from before its start. |
+//! | `Isolated`, `Partition` | The daemon reaches none of its peers, or only a part of the mesh. |
+//! | `OlderPeer` | A daemon is too old to count its messages, so gossip can't tell what is missing. |
+//! | `Behind` | The mesh is within reach, but data is late: messages for gossip, and writes for values. |
 
 use crate::counts::Cause;
 use crate::subscriber::Doubt;
@@ -9,33 +23,43 @@ use crate::subscriber::Doubt;
 /// What a daemon knows about the writes that it may lack.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Evidence {
-    /// Why gossip is not current. A write has two holders, as a message has, and gossip knows whether both may be out
-    /// of reach.
+    /// Why gossip may lack messages, or None if gossip is current. A write, like a message, is confirmed once two
+    /// daemons have it. If gossip finds that two such daemons may be out of reach, writes may be missing too.
     pub(crate) gossip_cause: Option<Cause>,
     /// The daemon has got the entries of its peers since it started.
     pub(crate) is_loaded: bool,
-    /// The entries of the whole mesh have arrived since the last partition or start. See `catch_up`.
+    /// The entries of the whole mesh have arrived since the last partition or start. When a partition ends, the
+    /// entries from the other side may still be several hops away. `catch_up` counts those hops.
     pub(crate) has_caught_up: bool,
-    /// The daemon has the writes that gossip had announced 5 s ago. It also has the *overdue* ones, which are due
-    /// sooner because their announcement may itself have been delayed. See `write_counts`.
+    /// The daemon has the writes that gossip had announced 5 s ago. See `write_counts`.
+    ///
+    /// An announcement may itself have waited in a slow link. So gossip also gives each write a deadline, which counts
+    /// from the last ping that the link had answered before. This field is false too if a write misses that deadline.
     pub(crate) has_announced_writes: bool,
     /// Some peer has had more entries to send for over 5 s, so its link does not keep up with the writes.
+    /// `has_announced_writes` may not show that, because announcements can wait behind the entries in the network.
     pub(crate) has_lagging_link: bool,
     /// Every connected peer is out of memory, and passes on only some of the entries that it gets.
     pub(crate) has_only_full_peers: bool,
 }
 
-/// Why a part of the mesh may be hidden from the daemon. It can't begin to catch up while there is such a cause.
+/// Why a part of the mesh may be *hidden* from the daemon, so that it does not even hear of the writes there. None if
+/// the daemon has loaded its peers' entries, and gossip reaches the whole mesh.
+///
+/// `Replica::review` calls this too. While there is such a cause, it restarts the catch-up, and gives up no write.
 pub(crate) fn hidden_by(gossip_cause: Option<Cause>, is_loaded: bool) -> Option<Cause> {
     match gossip_cause {
         // Gossip is behind if it lacks messages, which says nothing about values.
         None | Some(Cause::Behind) if is_loaded => None,
+        // Gossip reaches the mesh, but the entries from before the daemon's start have not all arrived.
         None | Some(Cause::Behind) => Some(Cause::Starting),
+        // With any other cause, gossip can't vouch for the whole mesh.
         Some(cause) => Some(cause),
     }
 }
 
-/// Why the values are not current, or None if they are. `previous` is the result of the last call.
+/// Why the values are not current, or None if they are. `previous` is the result of the last call, and
+/// `unix_ms` is the present time.
 pub(crate) fn doubt(evidence: Evidence, previous: Option<Doubt>, unix_ms: u64) -> Option<Doubt> {
     let cause = if let Some(cause) = hidden_by(evidence.gossip_cause, evidence.is_loaded) {
         cause
@@ -43,10 +67,12 @@ pub(crate) fn doubt(evidence: Evidence, previous: Option<Doubt>, unix_ms: u64) -
         // Readers keep seeing the original cause, such as a partition, until the daemon has recovered from it.
         previous.map_or(Cause::Behind, |doubt| doubt.cause)
     } else if !evidence.has_announced_writes || evidence.has_lagging_link || evidence.has_only_full_peers {
+        // The whole mesh is within reach, but writes are late.
         Cause::Behind
     } else {
         return None;
     };
+    // A doubt keeps its start when its cause changes, since the daemon has not been current in between.
     let since_unix_ms = previous.map_or(unix_ms, |doubt| doubt.since_unix_ms);
     Some(Doubt { cause, since_unix_ms })
 }

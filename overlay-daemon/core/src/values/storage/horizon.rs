@@ -1,5 +1,14 @@
 //! Values live only in memory, so a mesh can lose them. The *horizon* says how far back its memory is reliable. With
 //! it, a reader can tell a key that was deleted from one that was lost.
+//!
+//! For example, a client has a value for a key, reconnects, and finds that its new daemon lacks the key. The client
+//! compares the time of its value with the daemon's horizon:
+//!
+//! - A value from before `remembers_since_ms` may have been lost with the daemons that had it.
+//! - A later value was not lost. A deletion leaves a *tombstone*, an entry that marks the key as deleted, but
+//!   tombstones are eventually *purged* (removed). So a value from up to `purged_ms` may have been deleted without a
+//!   trace.
+//! - The deletion of a still newer value would have left a tombstone. Such a value may still be on its way.
 
 use bytes::{Buf, BufMut};
 
@@ -10,14 +19,15 @@ use bytes::{Buf, BufMut};
 pub struct Horizon {
     /// When the mesh began to remember: the earliest time at which a daemon started without getting values from a peer.
     pub(crate) began_ms: u64,
-    /// When a daemon last found that an accepted write may have been lost with its holders.
+    /// When a daemon last found that an accepted write may have been lost with its *holders*, the two daemons that had
+    /// the write when it was confirmed. 0 if that has never happened.
     pub(crate) lost_ms: u64,
-    /// The time of the newest version whose tombstone was purged.
+    /// The time of the newest version whose tombstone was purged. 0 if none was.
     pub(crate) purged_ms: u64,
 }
 
 impl Horizon {
-    /// The horizon of a daemon that is still starting.
+    /// The horizon of a daemon that is still starting. In `merge`, each of these values loses to that of a peer.
     pub(crate) const UNSET: Self = Self { began_ms: u64::MAX, lost_ms: 0, purged_ms: 0 };
 
     /// Since when the mesh has lost no write.
@@ -31,17 +41,26 @@ impl Horizon {
         self.began_ms != Self::UNSET.began_ms
     }
 
-    /// Lets the memory of the mesh begin now, unless a peer has told an earlier beginning.
+    /// Lets the memory of the mesh begin now, unless a peer has sent a beginning.
+    ///
+    /// A starting daemon calls this once its peers have sent their entries. If none of them has sent a beginning, the
+    /// mesh is new or has lost its data.
     pub(crate) fn begin_if_unset(&mut self, now_ms: u64) {
         if !self.has_begun() {
             self.began_ms = now_ms;
         }
     }
 
+    /// Records that a write may have been lost at `at_ms`. A daemon calls this when two holders go out of reach
+    /// together, when it stops waiting for a write that it has heard of, and with the `lost_ms` of a peer.
     pub(crate) fn record_loss(&mut self, at_ms: u64) {
         self.lost_ms = self.lost_ms.max(at_ms);
     }
 
+    /// Adds the horizon of a peer whose entries this daemon has received.
+    ///
+    /// The earlier beginning wins, because this daemon now has what the peer remembers. The later loss and the later
+    /// purge win, because a loss or purge at any daemon may be the reason why a key is missing.
     pub(crate) fn merge(&mut self, other: Self) {
         self.began_ms = self.began_ms.min(other.began_ms);
         self.lost_ms = self.lost_ms.max(other.lost_ms);

@@ -1,4 +1,8 @@
 //! A watch that goes on after errors, with growing pauses.
+//!
+//! kube's `watcher` first lists the objects: it yields `Init`, one `InitApply` for each object, and `InitDone`. Then it
+//! yields their changes. After an error, it retries as soon as it is polled again. So this module pauses by delaying
+//! the next poll. The errors still reach the caller.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -29,6 +33,7 @@ where
 {
     // kube's watcher skips an event that it cannot parse, and the cache would lack that change for good. So the watcher
     // is dropped after such an error, and a new watcher lists everything again.
+    // `last_watcher` is None at the start, and after such an error.
     let events = stream::unfold((None, api, config), |(last_watcher, api, config)| async move {
         let mut events: BoxStream<'static, _> =
             last_watcher.unwrap_or_else(|| watcher(api.clone(), config.clone()).boxed());
@@ -39,7 +44,7 @@ where
     with_pauses(events.boxed())
 }
 
-/// Pauses after each error.
+/// Passes all events on, and pauses after each error. The pause doubles with each failure in a row.
 ///
 /// kube's own backoff would never grow: every event resets it, and even a list that fails begins with `Init`.
 fn with_pauses<K: Send, E: Send>(
@@ -51,10 +56,13 @@ fn with_pauses<K: Send, E: Send>(
         }
         let event = events.next().await?;
         match &event {
-            // An unfinished list is no success yet.
+            // An unfinished list is no success yet: it may still fail, and the pause must then grow.
             Ok(Event::Init | Event::InitApply(_)) => {}
+            // A complete list or a change shows that the watch works.
             Ok(_) => failures = 0,
             Err(_) => {
+                // A watch that resumes needs no new list, and yields nothing while no object changes. So a long time
+                // since the last retry counts as a success too.
                 if retry_at.elapsed() >= RESET_AFTER {
                     failures = 0;
                 }

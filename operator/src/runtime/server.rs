@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::telemetry::health::Health;
 use crate::telemetry::metrics::Metrics;
 
-/// The routes.
+/// Builds the routes. `/healthz` serves the startup and liveness probes, and only shows that the process answers.
 pub(super) fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
     let version = json!({ "name": "overlay-operator", "version": env!("CARGO_PKG_VERSION") });
     Router::new()
@@ -23,7 +23,11 @@ pub(super) fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
         .route("/metrics", get(encode).with_state(metrics))
 }
 
+/// Answers the readiness probe. The operator's *role* is `leader` if it holds the Lease and reconciles, and `standby`
+/// while it waits for the Lease. A leader is ready while all its watches are synced and working. A standby is ready
+/// while it can read the Lease. An operator that is shutting down is unready.
 async fn readyz(State(health): State<Arc<Health>>) -> impl IntoResponse {
+    // One text for each reason why the operator is unready, such as "watch Pod: not synced yet".
     let missing = health.missing(Instant::now());
     let role = health.role().as_str();
     if missing.is_empty() {
@@ -32,6 +36,7 @@ async fn readyz(State(health): State<Arc<Health>>) -> impl IntoResponse {
     (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "ready": false, "role": role, "missing": missing })))
 }
 
+/// Answers a scrape with the operator's own metrics.
 async fn encode(State(metrics): State<Arc<Metrics>>) -> impl IntoResponse {
     match metrics.encode() {
         Ok(text) => (StatusCode::OK, [(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text),

@@ -6,17 +6,25 @@
 //!
 //! These words are used throughout, and the module in brackets explains each:
 //!
-//! - An *entry* is a value or a tombstone, and a *draft* is an entry without its version (`model::entry`).
+//! - An *entry* is a value, or a *tombstone* for a deleted or expired key. Its *version* is a timestamp with a
+//!   tie-breaker. A *draft* is an entry as a client sends it, without its version (`model::entry`).
 //! - A *source* is a program that has the authoritative data of a prefix. It writes all its keys at once, with a *fill*
-//!   or a *replace* (`records::client_record`). That leaves a *mark*, which says that the prefix is complete
-//!   (`storage::marks`).
+//!   or a *replace* (`records::client_record`). That leaves a *mark*, an entry which says that the prefix is complete:
+//!   a key without a value there is really absent, and not lost (`storage::marks`).
 //! - A replace also leaves a *cutoff*, which deletes all older keys of its prefix (`storage::notes`).
-//! - A *purge* removes tombstones early. Writes up to its *fence* are refused (`storage::purge`).
+//! - A *purge* removes tombstones early, to free capacity. Its *fence* is a time. Writes with a version up to that time
+//!   are refused, because the tombstone that would beat them may be gone (`storage::purge`).
+//! - A daemon is *current* if it has every write that is older than 10 s (`freshness::currency`).
+//! - The *time of the mesh* is the median of the clocks of a daemon and its peers (`freshness::clock`).
+//! - A write is *confirmed* once a peer of the accepting daemon has it too (`replication`).
 //! - A daemon's *standing* tells readers how far to trust it (`records::standing`). Its *horizon* is the part that says
-//!   how far back the mesh remembers (`storage::horizon`).
+//!   since when the mesh has lost no write. Values are only in memory, so older ones may be gone (`storage::horizon`).
 //!
-//! A daemon has an [`Engine`], which shares gossip's links. A client has a [`View`]. Each folder is a layer, which uses
-//! only the layers before it:
+//! A daemon has an [`Engine`], which talks to its peers over the same sessions as the gossip of messages. A client has
+//! a [`View`], with everything that it knows of the values. The view's `Mirror`s are copies of the keys that the client
+//! uses, which a daemon keeps up to date. Both sides are state machines without I/O.
+//!
+//! Each folder is a layer, which uses only the layers before it:
 //!
 //! | Layer | Subject |
 //! | --- | --- |

@@ -1,22 +1,28 @@
 //! The two levels of errors. A [`FollowError`] ends the follower. A [`Failure`] concerns only one version: the follower
 //! logs and reports it, and keeps running.
+//!
+//! A *follower* watches a key of the mesh, and keeps a *path*, a file or folder, equal to the key's value. A *version*
+//! is one state of those files. To *apply* a version, the follower downloads, checks and installs it. The follower may
+//! then notify the *program* that reads the files, which can refuse the version. The follower *reports* the outcome in
+//! another key of the mesh, from which the operator learns of it.
 
 use std::io;
 
 use overlay_client::ValueError;
 
+/// Advice that is appended to the error of a full volume.
 const MAKE_ROOM: &str = ". Make room on the volume. For files of an OverlayNode, raise maxSize and restart the pod";
 
 /// Why a follower ends.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// The path cannot be used.
+    /// The path cannot be used, for example because it is not writable, or another follower has locked it.
     #[error("{0}")]
     Path(String),
     /// The mesh refuses the watch.
     #[error(transparent)]
     Value(#[from] ValueError),
-    /// A run with `--once` could not apply its version.
+    /// A run with `--once`, which applies one version and exits, could not apply that version.
     #[error("{0}")]
     Refused(String),
 }
@@ -24,10 +30,13 @@ pub enum FollowError {
 /// Why a version was not applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The version is bad. The follower normally makes no further attempt until the key is set again.
+    /// The version is bad: for example, it is too large, fails the user's check, or is refused by the program.
+    ///
+    /// The follower normally makes no further attempt until the key is set again. `late_inputs.rs` has an exception:
+    /// the program may have refused only because another input, such as a Secret, had not arrived yet.
     #[error("{0}")]
     Refused(String),
-    /// The mesh or the program is not ready. The follower retries.
+    /// The mesh or the program is not ready, as when a download breaks off or nothing listens. The follower retries.
     #[error("{0}")]
     NotReady(String),
     /// Writing to the volume has failed. The follower retries, but the user probably has to help.
@@ -35,6 +44,7 @@ pub(crate) enum Failure {
     Volume(#[from] io::Error),
 }
 
+// One notification of the program can serve several keys, and each of them gets a copy of the answer.
 // `io::Error` is not `Clone`, so the copy keeps only the kind and the message.
 impl Clone for Failure {
     fn clone(&self) -> Self {
@@ -47,6 +57,8 @@ impl Clone for Failure {
 }
 
 impl Failure {
+    /// Whether the volume is full. If a download fails for that reason, the follower deletes the old version that it
+    /// keeps for slow readers, and tries once more.
     pub(super) fn is_lack_of_space(&self) -> bool {
         matches!(self, Self::Volume(error) if is_lack_of_space(error))
     }

@@ -1,6 +1,17 @@
-//! Adds up the pods that follow a key to the key's state and counts. Performs no I/O.
+//! Computes a key's state and pod counts, for its item of `status.files`. Performs no I/O.
 //!
-//! The first row that applies decides. The first two ignore pods that a rolling update is replacing.
+//! The input is the pods that *follow* the key: they keep files equal to its value. `pod_state.rs` has given each pod a
+//! state for the key's present version. From best to worst, those states are:
+//!
+//! - `Applied`: the pod has the version, and nothing speaks against it.
+//! - `Pending`: the pod's program does not have the version yet, or its health is not known yet.
+//! - `Unhealthy`: the program has crashed or turned unready, probably because of the version.
+//! - `Refused`: the pod reports that the version was refused.
+//!
+//! The last two are *failures*. A *doubt* is a reason why the key may not be applied, whatever these pods say.
+//!
+//! The first row that applies decides the key's state. The first two rows ignore pods that a rolling update is
+//! replacing. `behind` and `message` are fields of the status.
 //!
 //! | Case | State | Explained by |
 //! | --- | --- | --- |
@@ -28,14 +39,17 @@ pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option
     };
     let total = count(|_| true);
     let applied = count(|pod| pod.state == PodFileState::Applied);
-    // These programs are not notified of a version, so they could not have refused it.
+    // `can_refuse` means that the pod's program is notified of each version, and answers. Without that, `Applied` does
+    // not show that the program accepts the files, so the status also counts such pods separately.
     let unasked = count(|pod| pod.state == PodFileState::Applied && !pod.can_refuse);
+    // This count includes pods that are being replaced. `is_refused`, which decides the state, leaves them out.
     let refused = count(|pod| pod.state == PodFileState::Refused);
-    // A release may bring files that only its new pods understand. So a pod that is being replaced fails no version.
+    // A release may bring files that only its new pods understand. So the failure of a pod that is being replaced
+    // is not held against the version. Such a pod has not applied the version either, and keeps the key pending.
     let unhealthy = count(|pod| pod.state == PodFileState::Unhealthy && !pod.is_being_replaced);
     let is_refused = count(|pod| pod.state == PodFileState::Refused && !pod.is_being_replaced) > 0;
 
-    // A failure is certain, whatever else is in doubt.
+    // A failure is certain, whatever else is in doubt. So the doubt is dropped, and the status names pods instead.
     let message = if is_refused || unhealthy > 0 { None } else { doubt };
     let state = if is_refused {
         FileState::Refused
@@ -48,7 +62,9 @@ pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option
     // Name the worst pods, and prefer those that will stay. With a message, the pods are not the cause.
     pods.sort_by_key(|pod| (pod.is_being_replaced, Reverse(pod.state)));
     let named = if message.is_none() { MAX_NAMED_PODS } else { 0 };
+    // A pod's `behind` has its name and the reason. It is None if the pod has applied the version.
     let behind = pods.into_iter().filter_map(|pod| pod.behind).take(named).collect();
+    // The caller in `file.rs` fills in `content`, `warnings` and `last_change`.
     FileStatus {
         key: key.clone(),
         content: None,

@@ -1,5 +1,12 @@
 //! Collects the warnings about one key that pods follow, such as a mount that gets no updates. Performs no I/O.
 //!
+//! A pod *follows* a key of the mesh if a container in the pod keeps files equal to that key's value. The warnings go
+//! into the key's item of `status.files`, and don't change the key's state. A *workload* is a Deployment, StatefulSet
+//! or other controller of pods.
+//!
+//! With a *rollout*, a few pods of each workload, the *canaries*, try a new version of a ConfigMap first. The *stable*
+//! version is the last one that was rolled out successfully. The *latest* version is in the user's ConfigMap now.
+//!
 //! A hundred replicas have the same warning, and their names keep changing. So each warning appears once, and names a
 //! workload. Pods that come and go then cause no writes of the status.
 
@@ -12,14 +19,21 @@ use crate::controllers::files::plan::Plan;
 use crate::controllers::problem::quote;
 
 const MAX_WARNINGS: usize = 5;
+/// The rest of a sentence that begins with a workload's name.
 const SINGLE_REPLICA: &str = "has one replica, which is its own canary, so a harmful change reaches all of it: run two";
 
 /// Returns at most [`MAX_WARNINGS`] warnings.
+///
+/// `plan` has the ConfigMaps and applications of the mesh's spec. `observed` has the operator's latest knowledge of
+/// each application's pods, and of each rollout.
 pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Vec<String> {
     // Maps each warning to the first workload that has it. A pod without a controller stands for itself.
     let mut owners: BTreeMap<&str, &str> = BTreeMap::new();
+    // `has_failed` is the phase `Failed`: such a pod has ended for good, so its mounts no longer matter.
     for (name, pod) in observed.pods.values().flatten().filter(|(_, pod)| !pod.has_failed) {
+        // `revision` names the pod's workload and pod template.
         let owner = if pod.revision.workload.is_empty() { name } else { &pod.revision.workload };
+        // `uses` says how the pod mounts each key. Its warnings were derived from the pod's spec, and lack a subject.
         for warning in pod.uses.get(key).iter().flat_map(|volume| &volume.warnings) {
             owners.entry(warning).or_insert(owner);
         }
@@ -34,15 +48,19 @@ pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> V
     if plan.has_rollout(key) {
         warnings.extend(single_replica(key, observed).map(|workload| format!("{workload} {SINGLE_REPLICA}")));
     }
+    // `quote` puts a text on one line, and limits its length.
     warnings.iter().take(MAX_WARNINGS).map(|warning| quote(warning)).collect()
 }
 
-/// The name of a Deployment or StatefulSet that has only one pod with this key.
+/// The name of a Deployment or StatefulSet that has only one pod with this key. That pod has to be the canary, so
+/// a rollout can't protect the workload. If there are several such workloads, only the first is returned.
 fn single_replica<'a>(key: &TopicFilter, observed: &'a Observed) -> Option<&'a str> {
     for pods in observed.pods.values() {
         let mut replicas = BTreeMap::<_, usize>::new();
         for pod in pods.values().filter(|pod| !pod.has_failed) {
             let kind = pod.revision.kind.as_str();
+            // `kind` is that of the pod's controller, so a Deployment's pod has `ReplicaSet`. `workload` is still the
+            // Deployment's name. `is_unmounted` means that no program in the pod sees the key's files.
             let mounts_key = pod.uses.get(key).is_some_and(|volume| !volume.is_unmounted);
             if mounts_key && matches!(kind, "ReplicaSet" | "StatefulSet") {
                 *replicas.entry((kind, pod.revision.workload.as_str())).or_default() += 1;

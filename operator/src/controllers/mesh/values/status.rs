@@ -3,6 +3,14 @@
 //! If all daemons restart at once, none of them knows that there were values before. So the status records since when the
 //! mesh has its data, and whether it has keys without a *source*, a program that would write them again. If that time
 //! moves forward while there were such keys, values are lost.
+//!
+//! A `ValueReport` is one daemon's state, read from its metrics. The status has three fields:
+//!
+//! | Field | Meaning |
+//! | --- | --- |
+//! | `remembers_since` | The time since which the mesh has lost no write |
+//! | `has_keys_without_source` | Whether a loss would take values that nobody writes again |
+//! | `lost_at` | When the mesh last lost such values |
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -14,24 +22,29 @@ use crate::k8s::time::whole_seconds;
 /// What the status says about values.
 #[derive(Clone, Debug)]
 pub(crate) struct ValueState {
+    /// The new `status.values`, which the next reconciliation gets as `previous`.
     pub status: ValuesStatus,
+    /// What is wrong now, such as a full store or a wrong clock. A loss stays in this list for a day.
     pub troubles: Vec<Trouble>,
 }
 
-/// The state that follows from the `previous` one and the daemons' `reports`. None if the status stays as it is,
-/// because no daemon can tell.
+/// Derives the new state from the `previous` status and the `reports` of the daemons that have answered. None if the
+/// status stays as it is, because none of these daemons knows yet which values the mesh has.
 pub(crate) fn state(
     node: &OverlayNode,
     previous: Option<&ValuesStatus>,
     reports: &[ValueReport],
     now: Timestamp,
 ) -> Option<ValueState> {
-    // A daemon can tell only after it has loaded the values of its peers. A mesh that was scaled to 0 is empty.
+    // A new daemon knows the mesh's values only after it has loaded them from its peers. A mesh that was scaled to 0
+    // has no daemon to ask, but is known to be empty. Without a `previous` status, it has nothing on record to lose.
     let is_scaled_to_zero = node.spec.replicas == 0 && reports.is_empty() && previous.is_some();
     if !is_scaled_to_zero && !reports.iter().any(ValueReport::has_loaded) {
         return None;
     }
     let mut status = next_status(previous.cloned().unwrap_or_default(), reports, now);
+    // Without reports, `next_status` has changed nothing. The values have ended with the last daemon, so record the
+    // loss here. Clearing the flag keeps later reconciliations from recording the same loss again.
     if is_scaled_to_zero && status.has_keys_without_source {
         status.has_keys_without_source = false;
         status.lost_at = Some(whole_seconds(now));
@@ -40,25 +53,34 @@ pub(crate) fn state(
     Some(ValueState { status, troubles })
 }
 
+/// Updates the status from the reports, and sets `lost_at` if they show a loss since `previous`.
 fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) -> ValuesStatus {
     let has_keys_without_source = reports.iter().any(ValueReport::has_values_without_source);
     // Daemons that are cut off or have just started may disagree with the mesh for a while. So only *complete*
-    // daemons count, which have all values as far as they can tell.
+    // daemons count: they have loaded their peers' values, keep up with new writes, and have dropped no value for lack
+    // of capacity.
     let complete: Vec<_> = reports.iter().filter(|report| report.is_complete()).collect();
     if complete.is_empty() {
+        // An incomplete daemon can show that keys without a source exist, but not that they are gone. So the flag may
+        // only be set here, and both times stay.
         let has_keys_without_source = has_keys_without_source || previous.has_keys_without_source;
         return ValuesStatus { has_keys_without_source, ..previous };
     }
 
     // `remembers_since` is the time since which the mesh has lost no write. It moves forward if the mesh starts empty.
+    // The earliest time counts: while one complete daemon still has the old data, that data is not lost.
     let remembers_since = complete.iter().filter_map(|report| from_unix_time(report.remembers_since?)).min();
+    // When the mesh lost its data, if that has happened since `previous`.
     let emptied_at = match (&previous.remembers_since, &remembers_since) {
         (Some(before), Some(since)) => (since > before).then(|| since.clone()),
-        // Version 0.3 doesn't say since when it remembers. A key that is deleted or expires leaves a tombstone, so a
-        // mesh with neither values nor tombstones has started empty.
+        // One of the times is missing, because daemons of version 0.3 don't report it, or this is the first status.
+        // `entries` counts values and tombstones. A key that is deleted or expires leaves a tombstone, so a mesh with
+        // neither has started empty.
         _ if reports.iter().all(|report| report.entries() == 0) => Some(whole_seconds(now)),
         _ => None,
     };
+    // The previous flag decides, because it describes the data that was lost. If all of that data had a source, it is
+    // written again, and no loss is recorded.
     let lost_at = if previous.has_keys_without_source { emptied_at.or(previous.lost_at) } else { previous.lost_at };
     ValuesStatus { has_keys_without_source, remembers_since, lost_at }
 }

@@ -1,8 +1,16 @@
-//! The records that daemons and clients exchange.
+//! The records that daemons and clients exchange about values, the mesh's key-value store.
+//!
+//! A *record* is the binary payload of a frame. There are three exchanges:
+//!
+//! - Two daemons compare digests of their tables, send each other the entries that differ, and then every change.
+//! - A reader sends a request, and gets *updates*. Besides values, these carry the daemon's *standing*: whether the
+//!   daemon has all but the most recent writes, and whether it may have lost data.
+//! - A writer sends its keys and values, and then a *clock*, the timestamp that orders the writes of a key. The daemon
+//!   accepts that clock or offers another. A retry repeats the clock, so a late attempt can't undo a newer write.
 //!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `hop_countdown` | Tells the whole mesh that a condition holds at some daemon |
+//! | `hop_countdown` | A field of peer records: a mesh-wide flag, such as "some daemon has version 0.3" |
 //! | `peer_record` | The records between two daemons |
 //! | `standing` | The part of an answer that says how far a reader can trust the daemon |
 //! | `client_record` | A client's requests, and the updates for readers |

@@ -1,5 +1,16 @@
 //! The daemon's side of watches, and the engine that the rest of the daemon calls.
 //!
+//! A client opens a stream for each request about values. `engine` passes the request to the client's *tenant*, a
+//! separate set of keys. A write gets a *writer*, from the layer `writes`. A *watch*, which follows the changes of some
+//! keys, gets a *watcher*. The watcher sends the client *updates*: first the present values, and then their changes.
+//!
+//! Two kinds of value need extra work:
+//!
+//! - A *report* is a value in which a pod says which version of a file it has applied. All applications compete for one
+//!   capacity for reports.
+//! - A *large value* only names an *object*, a blob that the daemons store outside the key-value table. The object must
+//!   stay for as long as a value names it.
+//!
 //! | Module | Subject |
 //! | --- | --- |
 //! | `watcher` | Builds the updates of one stream |
@@ -9,7 +20,7 @@
 //! | `tenants` | The limits that all tenants share |
 //! | `report_eviction` | Evicts another application's reports to admit a new report |
 //! | `objects` | Keeps the objects of large values alive |
-//! | `stats` | The figures for metrics and `status` |
+//! | `stats` | The figures for the daemon's metrics and its `status` command |
 //! | `engine` | The entry point for the rest of the daemon |
 
 mod watcher;

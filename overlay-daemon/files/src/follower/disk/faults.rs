@@ -1,11 +1,18 @@
 //! Lets a test end a follower between any two changes of the disk, or fill its volume. The faults belong to one thread.
+//!
+//! A *follower* is the process that writes a key's value to files, and must recover from a crash at any point. The
+//! functions in `disk.rs` call `fault_point` before they change the disk. Outside tests, that call does nothing.
+//!
+//! The simulator wraps each piece of disk work in `DiskFaults::during`. No process really ends: once the steps are used
+//! up, every further change fails, which leaves the disk as a crash would. The simulator then sees `has_ended`, drops
+//! the follower, and later starts a new one on the same files.
 
 use std::cell::Cell;
 use std::io;
 
 use super::Space;
 
-/// What happens to the next changes of the disk.
+/// What happens to the next changes of the disk. None in a field turns that fault off.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DiskFaults {
     /// The process ends after so many more changes. Nothing that it tries afterwards has an effect.
@@ -15,11 +22,13 @@ pub(crate) struct DiskFaults {
 }
 
 thread_local! {
+    // A thread-local needs no parameter in the disk functions, and keeps parallel tests apart.
     static FAULTS: Cell<DiskFaults> = Cell::default();
 }
 
 impl DiskFaults {
     /// Runs `work` with these faults, and subtracts its changes from the counters.
+    /// Afterwards, the thread has no faults again.
     pub(crate) fn during<T>(&mut self, work: impl FnOnce() -> T) -> T {
         FAULTS.set(*self);
         let result = work();
@@ -27,12 +36,14 @@ impl DiskFaults {
         result
     }
 
+    /// Whether the simulated process has used up its steps, and so counts as crashed.
     pub(crate) fn has_ended(self) -> bool {
         self.steps_left == Some(0)
     }
 }
 
 /// Counts one change of the disk. Fails if the simulated process has ended, or the volume is full.
+/// `space` says whether the change needs free space. Changes that need none still succeed on a full volume.
 pub(super) fn fault_point(space: Space) -> io::Result<()> {
     let mut faults = FAULTS.get();
     if let Some(steps) = &mut faults.steps_left {

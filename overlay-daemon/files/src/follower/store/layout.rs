@@ -1,10 +1,21 @@
 //! A *layout* arranges the files at a path so that one rename switches the version.
 //!
+//! A *follower* keeps a *path*, a file or folder, equal to the value of a key. A *version* is one state of those files,
+//! and the *program* is the application that reads them. The follower's *store* does the work on the disk.
+//!
 //! A single file is renamed itself (`file_layout`). A folder is switched by a link, like a ConfigMap volume
 //! (`folder_layout`). The store uses both through [`Layout`].
 //!
 //! Two old versions may outlive a switch: the *previous* version, for readers that are still in it, and a *retained*
 //! version, which is kept for a rollback.
+//!
+//! The store calls a layout in this order:
+//!
+//! 1. At the start, `find` looks for the version of an earlier run. If there is none, `mend` may repair the path.
+//! 2. A new version is written to a *staging* folder, apart from the program's files. `scan` lists its files.
+//! 3. `retain` may keep the present version. The store can instead pack that version into an archive, without a layout.
+//! 4. `switch` puts the new version in place. If the program refuses it, `restore` puts a retained version back.
+//! 5. `tidy` removes what is no longer needed.
 
 use std::io;
 use std::path::Path;
@@ -19,20 +30,24 @@ pub(super) const MAX_CONFIG_MAP_BYTES: u64 = 1 << 20;
 /// A complete version on the disk: its hash and its files.
 #[derive(Debug)]
 pub(super) struct FileSet {
+    /// The version's hash.
     pub(super) content: ObjectName,
+    /// The list of the files with their sizes and times, by which the store notices later damage.
     pub(super) inventory: Inventory,
 }
 
 /// What becomes of the version that a switch replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Previous {
+    /// The next `tidy` deletes the version, unless it is retained.
     Delete,
     /// The version stays until the next switch, for slow readers.
     Keep,
 }
 
 impl Previous {
-    /// Applies the user's setting. By default, a version that would fit into a ConfigMap is deleted, as by the kubelet.
+    /// Applies the user's setting, `keep_previous`. Without one, a version that would fit into a ConfigMap is deleted,
+    /// as by the kubelet. For a switch, `bytes` is the size of the larger of the old and the new version.
     pub(super) fn decide(keep_previous: Option<bool>, bytes: u64) -> Self {
         if keep_previous.unwrap_or(bytes > MAX_CONFIG_MAP_BYTES) { Self::Keep } else { Self::Delete }
     }
@@ -46,24 +61,28 @@ pub(super) trait Layout: Send + Sync {
     /// Completes a switch that a crash has interrupted. Returns whether `find` is worth another try.
     fn mend(&self) -> bool;
 
-    /// The files that a switch takes from the folder `staging`.
+    /// Lists the files of the new version in `staging`. The store passes that list to `switch`, in `files`.
     fn scan(&self, staging: &Path) -> io::Result<Inventory>;
 
     /// Whether the program's folder is still at its path. Somebody may have removed it.
+    /// The follower then has to reopen the store.
     fn is_attached(&self) -> bool;
 
     /// Puts the files of the folder `staging` in place with one rename.
+    /// `previous` matters only for a folder: a reader that has a single file open keeps the old content anyway.
     fn switch(&self, staging: &Path, files: &FileSet, previous: Previous) -> io::Result<()>;
 
     /// Keeps the present version for a rollback, without copying it. Returns the name to pass to `restore` and `tidy`.
     fn retain(&self) -> io::Result<String>;
 
-    /// Puts a retained version back.
+    /// Puts the version that `retain` has named back in place, and lists its files.
     fn restore(&self, retained: &str) -> io::Result<Inventory>;
 
     /// Gives up the previous version, which the next `tidy` removes.
+    /// The store calls this to free space when a download has found the volume full.
     fn release_previous(&self) -> io::Result<()>;
 
     /// Removes the versions that nobody needs any more, and what a crash has left.
+    /// `retained` names the version that must stay for a rollback, if there is one.
     fn tidy(&self, retained: Option<&str>) -> io::Result<()>;
 }

@@ -1,7 +1,11 @@
 //! Takes a path over from a follower of release 0.4, which kept its state among the program's files.
 //!
+//! A *follower* keeps a *path*, a file or folder, equal to the value of a key. It notifies the *program* that reads the
+//! path, which accepts or refuses each version. Today's follower keeps its state in a separate `StateFolder`.
+//!
 //! An upgrade may happen while the program has yet to accept a version, and a rollback must still work afterwards. So
-//! the old follower's last good version is saved as the *fallback*, which a rollback restores. Then these files go:
+//! the old follower's last good version is saved as the *fallback*, which a rollback restores. Then the old state
+//! files are removed. `NAME` is the name of the followed file:
 //!
 //! | In a folder | Beside a file | Was |
 //! | --- | --- | --- |
@@ -9,6 +13,9 @@
 //! | the version that `..unconfirmed` names | `..good.NAME` | the last good version |
 //! | `..candidate`, `..trash` | `..candidate.NAME`, `..copy.NAME` | work in progress |
 //! | | `..lock.NAME` | locked by the follower |
+//!
+//! The store calls `open` at every start. Its recovery then calls `save_fallback` if `is_unconfirmed`, saves the result
+//! in the state folder, and only then calls `remove`. Without old files, these calls change nothing.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -27,12 +34,13 @@ use crate::follower::disk;
 /// The state files that release 0.4 may have left at a path.
 pub(super) struct OldState<'a> {
     path: &'a Path,
+    /// Whether the path is a single file or a folder.
     kind: PathKind,
 }
 
 impl<'a> OldState<'a> {
-    /// Fails if an old follower still locks the file. A folder needs no check here, since both releases lock it in the
-    /// same way.
+    /// Fails if an old follower still runs, and locks `..lock.NAME`. A folder has no such file, and needs no check
+    /// here: both releases lock the folder itself, so the store fails when it takes that lock.
     pub(super) fn open(path: &'a Path, kind: PathKind) -> io::Result<Self> {
         let old = Self { path, kind };
         if let Ok(lock) = File::open(old.state_file("lock")) {
@@ -61,17 +69,22 @@ impl<'a> OldState<'a> {
     /// this can be repeated after a crash.
     ///
     /// Returns None if there is no such version. `keep_previous` is the user's choice of whether a replaced version
-    /// stays in the program's folder. Without a choice, only a large version stays.
+    /// stays in the program's folder. Without a choice, only a version that is too large for a ConfigMap stays.
+    ///
+    /// A fallback is either packed into an archive in the state folder, or *retained*: kept unpacked, under the name in
+    /// `Fallback::retained`. It counts as `Accepted` by the program, since it was the last good version.
     pub(super) fn save_fallback(
         &self,
         state: &StateFolder,
         keep_previous: Option<bool>,
     ) -> io::Result<Option<Fallback>> {
+        // `state.fallback()` is the path of the saved file or archive. An interrupted attempt may have left one.
         disk::remove(&state.fallback())?;
         if self.kind == PathKind::File {
             let good = self.state_file("good");
             // A file that this process cannot read is useless for a rollback, and must not keep it from starting.
             let Ok(file) = File::open(&good) else { return Ok(None) };
+            // A link can fail, for example if the state folder is on another volume.
             fs::hard_link(&good, state.fallback()).or_else(|_| disk::copy_file(&good, &state.fallback()))?;
             // `retained` is None only for an archive. A single file is saved as it is, under a fixed name.
             return Ok(Some(Fallback {
@@ -83,11 +96,13 @@ impl<'a> OldState<'a> {
         // In a folder, `..unconfirmed` contains the name of the last good version's subfolder.
         let name = fs::read_to_string(self.state_file("unconfirmed"))?;
         let folder = self.path.join(&name);
+        // A subfolder's name contains the version's hash and size. Any other text names no version to go back to.
         let Some(version) = VersionName::parse(&name) else { return Ok(None) };
         if !folder.is_dir() {
             return Ok(None);
         }
-        // Pack a version that is to leave the program's folder. If packing fails, the version is retained in place.
+        // `Previous::Delete` means that the old version must leave the program's folder, so it is packed into an
+        // archive. Otherwise, or if packing fails, its subfolder is retained in place.
         let pack = |archive| Inventory::scan(&folder).pack(&folder, archive);
         let is_packed = Previous::decide(keep_previous, version.bytes) == Previous::Delete
             && disk::create_private_file(&state.fallback()).and_then(pack).is_ok();
@@ -98,7 +113,8 @@ impl<'a> OldState<'a> {
         }))
     }
 
-    /// Removes the old state files, as far as this process may.
+    /// Removes the old state files. One that can't be deleted, such as a folder with another user's files, is moved to
+    /// the trash in the state folder. If that fails too, the file stays, and the follower starts anyway.
     pub(super) fn remove(&self, state: &StateFolder) {
         for role in ["unconfirmed", "good", "candidate", "copy", "trash", "lock"] {
             let _ = disk::remove_or_move(&self.state_file(role), &state.trash());

@@ -8,7 +8,7 @@
 //! mesh of three, it writes a new pod template together with partition 3. When the gate allows it, the operator lowers
 //! the partition to 2 and deletes the pod with that ordinal. Then it does the same for 1 and 0.
 //!
-//! Between restarts the partition is 0, so that `kubectl rollout restart` works as usual, even without an operator. In
+//! Between restarts the partition is normally 0, so that `kubectl rollout restart` works even without an operator. In
 //! such a *foreign restart*, Kubernetes waits for each new pod to be ready, which implies that it has its sessions. The
 //! operator raises the partition only for risks that readiness doesn't cover, because `kubectl rollout status` reports
 //! success as soon as an update reaches the partition.

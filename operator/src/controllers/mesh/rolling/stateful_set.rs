@@ -30,7 +30,7 @@ pub(super) fn replicas(set: &StatefulSet) -> usize {
 /// The partition of the rolling update. Kubernetes updates only the pods whose ordinal is at least this high.
 ///
 /// The operator paces a restart by raising the partition, and then lowering it one pod at a time. Between restarts, the
-/// partition is 0.
+/// partition is 0, unless a restart would put data at risk.
 pub(super) fn partition(set: &StatefulSet) -> usize {
     let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition);

@@ -70,10 +70,7 @@ enum Attempt {
     Sending,
     /// This commit was sent. `sent_at` gives the round trip of the answer. Only a quick answer tells the time of the
     /// mesh well enough for a later `Propose`.
-    Committed {
-        commit: Commit,
-        sent_at: Millis,
-    },
+    Committed { commit: Commit, sent_at: Millis },
     /// The daemon is of version 0.3, and has sent these encoded stamps so far.
     Legacy(Vec<u8>),
 }

@@ -72,15 +72,10 @@ impl Unfilled {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FillState {
     /// `since_ms` is the time of the mark, in milliseconds since 1970.
-    Complete {
-        since_ms: u64,
-    },
+    Complete { since_ms: u64 },
     /// `since_ms` is the time of the last loss of writes, or the time at which the mark became a tombstone, whichever
     /// is later. It is 0 if neither has happened.
-    Unknown {
-        since_ms: u64,
-        cause: Unfilled,
-    },
+    Unknown { since_ms: u64, cause: Unfilled },
 }
 
 impl FillState {

@@ -117,22 +117,12 @@ pub(crate) enum WriteResult {
 #[derive(Debug)]
 enum Phase {
     /// The client is sending batches, or has yet to commit. Each frame moves the deadline.
-    Receiving {
-        deadline: Millis,
-    },
+    Receiving { deadline: Millis },
     /// The commit is decided again when the purge has ended.
-    AwaitingPurge {
-        commit: Commit,
-        deadline: Millis,
-    },
+    AwaitingPurge { commit: Commit, deadline: Millis },
     /// The write is stored, and a peer must acknowledge `position`. That is the *total position* just after the write:
     /// a number that grows with each change at this daemon.
-    AwaitingConfirmation {
-        write: Serial,
-        position: u64,
-        answer: LastAnswer,
-        deadline: Millis,
-    },
+    AwaitingConfirmation { write: Serial, position: u64, answer: LastAnswer, deadline: Millis },
 }
 
 /// The answer that is held back until a peer confirms the write, for each of the two protocols.

@@ -4823,11 +4823,11 @@ spec:
                     size(self.applications) > 0)
               stopRegardless:
                 description: >-
-                  If true, the operator skips its safety checks before it stops a daemon.
-                  Restarts and scaling then go on even if the other daemons may not stay connected without
-                  that daemon, or if it has the only copy of an object or of values. Evictions
-                  don't wait for these checks either. Publishing may then pause, and objects and
-                  values may be lost. Set it while the status says WaitingForMesh, and remove it
+                  If true, the operator skips its safety checks before it stops a daemon, so
+                  restarts and scaling go on even if the other daemons may not stay connected without
+                  that daemon, or if it has the only copy of an object or of values. Evictions don't
+                  wait for these checks either. Publishing may then pause, and objects and values
+                  may be lost. Set it while the status says WaitingForMesh, and remove it
                   afterwards.
                 type: boolean
               storage:

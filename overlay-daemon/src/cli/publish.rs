@@ -19,10 +19,11 @@ use crate::stderr;
 const MAX_WAITING: usize = 1_024;
 
 pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
-    let input = open_input(args.message, args.file.as_deref(), args.lines).await?;
+    let split = if args.lines { Split::Lines } else { Split::None };
+    let input = open_input(args.message, args.file.as_deref(), split).await?;
     let (client, token_file) = connect(&args.target).await?;
     let client = client.with_tenant(args.tenant).with_publish_timeout(args.timeout);
-    let report = Report::new(args.quiet, tokio::io::stdout());
+    let report = Report::new(args.quiet, split, tokio::io::stdout());
     let mut template = OutgoingMessage::new(args.topic, "");
     for (name, value) in [("content-type", args.content_type), ("sender", args.sender)] {
         if let Some(value) = value {
@@ -34,14 +35,15 @@ pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
     result.map_err(|error| error.with_token_file(&token_file))
 }
 
-async fn open_input(message: Option<String>, file: Option<&Path>, lines: bool) -> Result<Input, CliError> {
+async fn open_input(message: Option<String>, file: Option<&Path>, split: Split) -> Result<Input, CliError> {
     let usage = |text: &str| Err(CliError::Usage(text.to_owned()));
-    let split = if lines { Split::Lines } else { Split::None };
     match (message.as_deref(), file) {
         (_, Some(path)) if path.as_os_str() == "-" => Input::stdin(split).await,
         (_, Some(path)) => Input::file(path, split).await,
         (Some("-"), None) => Input::stdin(split).await,
-        (Some(_), None) if lines => usage("--lines reads standard input or --file PATH, not an argument"),
+        (Some(_), None) if split == Split::Lines => {
+            usage("--lines reads standard input or --file PATH, not an argument")
+        }
         (Some(text), None) => Ok(Input::argument(text.to_owned())),
         (None, None) if std::io::stdin().is_terminal() => {
             usage("nothing to publish: pass the message as an argument, --file PATH, or '-' to type it")
@@ -72,7 +74,11 @@ async fn publish(
                     receipts.push_back(answer.map(|result| (message.label, result)));
                 }
             },
-            Some((label, result)) = receipts.next() => report.handle_answer(label, result).await?,
+            Some((label, result)) = receipts.next() => {
+                if let Some(rejection) = report.handle_answer(label, result).await? {
+                    stderr::print_line(format_args!("error: {rejection}"));
+                }
+            }
             else => return report.finish(),
         }
     }
@@ -81,27 +87,32 @@ async fn publish(
 /// Prints what became of the messages.
 struct Report<W> {
     quiet: bool,
+    split: Split,
     output: W,
     accepted: u64,
     last_accepted: Option<String>,
     rejected: u64,
-    /// The last rejection. It becomes the error of the command; earlier ones are printed at once.
-    last_rejection: Option<String>,
     /// Why an id could not be written, unless the reader has left.
     output_error: Option<io::Error>,
 }
 
 impl<W: AsyncWrite + Unpin> Report<W> {
-    fn new(quiet: bool, output: W) -> Self {
-        Self { quiet, output, accepted: 0, last_accepted: None, rejected: 0, last_rejection: None, output_error: None }
+    fn new(quiet: bool, split: Split, output: W) -> Self {
+        Self { quiet, split, output, accepted: 0, last_accepted: None, rejected: 0, output_error: None }
     }
 
-    /// Fails if later messages will fail too.
-    async fn handle_answer(&mut self, label: String, result: Result<MessageId, PublishError>) -> Result<(), CliError> {
+    /// Returns the rejection of a line. Print it at once, since the input may never end, as with `tail -f`.
+    ///
+    /// Fails if the only message is rejected, or if later messages will fail too.
+    async fn handle_answer(
+        &mut self,
+        label: String,
+        result: Result<MessageId, PublishError>,
+    ) -> Result<Option<String>, CliError> {
         let error = match result {
             Ok(id) => {
                 self.handle_accepted(label, id).await;
-                return Ok(());
+                return Ok(None);
             }
             Err(error) => error,
         };
@@ -115,10 +126,11 @@ impl<W: AsyncWrite + Unpin> Report<W> {
             return Err(CliError::Publish { label, error, accepted: accepted.unwrap_or_default() });
         }
         self.rejected += 1;
-        if let Some(earlier) = self.last_rejection.replace(format!("{label}: {error}")) {
-            stderr::print_line(format_args!("error: {earlier}"));
+        let rejection = format!("{label}: {error}");
+        match self.split {
+            Split::None => Err(CliError::Failed(rejection)),
+            Split::Lines => Ok(Some(rejection)),
         }
-        Ok(())
     }
 
     async fn handle_accepted(&mut self, label: String, id: MessageId) {
@@ -138,14 +150,11 @@ impl<W: AsyncWrite + Unpin> Report<W> {
 
     /// Fails if a message was rejected, or if an id could not be written.
     fn finish(self) -> Result<(), CliError> {
-        match (self.last_rejection, self.rejected) {
-            (None, _) => self.output_error.map_or(Ok(()), |error| Err(CliError::Output(error))),
-            (Some(last), 1) if self.accepted == 0 => Err(CliError::Failed(last)),
-            (Some(last), rejected) => Err(CliError::Failed(format!(
-                "{last}\nerror: {rejected} of {} messages were rejected",
-                rejected + self.accepted
-            ))),
+        if self.rejected > 0 {
+            let total = self.rejected + self.accepted;
+            return Err(CliError::Failed(format!("{} of {total} messages were rejected", self.rejected)));
         }
+        self.output_error.map_or(Ok(()), |error| Err(CliError::Output(error)))
     }
 }
 

@@ -145,6 +145,9 @@ impl Operator {
     pub fn spawn(&mut self) -> Result<()> {
         let prepare = |command: &mut Command| {
             command.env("KUBECONFIG", self.identity.kubeconfig());
+            // The operator looks up the Services of meshes, and this control plane has no DNS. With no attempts, glibc
+            // fails at once, and sends no query to the machine's own name server.
+            command.env("RES_OPTIONS", "attempts:0");
             command.args(&self.arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
         };
         self.process = Some(Process::start("overlay-operator", &self.program, &self.log, prepare)?);

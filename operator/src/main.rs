@@ -1,6 +1,7 @@
 //! Command line of `overlay-operator`.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use overlay_operator::commands::{check, inject, keys, local, token, wait};
@@ -8,6 +9,9 @@ use overlay_operator::{api, runtime};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 use overlay_service::{completion, terminal};
+
+/// How long the program waits at its end for work on blocking threads, such as writing a file.
+const BLOCKING_GRACE: Duration = Duration::from_secs(2);
 
 /// Run meshes of overlay daemons, in a Kubernetes cluster or on this machine
 #[derive(Debug, Parser)]
@@ -35,10 +39,20 @@ enum Command {
     Tether(local::tether::Args),
 }
 
-// By default, there is a thread for each core of the node. glibc gives each its own arena, which keeps megabytes of freed
-// memory after a large ConfigMap.
-#[tokio::main(worker_threads = 4)]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
+    // By default, there is a thread for each core of the node. glibc gives each its own arena, which keeps megabytes of
+    // freed memory after a large ConfigMap.
+    let executor = match tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build() {
+        Ok(executor) => executor,
+        Err(error) => return fail(&error),
+    };
+    let code = executor.block_on(run());
+    // Dropping the runtime would wait for every DNS lookup, and those hang while no name server answers.
+    executor.shutdown_timeout(BLOCKING_GRACE);
+    code
+}
+
+async fn run() -> ExitCode {
     match terminal::parse_arguments::<Cli>().command {
         Command::Tether(args) => local::tether::run(&args),
         Command::Run(args) => match runtime::run(args).await {

@@ -14,12 +14,13 @@ use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{ClientKeys, KmsError};
 use overlay_transport::{DialError, QuicEndpoints, TransportConfig, dial, dial_quic, first_success};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{UnixStream, lookup_host};
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::attempts::{Attempts, FailedAttempt};
 use super::error::SessionError;
+use super::resolver::resolve;
 use super::session::Session;
 use super::timeouts;
 use super::tunnel::Tunnel;
@@ -323,7 +324,7 @@ fn no_address(mesh: &MeshEndpoint) -> ConnectError {
 async fn lookup(names: &[String]) -> Result<Vec<SocketAddr>, ConnectError> {
     let mut addresses = Vec::new();
     let mut error = None;
-    let answers = join_all(names.iter().map(|name| timeout(timeouts::HELLO, lookup_host(name)))).await;
+    let answers = join_all(names.iter().map(|name| timeout(timeouts::HELLO, resolve(name)))).await;
     for (name, found) in names.iter().zip(answers) {
         match found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(found) => addresses.extend(found),

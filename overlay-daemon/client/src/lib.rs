@@ -49,6 +49,7 @@ mod send_queue;
 mod session;
 mod attempts;
 mod tunnel;
+mod resolver;
 mod endpoint;
 
 mod message;

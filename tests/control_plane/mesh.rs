@@ -406,30 +406,32 @@ pub(crate) fn an_unchanged_mesh_causes_no_writes(world: &World) -> Result<()> {
 }
 
 /// Checks that the operator writes nothing when it reconciles an unchanged OverlayNode again.
+///
+/// The counter of writes covers all meshes, and any of them may still be settling. So this waits for several
+/// reconciliations in a row without a write. An operator that writes in each reconciliation never gets there.
 pub(crate) fn causes_no_writes(world: &World, namespace: &str, name: &str) -> Result<()> {
+    const QUIET_RECONCILIATIONS: usize = 5;
     let operator = world.operator.borrow();
-    let writes = quiet_writes(world)?;
-    let reconciles = operator.metric("overlay_operator_reconciles_total")?;
-    // Any change of an owned object triggers a reconciliation.
-    let touch = ["annotate", "-n", namespace, "statefulset", name, "example.com/touched=yes", "--overwrite"];
-    world.admin().run(&touch)?;
-    let before = world.versions(namespace, name)?;
-    wait::until_true("another reconciliation", || {
-        Ok(operator.metric("overlay_operator_reconciles_total")? > reconciles)
-    })?;
-    assert_eq!(operator.metric("overlay_operator_writes_total")?, writes);
-    assert_eq!(world.versions(namespace, name)?, before);
-    Ok(())
-}
-
-/// Waits until the operator stops writing. Returns its number of writes.
-fn quiet_writes(world: &World) -> Result<f64> {
-    let mut last = -1.0;
-    wait::until("the operator to stop writing", || {
-        let writes = world.operator.borrow().metric("overlay_operator_writes_total")?;
-        let still = writes == last && writes > 0.0;
-        last = writes;
-        Ok(if still { Poll::Ready(writes) } else { Poll::Pending(format!("{writes} writes")) })
+    let mut touches = 0;
+    wait::until("reconciliations without a write", || {
+        let writes_before = operator.metric("overlay_operator_writes_total")?;
+        for _ in 0..QUIET_RECONCILIATIONS {
+            let reconciles = operator.metric("overlay_operator_reconciles_total")?;
+            // Any change of an owned object triggers a reconciliation.
+            touches += 1;
+            let annotation = format!("example.com/touched={touches}");
+            world.admin().run(&["annotate", "-n", namespace, "statefulset", name, &annotation, "--overwrite"])?;
+            let before = world.versions(namespace, name)?;
+            wait::until_true("another reconciliation", || {
+                Ok(operator.metric("overlay_operator_reconciles_total")? > reconciles)
+            })?;
+            let writes = operator.metric("overlay_operator_writes_total")? - writes_before;
+            let after = world.versions(namespace, name)?;
+            if writes > 0.0 || after != before {
+                return Ok(Poll::Pending(format!("{writes} writes, and the versions {after:?} after {before:?}")));
+            }
+        }
+        Ok(Poll::Ready(()))
     })
 }
 

@@ -48,7 +48,7 @@ mod tests {
     #[tokio::test]
     async fn an_abandoned_lookup_keeps_its_slot_until_it_ends() {
         static ONE_SLOT: Semaphore = Semaphore::const_new(1);
-        let (answer, hanging) = mpsc::channel::<()>();
+        let (answer, hanging) = mpsc::sync_channel::<()>(1);
         let abandoned = in_slot(&ONE_SLOT, move || hanging.recv().map_err(io::Error::other));
         assert!(abandoned.now_or_never().is_none());
         assert_eq!(ONE_SLOT.available_permits(), 0);

@@ -427,6 +427,10 @@ pub(crate) fn causes_no_writes(world: &World, namespace: &str, name: &str) -> Re
             })?;
             let writes = operator.metric("overlay_operator_writes_total")? - writes_before;
             let after = world.versions(namespace, name)?;
+            // A later attempt would hide a write that the operator makes only once.
+            if touches == 1 {
+                assert_eq!(after, before);
+            }
             if writes > 0.0 || after != before {
                 return Ok(Poll::Pending(format!("{writes} writes, and the versions {after:?} after {before:?}")));
             }

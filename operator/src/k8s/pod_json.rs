@@ -12,6 +12,8 @@ use serde_json::Value;
 
 use crate::build::names;
 
+const KUBERNETES_DEFAULT_MODE: u64 = 0o644;
+
 /// The elements of a list. A missing list has none.
 pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
@@ -82,8 +84,7 @@ impl<'a> ConfigMapVolume<'a> {
             _ => ("configMap", "/configMap"),
         };
         let source = volume.pointer(pointer).filter(|source| source.is_object())?;
-        // 0644 is the default of Kubernetes.
-        let default_mode = volume[kind]["defaultMode"].as_u64().unwrap_or(0o644);
+        let default_mode = volume[kind]["defaultMode"].as_u64().unwrap_or(KUBERNETES_DEFAULT_MODE);
         Some(Self { name: text(&volume["name"]), source, default_mode })
     }
 

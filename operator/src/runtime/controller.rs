@@ -2,7 +2,7 @@
 //!
 //! - The *mesh loop* reconciles each OverlayNode into a StatefulSet of daemons and its other objects.
 //! - The *files controller* writes users' ConfigMaps into the meshes, and tracks which pods have applied them. It has a
-//!   task, called a *link*, for each mesh with ConfigMaps or files.
+//!   task, called a *bridge*, for each mesh with ConfigMaps or files.
 //! - The *signer* issues a pod's certificate when its kubelet requests one.
 //!
 //! The loops share the caches and the `Installation`, which has the two keys that sign certificates and tokens for all
@@ -19,9 +19,9 @@ use super::args::Args;
 use crate::controllers::capabilities::CapabilityCache;
 use crate::controllers::dereference::Reader;
 use crate::controllers::events::Events;
-use crate::controllers::files::Links;
+use crate::controllers::files::Bridges;
 use crate::controllers::installation::Installation;
-use crate::controllers::mesh::{self, Context, Diagnoses, RolloutChecks, Triggers, ValuePolls};
+use crate::controllers::mesh::{self, ConfigChecks, Context, Diagnoses, Triggers, ValuePolls};
 use crate::controllers::signer::Signer;
 use crate::controllers::watch;
 use crate::controllers::writer::Writer;
@@ -69,11 +69,11 @@ pub(super) async fn run(
         metrics: metrics.clone(),
     };
 
-    // The files controller has no `run` to call: the mesh loop starts a link when it reconciles a mesh. A link sends
-    // its OverlayNode through this channel to have it reconciled, which copies the link's result into the status.
+    // The files controller has no `run` to call: the mesh loop starts a bridge when it reconciles a mesh. A bridge sends
+    // its OverlayNode through this channel to have it reconciled, which copies the bridge's result into the status.
     let (files_changed, file_changes) = mpsc::channel(0);
-    let links =
-        Arc::new(Links::new(client.clone(), clients.contents, &writer, args.trust_domain.clone(), files_changed));
+    let bridges =
+        Arc::new(Bridges::new(client.clone(), clients.contents, &writer, args.trust_domain.clone(), files_changed));
 
     let context = Context {
         lease: args.leader_elect.then(|| format!("{namespace}/{}", args.lease_name)),
@@ -89,22 +89,22 @@ pub(super) async fn run(
         // These three keep results between reconciliations: why daemons are unready, which daemons run the
         // configuration that was written for them, and what they have reported about their key-value store.
         diagnoses: Diagnoses::default(),
-        rollouts: RolloutChecks::new(),
+        config_checks: ConfigChecks::new(),
         values: ValuePolls::default(),
-        links: links.clone(),
+        bridges: bridges.clone(),
         metrics: metrics.clone(),
     };
     // A message on this channel reconciles every mesh, because all meshes depend on the signing keys.
     let (keys_changed, key_changes) = mpsc::channel(0);
     let triggers = Triggers { watches, key_changes, file_changes };
 
-    // `follow` advances the rotations of the signing keys, and `sweep` ends the links of deleted meshes. Neither ever
+    // `follow` advances the rotations of the signing keys, and `sweep` ends the bridges of deleted meshes. Neither ever
     // returns, so both are dropped when the mesh loop ends. The signer watches `stop` itself, and is awaited.
     let meshes_and_files = async {
         tokio::select! {
             () = mesh::run(context, triggers, stop.clone()) => {}
             never = installation.follow(keys_changed, &metrics) => match never {},
-            never = links.sweep(&nodes) => match never {},
+            never = bridges.sweep(&nodes) => match never {},
         }
     };
     futures::join!(meshes_and_files, signer.run(stop.clone()));

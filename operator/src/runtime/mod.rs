@@ -3,7 +3,7 @@
 //! This module starts the operator, waits for the lease, and shuts down.
 //!
 //! The replicas of one *installation* share a namespace, a Lease and a CA. Each replica is a *candidate* for that
-//! Lease. The holder is the *leader*, and the others are *standbys*. The *write gate* is a layer of the Kubernetes
+//! Lease. The holder is the *leader*, and the others are *standbys*. The *write fence* is a layer of the Kubernetes
 //! clients that blocks writes unless the lease was renewed recently, because a paused leader may not know that it was
 //! replaced.
 //!
@@ -44,7 +44,7 @@ pub use args::{Args, LogFilter, LogFormat};
 use controller::Clients;
 use lease::Candidate;
 pub use lease::LeaseLost;
-use lease::gate::{self, WriteGate};
+use lease::fence::{self, WriteFence};
 use lease::installations::Installations;
 
 /// How long the HTTP server may take to close its connections at the end.
@@ -95,8 +95,8 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     start_logging(&args);
     let metrics = Arc::new(Metrics::new()?);
     let health = Arc::new(Health::new(Instant::now()));
-    let gate = Arc::new(WriteGate::new(Instant::now(), metrics.writes_blocked.clone()));
-    let (lease_client, clients) = clients(&args, &gate).await.map_err(RunError::Client)?;
+    let fence = Arc::new(WriteFence::new(Instant::now(), metrics.writes_blocked.clone()));
+    let (lease_client, clients) = clients(&args, &fence).await.map_err(RunError::Client)?;
     let signals = Signals::catch(&TERMINATION).map_err(RunError::Signals)?;
     let installations = Installations {
         client: lease_client.clone(),
@@ -116,10 +116,10 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     tasks.spawn(server.map(|()| "the HTTP server"));
 
     let candidate = if args.leader_elect {
-        Some(Candidate::new(lease_client, &args.namespace, args.lease_name.clone(), &args.pod_name, gate))
+        Some(Candidate::new(lease_client, &args.namespace, args.lease_name.clone(), &args.pod_name, fence))
     } else {
-        // Without an election, no lease would ever open the gate.
-        gate.open_forever();
+        // Without an election, no lease would ever open the fence.
+        fence.open_forever();
         None
     };
     let mut operator = Operator { signals, tasks, health, metrics };
@@ -244,22 +244,22 @@ async fn server(
     Ok(http::serve(listener, router, Limits::default(), on_accept_error, stop))
 }
 
-/// Creates a client for the lease, and those for everything else, whose writes pass `gate`.
-async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Clients), kube::Error> {
+/// Creates a client for the lease, and those for everything else, whose writes pass `fence`.
+async fn clients(args: &Args, fence: &Arc<WriteFence>) -> Result<(Client, Clients), kube::Error> {
     let mut config = args.cluster.config().await?;
     // Turn off the retries of kube's client, because callers retry with delays of their own.
     config.default_retry = false;
     // `contents` carries users' ConfigMaps, up to 1 MiB each, on its own connections so that they delay nothing else.
-    let general = gated_client(config.clone(), gate)?;
-    let contents = gated_client(config.clone(), gate)?;
-    // The lease's client bypasses the gate, which opens only after the Lease is written.
+    let general = fenced_client(config.clone(), fence)?;
+    let contents = fenced_client(config.clone(), fence)?;
+    // The lease's client bypasses the fence, which opens only after the Lease is written.
     Ok((Client::try_from(config)?, Clients { general, contents }))
 }
 
-/// A client whose writes pass `gate`. Its requests have a time limit, since TCP may never notice a broken connection.
-fn gated_client(config: Config, gate: &Arc<WriteGate>) -> Result<Client, kube::Error> {
+/// A client whose writes pass `fence`. Its requests have a time limit, since TCP may never notice a broken connection.
+fn fenced_client(config: Config, fence: &Arc<WriteFence>) -> Result<Client, kube::Error> {
     let timeout = tower::layer::layer_fn(time_limit::TimeLimit);
-    Ok(ClientBuilder::try_from(config)?.with_layer(&timeout).with_layer(&gate::layer(gate)).build())
+    Ok(ClientBuilder::try_from(config)?.with_layer(&timeout).with_layer(&fence::layer(fence)).build())
 }
 
 #[cfg(test)]
@@ -276,9 +276,9 @@ mod tests {
     async fn a_request_without_a_response_times_out() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap();
-        let gate = Arc::new(WriteGate::new(Instant::now(), IntCounter::new("refused", "refused").unwrap()));
-        gate.open_forever();
-        let client = gated_client(Config::new(format!("http://{address}").parse().unwrap()), &gate).unwrap();
+        let fence = Arc::new(WriteFence::new(Instant::now(), IntCounter::new("refused", "refused").unwrap()));
+        fence.open_forever();
+        let client = fenced_client(Config::new(format!("http://{address}").parse().unwrap()), &fence).unwrap();
         let started = Instant::now();
         let nodes = Api::<OverlayNode>::all(client);
         let response = tokio::time::timeout(10 * REQUEST_TIMEOUT, nodes.get("mesh")).await;

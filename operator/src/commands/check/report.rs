@@ -9,6 +9,9 @@ use serde::Serialize;
 
 use super::request::{Known, Unknown};
 
+const LEVEL_WIDTH: usize = 8;
+const CHECK_WIDTH: usize = 13;
+
 /// The severity of a finding. Only `Error` makes the command fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -104,10 +107,9 @@ impl fmt::Display for Report {
                 Level::Warning => "WARNING",
                 Level::Error => "ERROR",
             };
-            writeln!(f, "{level:8} {check:13} {message}")?;
+            writeln!(f, "{level:LEVEL_WIDTH$} {check:CHECK_WIDTH$} {message}")?;
             if let Some(remedy) = remedy {
-                // 22 is the width of the first two columns, so the remedy stands below the message.
-                writeln!(f, "{:22} -> {remedy}", "")?;
+                writeln!(f, "{:LEVEL_WIDTH$} {:CHECK_WIDTH$} -> {remedy}", "", "")?;
             }
         }
         let [errors, warnings, skipped] = [Level::Error, Level::Warning, Level::Skipped].map(|level| self.count(level));

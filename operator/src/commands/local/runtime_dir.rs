@@ -206,7 +206,7 @@ impl Drop for RuntimeDir {
     }
 }
 
-/// Gives a daemon a directory for objects on a disk, in `TMPDIR` or `/var/tmp`, and a link to it in its own.
+/// Gives a daemon a directory for objects on a disk, in `TMPDIR` or `/var/tmp`, and a symlink to it in its own.
 pub(super) fn create_storage(directory: &Path) -> Result<(), RuntimeDirError> {
     if directory.join(LOCAL_STORAGE).is_symlink() {
         return Ok(());

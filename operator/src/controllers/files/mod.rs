@@ -1,15 +1,15 @@
 //! Writes ConfigMaps into a mesh, and finds out which pods have applied their files.
 //!
-//! Both need a session with the daemons that outlasts a reconciliation. So a mesh has a *link* if its spec lists
-//! ConfigMaps to write (`configMaps`), or keys that an application's pods get as files (`files`). A link is one task in
-//! which the operator is an ordinary client of that mesh. An unreachable mesh blocks only its own link.
+//! Both need a session with the daemons that outlasts a reconciliation. So a mesh has a *bridge* if its spec lists
+//! ConfigMaps to write (`configMaps`), or keys that an application's pods get as files (`files`). A bridge is one task in
+//! which the operator is an ordinary client of that mesh. An unreachable mesh blocks only its own bridge.
 //!
-//! Each reconciliation describes the link's work as a `Plan`, and passes it to `Links`, which replaces the link if the
-//! plan has changed. The link computes a `FilesStatus`, which the reconciliation copies into the OverlayNode's status.
+//! Each reconciliation describes the bridge's work as a `Plan`, and passes it to `Bridges`, which replaces the bridge if the
+//! plan has changed. The bridge computes a `FilesStatus`, which the reconciliation copies into the OverlayNode's status.
 //!
-//! For example, a user edits ConfigMap `settings`. The link writes the new version to the key `conf`. In each pod, the
-//! *follower* (the container `overlay-files`) updates the files, and writes a *report* to the mesh. The link's *survey*
-//! reads those reports, and the status says "2 of 2 pods have applied conf". `Observed` holds what the link knows
+//! For example, a user edits ConfigMap `settings`. The bridge writes the new version to the key `conf`. In each pod, the
+//! *follower* (the container `overlay-files`) updates the files, and writes a *report* to the mesh. The bridge's *survey*
+//! reads those reports, and the status says "2 of 2 pods have applied conf". `Observed` holds what the bridge knows
 //! about the ConfigMaps, the pods and their reports.
 //!
 //! ```text
@@ -23,15 +23,15 @@
 //! | --- | --- |
 //! | `timing` | has the time constants that depend on each other, and asserts their relations |
 //! | `mounts` | chooses the ConfigMap from which a new pod gets its first files |
-//! | `plan` | lists the ConfigMaps and applications of a link |
+//! | `plan` | lists the ConfigMaps and applications of a bridge |
 //! | `survey_groups` | divides the keys among several surveys, because one watch can name only so many |
-//! | `observed/` | holds the state that the parts of a link share, and watches pods |
-//! | `credentials` | issues the link's certificate and tokens |
+//! | `observed/` | holds the state that the parts of a bridge share, and watches pods |
+//! | `credentials` | issues the bridge's certificate and tokens |
 //! | `sync/` | writes ConfigMaps to their keys, and tells followers which version to have |
 //! | `status/` | computes the status and the events, and decides when to publish them |
 //! | `rollout/` | tries a new version on a few pods, the canaries, before all pods get it |
-//! | `link` | runs the parts of one link |
-//! | `links` | starts, replaces and stops the links of all meshes |
+//! | `bridge` | runs the parts of one bridge |
+//! | `bridges` | starts, replaces and stops the bridges of all meshes |
 
 mod timing;
 mod mounts;
@@ -42,9 +42,9 @@ mod credentials;
 mod sync;
 mod status;
 mod rollout;
-mod link;
-mod links;
+mod bridge;
+mod bridges;
 
-pub(crate) use links::Links;
+pub(crate) use bridges::Bridges;
 pub(crate) use plan::Plan;
 pub(crate) use status::summary::FilesStatus;

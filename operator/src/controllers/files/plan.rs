@@ -1,8 +1,8 @@
-//! Extracts from an OverlayNode the work of its *link*, the task that syncs its ConfigMaps. Performs no I/O.
+//! Extracts from an OverlayNode the work of its *bridge*, the task that syncs its ConfigMaps. Performs no I/O.
 //!
 //! A plan says, for example: write ConfigMap `settings` to the key `conf`, and count the pods of application `web`,
-//! which *follows* that key, so that its pods get the value as files. A link is replaced whenever its plan changes. So
-//! a plan must not depend on the link's own results.
+//! which *follows* that key, so that its pods get the value as files. A bridge is replaced whenever its plan changes. So
+//! a plan must not depend on the bridge's own results.
 //!
 //! With a *rollout*, a few pods, the *canaries*, try each new version first. The key then has the *stable* version, the
 //! last one that was rolled out successfully. The operator keeps it in a ConfigMap of its own, the *stable copy*.
@@ -18,7 +18,7 @@ use super::mounts::set_mounted_config_maps;
 use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover};
 use crate::build::{self, names};
 
-/// The mesh of a link, and its work there.
+/// The mesh of a bridge, and its work there.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(super) node: ObjectRef<OverlayNode>,
@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     pub(super) uid: String,
     /// The addresses at which the operator reaches the daemons: that of the ready daemons, and that of all daemons.
     pub(super) addresses: Vec<String>,
-    /// The tenant in which the link reads and writes keys.
+    /// The tenant in which the bridge reads and writes keys.
     pub(super) tenant: TenantId,
     pub(super) config_maps: Vec<PlannedConfigMap>,
     pub(super) applications: Vec<PlannedApplication>,
@@ -70,7 +70,7 @@ impl Plan {
         let config_maps: Vec<_> = config_maps.iter().filter_map(PlannedConfigMap::of).collect();
         // In the status, `sidecar` mounts only those stable copies that exist: see `avoid_missing_copies`. The plan
         // names all of them, by passing an empty set of missing copies. Otherwise, creating a copy would change the
-        // plan and restart the link.
+        // plan and restart the bridge.
         let mut sidecar = sidecar.cloned();
         if let Some(sidecar) = &mut sidecar {
             set_mounted_config_maps(names::name(node), &rollout_keys(&config_maps), sidecar, &BTreeSet::new());
@@ -114,8 +114,8 @@ impl Plan {
         self.applications.iter().filter(|application| application.entry(key).is_some()).collect()
     }
 
-    /// Whether the link must run even without daemons, which is so if pods follow a key with a rollout. New pods mount
-    /// the stable copy, which the link maintains. The annotation `skip-rollout`, which makes a version stable at once,
+    /// Whether the bridge must run even without daemons, which is so if pods follow a key with a rollout. New pods mount
+    /// the stable copy, which the bridge maintains. The annotation `skip-rollout`, which makes a version stable at once,
     /// must also work while the mesh is down.
     pub(super) fn works_without_mesh(&self) -> bool {
         self.followed_keys().into_iter().any(|key| self.has_rollout(key))

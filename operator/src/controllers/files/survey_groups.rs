@@ -5,7 +5,7 @@
 //!
 //! A *survey* watches some keys in the mesh, and the reports about them. The operator issues a token for each survey,
 //! a JWT that permits reading these keys. The watch and the token each name all the keys, and both are limited in size.
-//! So `link.rs` starts one survey for each group.
+//! So `bridge.rs` starts one survey for each group.
 //!
 //! A key with a *rollout* counts as a pair. The key itself keeps the last good version, while a few pods try the new
 //! version from a second key, `Plan::new_version_key`. The same survey watches both keys.
@@ -22,7 +22,7 @@ const MAX_SURVEYED_KEYS: usize = 31;
 const MAX_SURVEYED_BYTES: usize = 600;
 
 /// Returns the keys of each survey. Most meshes need only one. The second key of a pair is not listed:
-/// `link.rs` adds it.
+/// `bridge.rs` adds it.
 pub(super) fn split(plan: &Plan) -> Vec<Vec<TopicFilter>> {
     let mut surveys: Vec<Vec<TopicFilter>> = Vec::new();
     for key in plan.followed_keys() {

@@ -6,7 +6,7 @@
 //!
 //! Terms:
 //!
-//! - A *link* is the task in which the operator is a client of one mesh. It writes that mesh's ConfigMaps to keys.
+//! - A *bridge* is the task in which the operator is a client of one mesh. It writes that mesh's ConfigMaps to keys.
 //! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
 //! - A *survey* reads keys, and the reports about them, from the mesh.
 //! - A *target* is a small value in the mesh that tells followers which version to have. The operator writes it again
@@ -27,15 +27,15 @@ use overlay_files::target::{LAPSE, RENEWAL_INTERVAL};
 
 use crate::k8s::time_limit::REQUEST_TIMEOUT;
 
-// Starting a link.
+// Starting a bridge.
 
 /// The pause after the mesh has refused a request. Daemons admit the operator only once they have their new
 /// configuration.
 pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// The longest time that a new link waits for its first writes, surveys and lists of pods, before it publishes a
+/// The longest time that a new bridge waits for its first writes, surveys and lists of pods, before it publishes a
 /// status. Without the wait, a new leader would clear the status that the previous leader has written.
 pub(super) const WARM_UP: Duration = Duration::from_secs(5);
-/// The time that a new link has to create its stable copies. After that, new pods mount the users' ConfigMaps instead.
+/// The time that a new bridge has to create its stable copies. After that, new pods mount the users' ConfigMaps instead.
 pub(super) const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 // Writing targets, which confirm to followers which version they should have.
@@ -98,7 +98,7 @@ pub(super) const ATTRIBUTION_WINDOW: SignedDuration = SignedDuration::from_mins(
 pub(super) const MIN_RECOVERY: SignedDuration = SignedDuration::from_secs(30);
 
 const _: () = {
-    // A link that is refused once tries again before its first status.
+    // A bridge that is refused once tries again before its first status.
     assert!(REFUSED_PAUSE.as_millis() < WARM_UP.as_millis());
     // A director that fails once tries again before others stop waiting for the stable copy.
     assert!(FAILURE_PAUSE.as_millis() < FIRST_COPY_TIMEOUT.as_millis());

@@ -295,18 +295,18 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
 
 /// Reason and message while some daemons do not run the configuration that was written for them.
 fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
-    // `rollout` counts the daemons that run it. None if nothing was applied, or all are already known to run it.
-    let rollout = facts.daemons.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
+    // `config_progress` counts the daemons that run it. None if nothing was applied, or all are already known to run it.
+    let progress = facts.daemons.config_progress.as_ref().filter(|progress| !progress.is_complete())?;
     // The operator writes configuration and tokens in a form that the oldest running daemon can read. The daemons have
     // just reported another oldest release, so both must be written again.
-    if rollout.is_for_other_release {
+    if progress.is_for_other_release {
         return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
     }
-    let running = format!("{} of {} daemons run the new configuration", rollout.current, rollout.total);
-    if rollout.unreachable.is_empty() {
+    let running = format!("{} of {} daemons run the new configuration", progress.current, progress.total);
+    if progress.unreachable.is_empty() {
         return Some((Reason::ConfigPending, running));
     }
-    let names = rollout.unreachable.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let names = progress.unreachable.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
     let message = format!(
         "{running}; the operator gets no response from port overlay-admin of {names}: check whether a NetworkPolicy blocks it"
     );

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use super::diagnose::Diagnoses;
-use super::rolling::rollout::RolloutChecks;
+use super::rolling::config_check::ConfigChecks;
 use super::values::ValuePolls;
 use crate::api::PullPolicy;
 use crate::controllers::capabilities::CapabilityCache;
 use crate::controllers::dereference::Reader;
-use crate::controllers::files::Links;
+use crate::controllers::files::Bridges;
 use crate::controllers::installation::Installation;
 use crate::controllers::writer::Writer;
 use crate::telemetry::metrics::Metrics;
@@ -48,13 +48,13 @@ pub(crate) struct Context {
     pub diagnoses: Diagnoses,
     /// Which daemons run the configuration that was written for them. A *rollout* here is that spread of a
     /// configuration, and not the delivery of a ConfigMap to canaries.
-    pub rollouts: RolloutChecks,
+    pub config_checks: ConfigChecks,
     /// The daemons' last reports about their key-value store. Values change without an event in Kubernetes, so the
     /// operator polls the daemons.
     pub values: ValuePolls,
-    /// A *link* for each mesh that has ConfigMaps or files. A link is a task that connects to the mesh as a client,
+    /// A *bridge* for each mesh that has ConfigMaps or files. A bridge is a task that connects to the mesh as a client,
     /// writes the ConfigMaps, and reads which pods have applied them. A reconciliation copies its result to the status.
-    pub links: Arc<Links>,
+    pub bridges: Arc<Bridges>,
 
     // Telemetry.
     /// The operator's metrics.

@@ -16,7 +16,7 @@ use overlay_core::config::DaemonConfig;
 use super::context::Context;
 use super::dereferenced::Dereferenced;
 use super::facts::Built;
-use super::rolling::rollout::TargetConfig;
+use super::rolling::config_check::TargetConfig;
 use super::rolling::{earlier_daemons, growth};
 use super::trust::credentials::{MeshProfile, ValidCredentials};
 use super::trust::renewal::credentials_for;

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::rolling::Notes;
-use super::rolling::rollout::{Rollout, TargetConfig};
+use super::rolling::config_check::{ConfigProgress, TargetConfig};
 use super::trust::distributed::Distributed;
 use super::values::ValueState;
 use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
@@ -163,7 +163,7 @@ pub(super) struct DaemonFacts {
     pub cause: Option<Problem>,
     /// Which daemons run the applied configuration. None if nothing was applied, or the previous status already
     /// confirms that all do.
-    pub rollout: Option<Rollout>,
+    pub config_progress: Option<ConfigProgress>,
     /// The delay until the daemons have to be checked again.
     pub next_check: Option<Duration>,
 }

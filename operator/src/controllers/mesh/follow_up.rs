@@ -28,7 +28,7 @@ pub(super) async fn check_daemons(
     spec: &SpecState,
     report: &PodReport,
 ) -> DaemonFacts {
-    let Context { reader, writer, diagnoses, rollouts, .. } = context;
+    let Context { reader, writer, diagnoses, config_checks, .. } = context;
     // The spec of a held mesh is not applied, so such a mesh brings its own pod counts.
     let pods = match spec {
         SpecState::Held(held) => held.pods,
@@ -45,18 +45,18 @@ pub(super) async fn check_daemons(
 
     // This *rollout* is the spread of the applied configuration to the daemons. `check` also refreshes the volumes of
     // those that lag. It returns None if the status already confirms that configuration.
-    let mut rollout = None;
-    let mut next_rollout_check = None;
+    let mut config_progress = None;
+    let mut next_config_check = None;
     if let SpecState::Applied(applied) = spec
-        && let Some((checked, delay)) = rollouts.check(reader, writer, node, &applied.target, pods).await
+        && let Some((checked, delay)) = config_checks.check(reader, writer, node, &applied.target, pods).await
     {
-        rollout = Some(checked);
-        next_rollout_check = delay;
+        config_progress = Some(checked);
+        next_config_check = delay;
     }
 
     // The *gate* delays a restart or a scale-down until the mesh can spare the next daemon.
-    let next_check = [report.gate.next, diagnosis.next, next_rollout_check].into_iter().flatten().min();
-    DaemonFacts { replicas, pods, gate: report.gate.clone(), cause: diagnosis.cause, rollout, next_check }
+    let next_check = [report.gate.next, diagnosis.next, next_config_check].into_iter().flatten().min();
+    DaemonFacts { replicas, pods, gate: report.gate.clone(), cause: diagnosis.cause, config_progress, next_check }
 }
 
 /// Renews certificates and tokens, unless applying the spec has done so.
@@ -113,17 +113,17 @@ pub(super) async fn update_files_and_sidecar(
 ) -> FileFacts {
     // The status names the operator's Lease, so that `overlay-operator wait` can see whether an operator runs.
     let lease = context.lease.clone();
-    // A *link* is the files controller's task for one mesh. A mesh without ConfigMaps and files needs none.
+    // A *bridge* is the files controller's task for one mesh. A mesh without ConfigMaps and files needs none.
     let Some(plan) = files_plan(node, spec) else {
-        context.links.remove(node);
+        context.bridges.remove(node);
         return FileFacts { status: FilesStatus::default(), lease };
     };
-    // The installation's keys sign the link's credentials. Without the keys, no link starts, and a running link renews
+    // The installation's keys sign the bridge's credentials. Without the keys, no bridge starts, and a running bridge renews
     // nothing but goes on.
     let keys = context.installation.keys().await.ok();
-    // Starts or restarts the link if necessary, and returns its latest status.
-    let status = context.links.update(node, &plan, daemons, keys.as_deref());
-    let missing = context.links.missing_copies(&plan, &status).await;
+    // Starts or restarts the bridge if necessary, and returns its latest status.
+    let status = context.bridges.update(node, &plan, daemons, keys.as_deref());
+    let missing = context.bridges.missing_copies(&plan, &status).await;
     // This sidecar becomes `status.sidecar`, which new pods get. After a failure, the status keeps its old sidecar.
     if let Some(sidecar) = spec.sidecar_mut() {
         plan.avoid_missing_copies(sidecar, &missing);

@@ -45,11 +45,11 @@ mod rolling;
 mod trust;
 mod diagnose;
 
-// `run` starts the controller, and `Triggers` has the sources of its reconciliations. `Diagnoses`, `RolloutChecks` and
+// `run` starts the controller, and `Triggers` has the sources of its reconciliations. `Diagnoses`, `ConfigChecks` and
 // `ValuePolls` keep state from one reconciliation to the next, so that daemons are not queried in each of them. A
 // *rollout* here is the loading of a new configuration by running daemons, not the canary rollout of a ConfigMap.
 pub(crate) use context::Context;
 pub(crate) use controller::{Triggers, run};
 pub(crate) use diagnose::Diagnoses;
-pub(crate) use rolling::rollout::RolloutChecks;
+pub(crate) use rolling::config_check::ConfigChecks;
 pub(crate) use values::ValuePolls;

@@ -45,9 +45,9 @@ fn set_daemons(status: &mut OverlayNodeStatus, daemons: &DaemonFacts) {
     status.replicas = daemons.pods.existing;
     status.ready_replicas = daemons.pods.ready;
     status.updated_replicas = daemons.pods.updated;
-    // `rollout` is the result of asking the daemons which configuration they run. Without an answer, the last known
+    // `config_progress` is the result of asking the daemons which configuration they run. Without an answer, the last known
     // release stays: the operator writes the daemons' files and tokens in a form that this release can read.
-    if let Some(oldest) = daemons.rollout.as_ref().and_then(|rollout| rollout.oldest) {
+    if let Some(oldest) = daemons.config_progress.as_ref().and_then(|progress| progress.oldest) {
         status.oldest_daemon = Some(oldest);
     }
 }
@@ -79,9 +79,9 @@ fn set_spec(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
             // `configHash` covers the configuration that all daemons share. `runningHash` also covers their peers.
             status.config_hash = Some(built.config_hash.clone());
             // `runningHash` names the configuration that all daemons run, so it is unset while only some have the new
-            // one. `rollout` is None if the previous status already confirms that all have it.
-            let is_rolled_out = facts.daemons.rollout.as_ref().is_none_or(|rollout| rollout.is_complete());
-            status.running_hash = is_rolled_out.then(|| built.running_hash.clone());
+            // one. `config_progress` is None if the previous status already confirms that all have it.
+            let runs_everywhere = facts.daemons.config_progress.as_ref().is_none_or(|progress| progress.is_complete());
+            status.running_hash = runs_everywhere.then(|| built.running_hash.clone());
             status.tls = Some(built.tls.clone());
             status.sidecar.clone_from(&applied.sidecar);
         }

@@ -3,12 +3,12 @@
 //! The *lease* is a Kubernetes Lease object that names its holder, the *leader*. The other operators are *standbys*.
 //! The runtime calls `acquire`, runs the controllers beside `renew_until_lost`, and calls `release` when it stops.
 //!
-//! The *gate* is a layer of the Kubernetes client that blocks all writes while it is closed. Each renewal opens the
-//! gate only until a deadline, so even a leader that was paused and has missed its replacement stops writing.
+//! The *fence* is a layer of the Kubernetes client that blocks all writes while it is closed. Each renewal opens the
+//! fence only until a deadline, so even a leader that was paused and has missed its replacement stops writing.
 //!
 //! Others may take the lease [`election::DURATION`] after they saw its last renewal. The leader
 //! itself relies on it only for the shorter [`TRUSTED`], counted from before it sent the renewal.
-//! The difference is for writes that are still in transit when the [`WriteGate`] closes.
+//! The difference is for writes that are still in transit when the [`WriteFence`] closes.
 //!
 //! A leader that loses the lease exits. This discards its caches and unfinished work, and Kubernetes
 //! restarts it as a standby.
@@ -17,7 +17,7 @@
 //! second deployment of the operator.
 
 mod election;
-pub(crate) mod gate;
+pub(crate) mod fence;
 pub(crate) mod installations;
 
 use std::collections::hash_map::RandomState;
@@ -32,7 +32,7 @@ use kube::api::{Api, PostParams};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::election::{Election, Step};
-use self::gate::WriteGate;
+use self::fence::WriteFence;
 use crate::build::labels;
 use crate::controllers::problem::describe;
 use crate::log_target;
@@ -60,7 +60,7 @@ pub enum LeaseLost {
 
 /// The result of an attempt to acquire or renew the lease.
 enum Attempt {
-    /// This operator holds the lease, and the gate is open.
+    /// This operator holds the lease, and the fence is open.
     Holding,
     /// Another operator holds the lease, or the Lease has changed since it was read.
     Contended,
@@ -73,7 +73,7 @@ pub(crate) struct Candidate {
     name: String,
     /// This process's `holderIdentity`: the pod's name and a random suffix.
     identity: String,
-    gate: Arc<WriteGate>,
+    fence: Arc<WriteFence>,
     /// Remembers since when another operator's lease is unchanged, to tell when it has expired.
     election: Election,
     /// The Lease as this operator last wrote it, which saves the next renewal a read. None unless the last attempt has
@@ -84,10 +84,10 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must bypass `gate`, since the gate
+    /// A candidate for the Lease `name` in `namespace`. The writes of `client` must bypass `fence`, since the fence
     /// opens only after a write of the Lease has succeeded.
     #[must_use]
-    pub(crate) fn new(client: Client, namespace: &str, name: String, pod: &str, gate: Arc<WriteGate>) -> Self {
+    pub(crate) fn new(client: Client, namespace: &str, name: String, pod: &str, fence: Arc<WriteFence>) -> Self {
         // A restarted container has the same pod name, but must not continue the previous lease.
         // `RandomState` serves as a source of a random number.
         let unique = RandomState::new().build_hasher().finish();
@@ -95,7 +95,7 @@ impl Candidate {
             api: Api::namespaced(client, namespace),
             name,
             identity: format!("{pod}_{unique:016x}"),
-            gate,
+            fence,
             election: Election::default(),
             written: None,
             trusted_until: None,
@@ -108,7 +108,7 @@ impl Candidate {
         &self.identity
     }
 
-    /// Waits until this operator holds the lease, and opens the gate.
+    /// Waits until this operator holds the lease, and opens the fence.
     ///
     /// Meanwhile, `health` learns whether each attempt has worked, which decides the readiness of a standby.
     pub(crate) async fn acquire(&mut self, health: &Health) {
@@ -138,7 +138,7 @@ impl Candidate {
         }
     }
 
-    /// Renews the lease until it is lost, and closes the gate.
+    /// Renews the lease until it is lost, and closes the fence.
     pub(crate) async fn renew_until_lost(&mut self) -> LeaseLost {
         let mut last_error = "no response".to_owned();
         loop {
@@ -150,7 +150,7 @@ impl Candidate {
                     // A conflict alone is no loss: somebody may only have edited the Lease, say its labels. The next
                     // attempt then reads it again.
                     if let Some(holder) = self.other_holder().await {
-                        self.gate.close();
+                        self.fence.close();
                         return LeaseLost::Taken(holder);
                     }
                 }
@@ -166,16 +166,16 @@ impl Candidate {
                 Err(_timeout) => {}
             }
             if Instant::now() >= trusted_until {
-                self.gate.close();
+                self.fence.close();
                 return LeaseLost::NotRenewed(last_error);
             }
         }
     }
 
-    /// Closes the gate and releases the lease, so that another operator can take it at once. If this
+    /// Closes the fence and releases the lease, so that another operator can take it at once. If this
     /// fails, the lease expires.
     pub(crate) async fn release(&mut self) {
-        self.gate.close();
+        self.fence.close();
         // This operator has never held the lease.
         if self.trusted_until.is_none() {
             return;
@@ -226,7 +226,7 @@ impl Candidate {
         }
     }
 
-    /// Creates, takes or renews the lease if `election` allows that, and opens the gate on success.
+    /// Creates, takes or renews the lease if `election` allows that, and opens the fence on success.
     async fn try_acquire(&mut self) -> Result<Attempt, kube::Error> {
         let started = Instant::now();
         // A renewal needs no read: the API server rejects it if the Lease has changed since.
@@ -249,7 +249,7 @@ impl Candidate {
                 // expiry, long before the response arrived here.
                 let trusted_until = started + TRUSTED;
                 self.trusted_until = Some(trusted_until);
-                self.gate.open_until(trusted_until);
+                self.fence.open_until(trusted_until);
                 Ok(Attempt::Holding)
             }
             // Somebody else has written the Lease first, usually another operator.

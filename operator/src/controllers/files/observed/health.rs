@@ -54,7 +54,7 @@ impl Vitals {
         if was_unready {
             return Health::OtherwiseUnready;
         }
-        // No container runs, and no crash counts against the version. So nothing links the trouble to the change.
+        // No container runs, and no crash counts against the version. So nothing bridges the trouble to the change.
         let Some(started) = self.started else { return Health::OtherwiseUnready };
         // The program has not been ready since its start. It gets `ATTRIBUTION_WINDOW` to become ready.
         let is_unready_since_start = unready_since <= started;

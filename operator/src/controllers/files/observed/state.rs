@@ -1,4 +1,4 @@
-//! The state that the parts of a *link*, the task that syncs the ConfigMaps of one mesh, share through a watch channel.
+//! The state that the parts of a *bridge*, the task that syncs the ConfigMaps of one mesh, share through a watch channel.
 //!
 //! The *parts* are the writers of ConfigMaps, the surveys, the watches of pods, and the directors. The mesh's status
 //! is computed from their results, and directors decide from them.
@@ -28,7 +28,7 @@ use overlay_files::status::{FollowerState, FollowerStatus, KeyStatus};
 
 use super::listed_pod::{ListedPod, Pods};
 
-/// The latest result of each part of a link. An item is missing until its part has a first result.
+/// The latest result of each part of a bridge. An item is missing until its part has a first result.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The results of writing ConfigMaps to the mesh, by key or prefix.

@@ -15,7 +15,7 @@ use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::files::sync::config_maps::ConfigMaps;
 
-/// What the rollout of one ConfigMap borrows from `link.rs`, the task in which the operator is a client of the mesh.
+/// What the rollout of one ConfigMap borrows from `bridge.rs`, the task in which the operator is a client of the mesh.
 pub(crate) struct RolloutContext<'a> {
     /// Lists the applications' pods and their events, in any namespace.
     pub cluster: &'a kube::Client,

@@ -108,8 +108,8 @@ impl TemplateListWriter {
         if is_current {
             return Ok(ListState::Matches(list));
         }
-        // None: unlike the operator's copy of the stable version, this ConfigMap stores no state of the rollout.
-        self.config_map.save(context, None, NewFiles::Generated(files)).await?;
+        let rollout_state = None;
+        self.config_map.save(context, rollout_state, NewFiles::Generated(files)).await?;
         // The next `update` compares the list with what the API server has returned for this write.
         Ok(ListState::Unchecked)
     }

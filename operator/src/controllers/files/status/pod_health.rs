@@ -9,7 +9,7 @@
 //!   `NeverReady`, its time to become ready is over.
 //! - `TurnedUnready`, `Crashing`: the program has failed soon after it got the version.
 //! - `StillCrashing`: like `Crashing`, but the pod was already unready before the change.
-//! - `OtherwiseUnready`: nothing links the unreadiness to the change. For example, it began earlier, or much later.
+//! - `OtherwiseUnready`: nothing bridges the unreadiness to the change. For example, it began earlier, or much later.
 //!
 //! The result is an `Objection`: a reason why the pod does not count as having applied the version. A *pending*
 //! objection means that it is too early to say, and an *unhealthy* one blames the version.

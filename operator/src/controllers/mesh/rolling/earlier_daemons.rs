@@ -11,7 +11,7 @@
 //!
 //! The *list of clients* is the setting `overlay.clients`: the identities that may connect to a daemon.
 //!
-//! An image's name doesn't tell which release it contains. So `rollout.rs` asks the daemons when it checks that they
+//! An image's name doesn't tell which release it contains. So `config_check.rs` asks the daemons when it checks that they
 //! have loaded their configuration, and `status.oldestDaemon` keeps the answer.
 
 use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};

@@ -89,8 +89,8 @@ async fn may_name_newcomers(set: &StatefulSet, pods: &[Pod]) -> bool {
         return false;
     }
     // During a rolling update there are two templates, and an answer says nothing about daemons of the other one.
-    let is_rolled_out = set.status.as_ref().is_some_and(|status| status.current_revision == status.update_revision);
-    is_rolled_out && answers.iter().all(|knows_newcomers| *knows_newcomers)
+    let is_fully_updated = set.status.as_ref().is_some_and(|status| status.current_revision == status.update_revision);
+    is_fully_updated && answers.iter().all(|knows_newcomers| *knows_newcomers)
 }
 
 /// Whether the daemon that gave this response to `/readyz` reads the field `newcomers` of a peers file.

@@ -79,8 +79,9 @@ pub(crate) async fn record(writer: &Writer, metrics: &Metrics, node: &OverlayNod
 ///
 /// `trust/distribution.rs` calls this before it deletes the pods that may have a certificate from a revoked CA.
 pub(crate) async fn record_all(reader: &Reader, writer: &Writer, metrics: &Metrics, node: &OverlayNode) {
-    // With a minimum of 0 replicas, the survey ends at the highest pod that exists, whatever the spec says.
-    let members = survey::members(reader, node, 0).await;
+    // The survey ends at the highest pod that exists, whatever the spec says.
+    let min_members = 0;
+    let members = survey::members(reader, node, min_members).await;
     let members = members.unwrap_or_default();
     let settings = ValueSettings::of(node);
     let value_gate = ValueGate { members: &members, replicas: members.len(), settings: &settings };

@@ -13,7 +13,7 @@
 //! | `restart` | Which pod is replaced next? |
 //! | `upgrade` | Which mesh gets a new default image next? |
 //! | `earlier_daemons` | What do daemons of version 0.1 need? |
-//! | `rollout` | Do the daemons run the configuration that was written for them? |
+//! | `config_check` | Do the daemons run the configuration that was written for them? |
 
 mod stateful_set;
 mod survey;
@@ -26,7 +26,7 @@ pub(crate) mod scale;
 pub(crate) mod restart;
 pub(crate) mod upgrade;
 pub(crate) mod earlier_daemons;
-pub(crate) mod rollout;
+pub(crate) mod config_check;
 
 #[cfg(test)]
 mod testing;

@@ -81,7 +81,7 @@ pub(crate) fn decide(
     let Some(set) = set else { return Decision::without_queueing(node, new_image) };
     // The image is applied already. A mesh keeps its turn until all pods are ready, so a bad image halts the queue.
     if stateful_set::image(set) == Some(new_image.as_str()) {
-        if is_rolled_out(node, set) {
+        if is_fully_updated(node, set) {
             return Decision::without_turn(new_image);
         }
         return Decision::without_queueing(node, new_image);
@@ -198,7 +198,7 @@ fn queue_rank(node: &OverlayNode) -> QueueRank<'_> {
 }
 
 /// Whether all pods have the latest template and are ready.
-fn is_rolled_out(node: &OverlayNode, set: &StatefulSet) -> bool {
+fn is_fully_updated(node: &OverlayNode, set: &StatefulSet) -> bool {
     let pods = PodCounts::of(set);
     // `settled` means that Kubernetes has seen the StatefulSet's latest spec, and no rolling update is in progress.
     pods.settled && pods.ready >= node.spec.replicas && pods.updated >= node.spec.replicas

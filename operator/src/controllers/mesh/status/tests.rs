@@ -8,7 +8,7 @@ use crate::controllers::dereference::PodCounts;
 use crate::controllers::files::FilesStatus;
 use crate::controllers::mesh::conditions::{MAX_MESSAGE, find, new_troubles, transition};
 use crate::controllers::mesh::facts::{Applied, FileFacts, Warnings};
-use crate::controllers::mesh::rolling::rollout::{Rollout, TargetConfig};
+use crate::controllers::mesh::rolling::config_check::{ConfigProgress, TargetConfig};
 use crate::controllers::mesh::values::ValueState;
 use crate::controllers::problem::{Problem, Reason};
 use crate::daemon_admin::values::Trouble;
@@ -227,22 +227,22 @@ fn long_messages_are_truncated_between_characters() {
 fn a_change_is_pending_until_every_daemon_runs_it() {
     let before = status(&facts(None, pods(3, 3, 3, true), 0));
     assert_eq!((letters(&before).as_str(), before.running_hash.as_deref()), ("TFFFT", Some("h1-and-peers")));
-    let rollout = |current, unreachable: &[&str]| {
-        Some(Rollout {
+    let progress = |current, unreachable: &[&str]| {
+        Some(ConfigProgress {
             current,
             total: 3,
             unreachable: unreachable.iter().map(|s| (*s).to_owned()).collect(),
-            ..Rollout::default()
+            ..ConfigProgress::default()
         })
     };
-    for (rollout, want) in [
-        (rollout(2, &[]), "ConfigPending"),
-        (rollout(2, &["mesh-1"]), "DaemonUnreachable"),
-        (rollout(3, &[]), "AllReady"),
+    for (progress, want) in [
+        (progress(2, &[]), "ConfigPending"),
+        (progress(2, &["mesh-1"]), "DaemonUnreachable"),
+        (progress(3, &[]), "AllReady"),
     ] {
         let mut facts =
             Facts { generation: Some(2), spec: applied("h2"), ..facts(Some(&before), pods(3, 3, 3, true), 5) };
-        facts.daemons.rollout = rollout;
+        facts.daemons.config_progress = progress;
         let now = status(&facts);
         let pending = want != "AllReady";
         assert_eq!(

@@ -161,7 +161,7 @@ impl TargetConfig {
 
 /// How many daemons run their target configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rollout {
+pub(crate) struct ConfigProgress {
     /// The number of daemons that run their target.
     pub current: usize,
     /// The number of all daemons.
@@ -174,7 +174,7 @@ pub(crate) struct Rollout {
     pub is_for_other_release: bool,
 }
 
-impl Rollout {
+impl ConfigProgress {
     /// Whether all daemons run their target configuration.
     #[must_use]
     pub(crate) fn is_complete(&self) -> bool {
@@ -183,11 +183,11 @@ impl Rollout {
 }
 
 /// Checks the rollouts of all OverlayNodes, each less often the longer it takes.
-pub(crate) struct RolloutChecks {
+pub(crate) struct ConfigChecks {
     backoff: Backoff,
 }
 
-impl RolloutChecks {
+impl ConfigChecks {
     #[must_use]
     pub(crate) fn new() -> Self {
         Self { backoff: Backoff::new(LONGEST_DELAY) }
@@ -204,7 +204,7 @@ impl RolloutChecks {
         node: &OverlayNode,
         target: &TargetConfig,
         pods: PodCounts,
-    ) -> Option<(Rollout, Option<Duration>)> {
+    ) -> Option<(ConfigProgress, Option<Duration>)> {
         let status = node.status.as_ref();
         let confirmed_hash = status.and_then(|status| status.running_hash.as_ref());
         // `settled` means that the StatefulSet has no rolling update. During one, the check must run even with a
@@ -220,14 +220,14 @@ impl RolloutChecks {
 
         let pods = pods_of_target(reader, node, target).await;
         let states = refresh_and_query(writer, &pods, target).await;
-        let rollout = summarize(target, &states);
-        if rollout.is_complete() {
-            return Some((rollout, None));
+        let progress = summarize(target, &states);
+        if progress.is_complete() {
+            return Some((progress, None));
         }
         // An incomplete rollout counts as a failure, which lengthens the delay. The cache of OverlayNodes only lets the
         // backoff drop its entries for deleted ones.
         let delay = self.backoff.failed(node, &reader.caches.nodes);
-        Some((rollout, Some(delay)))
+        Some((progress, Some(delay)))
     }
 }
 
@@ -238,7 +238,7 @@ async fn pods_of_target(reader: &Reader, node: &OverlayNode, target: &TargetConf
     let mut pods = match reader.pods(namespace, name).await {
         Ok(pods) => pods,
         Err(error) => {
-            tracing::warn!(target: log_target::ROLLING_ROLLOUT, namespace, name, "cannot list pods: {}", describe(&error));
+            tracing::warn!(target: log_target::ROLLING_CONFIG_CHECK, namespace, name, "cannot list pods: {}", describe(&error));
             return Vec::new();
         }
     };
@@ -276,36 +276,36 @@ async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig)
 
 /// Counts the daemons that run the target, and finds their oldest release. A daemon that is missing from `states` has
 /// no started pod. It counts only in `total`, like an outdated daemon.
-fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> Rollout {
-    let mut rollout = Rollout { total: target.peers.len(), ..Rollout::default() };
+fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> ConfigProgress {
+    let mut progress = ConfigProgress { total: target.peers.len(), ..ConfigProgress::default() };
     let mut releases = Vec::new();
     for name in target.peers.keys() {
         match states.get(name) {
             Some(DaemonState::Current(release)) => {
-                rollout.current += 1;
+                progress.current += 1;
                 releases.push(*release);
             }
-            Some(DaemonState::Unreachable) => rollout.unreachable.push(name.clone()),
+            Some(DaemonState::Unreachable) => progress.unreachable.push(name.clone()),
             Some(DaemonState::Outdated) | None => {}
         }
     }
 
-    let Some(oldest) = releases.into_iter().min() else { return rollout };
+    let Some(oldest) = releases.into_iter().min() else { return progress };
     // One response proves that an old release runs, but it takes all responses to prove that it no longer does. Older
     // releases compare as smaller.
-    let is_proven = oldest <= target.oldest || rollout.current == rollout.total;
+    let is_proven = oldest <= target.oldest || progress.current == progress.total;
     if is_proven {
-        rollout.oldest = Some(oldest);
-        rollout.is_for_other_release = oldest != target.oldest;
+        progress.oldest = Some(oldest);
+        progress.is_for_other_release = oldest != target.oldest;
     }
-    rollout
+    progress
 }
 
 /// Makes the kubelet refresh a pod's volumes, by setting an annotation to `HASH.COUNT`. The count lets the annotation
 /// change again for the same target.
 async fn request_refresh(writer: &Writer, pod: &Pod, hash: &str, count: u32) {
     if let Err(error) = writer.annotate_pod(pod, &format!("{hash}.{count}")).await {
-        tracing::warn!(target: log_target::ROLLING_ROLLOUT, pod = pod.metadata.name, "cannot annotate a pod: {}", describe(&error));
+        tracing::warn!(target: log_target::ROLLING_CONFIG_CHECK, pod = pod.metadata.name, "cannot annotate a pod: {}", describe(&error));
     }
 }
 

@@ -10,7 +10,7 @@ fn target(peers: &[(&str, &str)]) -> TargetConfig {
 }
 
 #[test]
-fn a_rollout_counts_current_and_unreachable_daemons() {
+fn the_progress_counts_current_and_unreachable_daemons() {
     use DaemonState::{Outdated, Unreachable};
     const CURRENT: DaemonState = DaemonState::Current(Release::Later);
     let target = target(&[("m-0", "p0"), ("m-1", "p1"), ("m-2", "p2")]);
@@ -21,10 +21,10 @@ fn a_rollout_counts_current_and_unreachable_daemons() {
         (vec![("m-0", CURRENT), ("m-1", Unreachable), ("m-9", Unreachable)], 1, vec!["m-1".to_owned()]),
     ] {
         let states = states.into_iter().map(|(name, state)| (name.to_owned(), state)).collect();
-        let rollout = summarize(&target, &states);
-        assert_eq!(rollout.current, current);
-        assert_eq!(rollout.unreachable, unreachable);
-        assert_eq!(rollout.is_complete(), current == 3);
+        let progress = summarize(&target, &states);
+        assert_eq!(progress.current, current);
+        assert_eq!(progress.unreachable, unreachable);
+        assert_eq!(progress.is_complete(), current == 3);
     }
 }
 
@@ -40,9 +40,9 @@ fn one_answer_shows_an_older_release_and_all_show_a_newer_one() {
     ] {
         let target = TargetConfig { oldest: assumed, ..target(&[("m-0", "p0"), ("m-1", "p1")]) };
         let states = target.peers.keys().cloned().zip(answers.into_iter().map(DaemonState::Current)).collect();
-        let rollout = summarize(&target, &states);
-        assert_eq!(rollout.oldest, oldest);
-        assert_eq!(rollout.is_complete(), is_complete);
+        let progress = summarize(&target, &states);
+        assert_eq!(progress.oldest, oldest);
+        assert_eq!(progress.is_complete(), is_complete);
     }
 }
 

@@ -1,6 +1,6 @@
-//! Runs one *link*: the task in which the operator is a client of one mesh.
+//! Runs one *bridge*: the task in which the operator is a client of one mesh.
 //!
-//! The parts of a link are futures that run side by side, and communicate through [`Observed`]:
+//! The parts of a bridge are futures that run side by side, and communicate through [`Observed`]:
 //!
 //! | Part | One for each | Does |
 //! | --- | --- | --- |
@@ -9,10 +9,10 @@
 //! | target writer | ConfigMap written to a single key | writes the *target*: the version that pods should have |
 //! | survey | group of keys | reads the reports in which pods say which version they have |
 //! | watch of pods | application | lists the pods that should report |
-//! | publisher | link | computes the [`FilesStatus`], and asks for a reconciliation to write it |
+//! | publisher | bridge | computes the [`FilesStatus`], and asks for a reconciliation to write it |
 //!
-//! The `Plan` is the link's work, taken from the OverlayNode: which ConfigMap goes to which key or prefix, and which
-//! application *follows* which key, so that its pods get the value as files. A link is replaced when its plan changes.
+//! The `Plan` is the bridge's work, taken from the OverlayNode: which ConfigMap goes to which key or prefix, and which
+//! application *follows* which key, so that its pods get the value as files. A bridge is replaced when its plan changes.
 //!
 //! With a *rollout*, a few pods, the *canaries*, try a *new* version first, which has a key of its own. The followed
 //! key keeps the *stable* version, and is written from the *stable copy*: a ConfigMap that the director maintains.
@@ -47,8 +47,8 @@ use super::timing::{REFUSED_PAUSE, REVIEW_INTERVAL, STATUS_BATCH_TIME, WARM_UP};
 use crate::api::{FileState, OverlayNode, ValuePermissions};
 use crate::log_target;
 
-/// A link that is ready to run.
-pub(super) struct Link {
+/// A bridge that is ready to run.
+pub(super) struct Bridge {
     plan: Plan,
     cluster: kube::Client,
     /// This mesh's access to the ConfigMaps of its namespace.
@@ -85,15 +85,15 @@ impl SurveyedKeys {
     }
 }
 
-/// Hands the status of a link to the controller of its mesh.
+/// Hands the status of a bridge to the controller of its mesh.
 pub(super) struct Outlet {
-    /// Reconciliations read this. Until the link first publishes, it has a value derived from the stored status.
+    /// Reconciliations read this. Until the bridge first publishes, it has a value derived from the stored status.
     pub(super) status: watch::Sender<FilesStatus>,
     /// Asks for a reconciliation.
     pub(super) reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
 }
 
-impl Link {
+impl Bridge {
     /// Prepares the clients, and adds their tokens to `credentials`.
     pub(super) fn new(
         plan: Plan,
@@ -178,7 +178,7 @@ async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Se
         let Err(error) = survey(&surveyed, observed).await;
         if !has_logged {
             tracing::info!(
-                target: log_target::FILES_LINK,
+                target: log_target::FILES_BRIDGE,
                 namespace = plan.namespace(),
                 name = plan.node.name,
                 "cannot read the reports yet: {error}"

@@ -1,12 +1,10 @@
 //! Blocks writes to the API server while the operator does not hold the Lease of the leader election.
 //!
-//! The *gate* is a tower layer of the controllers' clients, so none of their writes can bypass it. Only the election
-//! has a client without the gate, because the Lease must be written before the gate opens.
+//! The *fence* is a tower layer of the controllers' clients, so none of their writes can bypass it. Only the election
+//! has a client without the fence, because the Lease must be written before the fence opens.
 //!
 //! A leader that is paused or cut off may not notice that another operator has taken over. So each renewal of the lease
-//! opens the gate only until a deadline, 10 s after the renewal began. Other operators wait 15 s before they take over.
-//!
-//! This gate is unrelated to the gate that decides whether a daemon may be stopped.
+//! opens the fence only until a deadline, 10 s after the renewal began. Other operators wait 15 s before they take over.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,14 +15,14 @@ use tokio::time::Instant;
 use tower::BoxError;
 use tower::filter::{FilterLayer, Predicate};
 
-/// The `open_until` of a gate that never closes.
+/// The `open_until` of a fence that never closes.
 const FOREVER: u64 = u64::MAX;
 
 /// Lets writes pass until the lease may have expired.
-pub(crate) struct WriteGate {
+pub(crate) struct WriteFence {
     /// The origin of `open_until`. An `Instant` can't be stored in an atomic, but its distance from this one can.
     started: Instant,
-    /// When the gate closes, in milliseconds after `started`. With 0, the gate is always closed.
+    /// When the fence closes, in milliseconds after `started`. With 0, the fence is always closed.
     open_until: AtomicU64,
     rejected: IntCounter,
 }
@@ -34,8 +32,8 @@ pub(crate) struct WriteGate {
 #[error("not sent: the lease may have expired, and another operator may be the leader")]
 struct NotLeading;
 
-impl WriteGate {
-    /// A closed gate, which counts blocked writes in `rejected`.
+impl WriteFence {
+    /// A closed fence, which counts blocked writes in `rejected`.
     #[must_use]
     pub(crate) fn new(now: Instant, rejected: IntCounter) -> Self {
         Self { started: now, open_until: AtomicU64::new(0), rejected }
@@ -65,10 +63,10 @@ impl WriteGate {
         u64::try_from(at.saturating_duration_since(self.started).as_millis()).unwrap_or(FOREVER - 1)
     }
 
-    /// Lets reads always pass, and writes while the gate is open.
+    /// Lets reads always pass, and writes while the fence is open.
     ///
     /// # Errors
-    /// The request is a write, and the gate is closed.
+    /// The request is a write, and the fence is closed.
     fn admit<B>(&self, request: Request<B>, now: Instant) -> Result<Request<B>, NotLeading> {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
         if is_read || self.is_open(now) {
@@ -79,17 +77,17 @@ impl WriteGate {
     }
 }
 
-/// A client layer that sends every request through `gate`.
+/// A client layer that sends every request through `fence`.
 #[must_use]
-pub(crate) fn layer(gate: &Arc<WriteGate>) -> FilterLayer<GatePredicate> {
-    FilterLayer::new(GatePredicate(gate.clone()))
+pub(crate) fn layer(fence: &Arc<WriteFence>) -> FilterLayer<FencePredicate> {
+    FilterLayer::new(FencePredicate(fence.clone()))
 }
 
 /// The predicate of [`layer`].
 #[derive(Clone)]
-pub(crate) struct GatePredicate(Arc<WriteGate>);
+pub(crate) struct FencePredicate(Arc<WriteFence>);
 
-impl<B> Predicate<Request<B>> for GatePredicate {
+impl<B> Predicate<Request<B>> for FencePredicate {
     type Request = Request<B>;
     fn check(&mut self, request: Request<B>) -> Result<Request<B>, BoxError> {
         Ok(self.0.admit(request, Instant::now())?)
@@ -106,22 +104,22 @@ mod tests {
     fn writes_pass_while_the_lease_is_valid() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let gate = WriteGate::new(start, IntCounter::new("refused", "refused").unwrap());
+        let fence = WriteFence::new(start, IntCounter::new("refused", "refused").unwrap());
         let passes = |method: Method, seconds| {
             let request = Request::builder().method(method).uri("/").body(()).unwrap();
-            gate.admit(request, at(seconds)).is_ok()
+            fence.admit(request, at(seconds)).is_ok()
         };
         let writes = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
         assert!(writes.iter().all(|w| !passes(w.clone(), 0)), "closed at first");
         assert!(passes(Method::GET, 0));
-        gate.open_until(at(10));
+        fence.open_until(at(10));
         assert!(writes.iter().all(|w| passes(w.clone(), 9) && !passes(w.clone(), 10)));
-        gate.open_until(at(12));
+        fence.open_until(at(12));
         assert!(passes(Method::PATCH, 11), "renewed");
-        gate.close();
+        fence.close();
         assert!(!passes(Method::PATCH, 11) && passes(Method::GET, 11));
-        gate.open_forever();
+        fence.open_forever();
         assert!(passes(Method::PATCH, 1_000_000));
-        assert_eq!(gate.rejected.get(), 9);
+        assert_eq!(fence.rejected.get(), 9);
     }
 }

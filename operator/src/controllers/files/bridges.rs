@@ -1,10 +1,10 @@
-//! Starts, replaces and stops the links of all meshes. A *link* is the task in which the operator is a client of one
+//! Starts, replaces and stops the bridges of all meshes. A *bridge* is the task in which the operator is a client of one
 //! mesh. It writes ConfigMaps to the mesh, runs their rollouts, and computes the status of both. Its *plan* lists the
 //! mesh's addresses, the ConfigMaps to write, and the applications whose pods get them as files.
 //!
-//! A link outlasts the reconciliation that has started it. Each reconciliation calls [`Links::update`] with the current
-//! [`Plan`], and gets the link's latest status back. A link is never reconfigured: if the user adds a ConfigMap, for
-//! example, the plan differs, and a new link takes over with the status of the old link.
+//! A bridge outlasts the reconciliation that has started it. Each reconciliation calls [`Bridges::update`] with the current
+//! [`Plan`], and gets the bridge's latest status back. A bridge is never reconfigured: if the user adds a ConfigMap, for
+//! example, the plan differs, and a new bridge takes over with the status of the old bridge.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::bridge::{Bridge, Outlet};
 use super::credentials::{self, Credentials, CredentialsError};
-use super::link::{Link, Outlet};
 use super::observed::Observed;
 use super::plan::{Plan, PlannedConfigMap};
 use super::status::summary::FilesStatus;
@@ -34,35 +34,35 @@ use crate::controllers::writer::Writer;
 use crate::key_secrets::InstallationKeys;
 use crate::log_target;
 
-/// The link of a deleted OverlayNode ends within this time. A deletion triggers no reconciliation.
+/// The bridge of a deleted OverlayNode ends within this time. A deletion triggers no reconciliation.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A link for each OverlayNode that needs one.
-pub(crate) struct Links {
+/// A bridge for each OverlayNode that needs one.
+pub(crate) struct Bridges {
     cluster: kube::Client,
-    /// The watches, connections and quotas for ConfigMaps that all links share.
+    /// The watches, connections and quotas for ConfigMaps that all bridges share.
     config_maps: ConfigMapPool,
     trust_domain: String,
     reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
-    running: Mutex<HashMap<ObjectRef<OverlayNode>, RunningLink>>,
+    running: Mutex<HashMap<ObjectRef<OverlayNode>, RunningBridge>>,
 }
 
-/// The handle of a link. Dropping the handle ends the link.
-struct RunningLink {
+/// The handle of a bridge. Dropping the handle ends the bridge.
+struct RunningBridge {
     plan: Plan,
     status: watch::Receiver<FilesStatus>,
-    /// What the link has seen so far. Used here only to learn which stable copies exist: see `missing_copies`.
+    /// What the bridge has seen so far. Used here only to learn which stable copies exist: see `missing_copies`.
     observed: watch::Receiver<Observed>,
-    /// When the link started. The wait for its stable copies counts from here.
+    /// When the bridge started. The wait for its stable copies counts from here.
     started: Instant,
     /// Has one task. Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
     task: JoinSet<Infallible>,
-    /// The files with the link's certificate and tokens. Reconciliations renew them, and the task only reads them.
+    /// The files with the bridge's certificate and tokens. Reconciliations renew them, and the task only reads them.
     credentials: Credentials,
 }
 
-impl Links {
-    /// Creates an empty set. Each link asks for a reconciliation through `reconcile` when its status changes.
+impl Bridges {
+    /// Creates an empty set. Each bridge asks for a reconciliation through `reconcile` when its status changes.
     ///
     /// `content_client` reads and writes whole ConfigMaps. It must not share connections with `cluster`, because a
     /// connection keeps the buffer of its largest response.
@@ -73,20 +73,20 @@ impl Links {
         trust_domain: String,
         reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
     ) -> Self {
-        // An earlier run that was killed may have left the credential files of its links.
+        // An earlier run that was killed may have left the credential files of its bridges.
         credentials::remove_leftovers();
         let config_maps = ConfigMapPool::new(cluster.clone(), content_client, writer);
         Self { cluster, config_maps, trust_domain, reconcile, running: Mutex::default() }
     }
 
-    /// Ends the link of a mesh that no longer needs one, because it has neither ConfigMaps nor files.
+    /// Ends the bridge of a mesh that no longer needs one, because it has neither ConfigMaps nor files.
     pub(crate) fn remove(&self, node: &OverlayNode) {
         self.lock().remove(&ObjectRef::from_obj(node));
     }
 
-    /// Makes the link of `node` follow `plan`, and returns its latest status.
+    /// Makes the bridge of `node` follow `plan`, and returns its latest status.
     ///
-    /// `keys` sign the link's credentials. Without them, no link starts, and a running link renews nothing.
+    /// `keys` sign the bridge's credentials. Without them, no bridge starts, and a running bridge renews nothing.
     pub(crate) fn update(
         &self,
         node: &OverlayNode,
@@ -97,26 +97,26 @@ impl Links {
         let mut previous = FilesStatus::of(node.status.as_ref());
         let mut running = self.lock();
 
-        // Stop a link that no longer fits.
-        if let Some(link) = running.get_mut(&plan.node) {
+        // Stop a bridge that no longer fits.
+        if let Some(bridge) = running.get_mut(&plan.node) {
             // The task never returns, so it has ended only if it has panicked.
-            let has_crashed = link.task.try_join_next().is_some();
-            // A link starts only with a ready daemon, but stays while any daemon exists. If pods follow a key with a
-            // rollout (`works_without_mesh`), the link needs no daemon, because it also maintains the ConfigMap with
+            let has_crashed = bridge.task.try_join_next().is_some();
+            // A bridge starts only with a ready daemon, but stays while any daemon exists. If pods follow a key with a
+            // rollout (`works_without_mesh`), the bridge needs no daemon, because it also maintains the ConfigMap with
             // the stable version, which new pods mount.
             let has_no_work = daemons.existing == 0 && !plan.works_without_mesh();
-            if has_crashed || link.plan != *plan || has_no_work {
-                // The link's own status may be newer than the status of the cached OverlayNode.
+            if has_crashed || bridge.plan != *plan || has_no_work {
+                // The bridge's own status may be newer than the status of the cached OverlayNode.
                 // With another UID, the OverlayNode was created again, and must not inherit that status.
-                if link.plan.uid == plan.uid {
-                    previous = link.status.borrow().clone();
+                if bridge.plan.uid == plan.uid {
+                    previous = bridge.status.borrow().clone();
                 }
                 running.remove(&plan.node);
             }
         }
 
-        // Start a link if none runs. If that is impossible, the status says why.
-        let link = match (running.entry(plan.node.clone()), keys) {
+        // Start a bridge if none runs. If that is impossible, the status says why.
+        let bridge = match (running.entry(plan.node.clone()), keys) {
             (Entry::Occupied(entry), _) => entry.into_mut(),
             (Entry::Vacant(_), _) if daemons.ready == 0 && !plan.works_without_mesh() => {
                 return FilesStatus::unknown(plan, &previous, "no daemon is ready");
@@ -126,7 +126,7 @@ impl Links {
             }
             (Entry::Vacant(entry), Some(keys)) => {
                 match self.start(node, plan, keys, initial_status(node, plan, &previous)) {
-                    Ok(link) => entry.insert(link),
+                    Ok(bridge) => entry.insert(bridge),
                     Err(error) => return FilesStatus::unknown(plan, &previous, &error.to_string()),
                 }
             }
@@ -134,25 +134,25 @@ impl Links {
 
         // A failed renewal is retried at the next reconciliation.
         if let Some(keys) = keys
-            && let Err(error) = link.credentials.renew_if_due(keys, SystemTime::now())
+            && let Err(error) = bridge.credentials.renew_if_due(keys, SystemTime::now())
         {
             tracing::warn!(
-                target: log_target::FILES_LINKS,
+                target: log_target::FILES_BRIDGES,
                 namespace = plan.namespace(),
                 name = plan.node.name,
                 "{error}"
             );
         }
-        link.status.borrow().clone()
+        bridge.status.borrow().clone()
     }
 
     /// Returns the keys with a rollout whose *stable copy*, the operator's ConfigMap with the stable version, does not
     /// exist. A pod that had to mount a missing copy could not start, so the reconciliation makes new pods mount the
-    /// user's ConfigMap for these keys. Waits briefly for a new link to create its copies.
+    /// user's ConfigMap for these keys. Waits briefly for a new bridge to create its copies.
     pub(crate) async fn missing_copies(&self, plan: &Plan, status: &FilesStatus) -> BTreeSet<TopicFilter> {
-        // `Observed` is what the link has seen so far. A ConfigMap's `destination` is its key in the mesh.
+        // `Observed` is what the bridge has seen so far. A ConfigMap's `destination` is its key in the mesh.
         let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
-            // Until the link has looked, assume that the copy exists if the status names a stable version.
+            // Until the bridge has looked, assume that the copy exists if the status names a stable version.
             let has_stable_version = status.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
             observed.has_copy.get(&config_map.destination).copied().unwrap_or(has_stable_version)
         };
@@ -163,36 +163,36 @@ impl Links {
                 .map(|config_map| config_map.destination.clone())
                 .collect()
         };
-        let link = self.lock().get(&plan.node).map(|link| (link.observed.clone(), link.started));
-        // Without a link, nothing is observed, so the status alone decides.
-        let Some((mut observed, started)) = link else { return missing(&Observed::default()) };
+        let bridge = self.lock().get(&plan.node).map(|bridge| (bridge.observed.clone(), bridge.started));
+        // Without a bridge, nothing is observed, so the status alone decides.
+        let Some((mut observed, started)) = bridge else { return missing(&Observed::default()) };
         let created = observed.wait_for(|observed| missing(observed).is_empty()).map(drop);
-        // The deadline counts from the link's start, so later reconciliations don't wait.
+        // The deadline counts from the bridge's start, so later reconciliations don't wait.
         timeout_at(started + FIRST_COPY_TIMEOUT, created).await.ok();
         missing(&observed.borrow())
     }
 
-    /// Issues the credentials with which a link connects to the mesh, and spawns its task.
+    /// Issues the credentials with which a bridge connects to the mesh, and spawns its task.
     fn start(
         &self,
         node: &OverlayNode,
         plan: &Plan,
         keys: &InstallationKeys,
         initial: FilesStatus,
-    ) -> Result<RunningLink, CredentialsError> {
+    ) -> Result<RunningBridge, CredentialsError> {
         let mut credentials = Credentials::new(names::identity(node, &self.trust_domain)?, plan.tenant)?;
-        // `Link::new` adds the tokens that it needs to `credentials`. The first renewal then issues them.
-        let link = Link::new(plan.clone(), self.cluster.clone(), &self.config_maps, &mut credentials)?;
+        // `Bridge::new` adds the tokens that it needs to `credentials`. The first renewal then issues them.
+        let bridge = Bridge::new(plan.clone(), self.cluster.clone(), &self.config_maps, &mut credentials)?;
         credentials.renew_if_due(keys, SystemTime::now())?;
         let (status_sender, status) = watch::channel(initial);
         let (observed_sender, observed) = watch::channel(Observed::default());
         let outlet = Outlet { status: status_sender, reconcile: self.reconcile.clone() };
         let mut task = JoinSet::new();
-        task.spawn(link.run(observed_sender, outlet));
-        Ok(RunningLink { plan: plan.clone(), status, observed, started: Instant::now(), task, credentials })
+        task.spawn(bridge.run(observed_sender, outlet));
+        Ok(RunningBridge { plan: plan.clone(), status, observed, started: Instant::now(), task, credentials })
     }
 
-    /// Runs forever, and ends the links of OverlayNodes that are being deleted or have left the cache `nodes`.
+    /// Runs forever, and ends the bridges of OverlayNodes that are being deleted or have left the cache `nodes`.
     pub(crate) async fn sweep(&self, nodes: &Store<OverlayNode>) -> Infallible {
         loop {
             sleep(SWEEP_INTERVAL).await;
@@ -200,12 +200,12 @@ impl Links {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, RunningLink>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, RunningBridge>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Returns the status of a link that has not published yet.
+/// Returns the status of a bridge that has not published yet.
 ///
 /// That is `previous` if it describes the present spec, so that the status stays when another operator becomes the
 /// leader. Otherwise the status is unknown, because an earlier spec may have had other applications.

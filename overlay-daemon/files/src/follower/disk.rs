@@ -37,7 +37,7 @@ fn fault_point(_: Space) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a file that does not exist yet, for this user alone. It never follows a link.
+/// Creates a file that does not exist yet, for this user alone. It never follows a symlink.
 pub(super) fn create_private_file(path: &Path) -> io::Result<File> {
     fault_point(Space::Needed)?;
     File::options().write(true).create_new(true).mode(0o600).open(path)
@@ -62,9 +62,9 @@ pub(super) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-pub(super) fn symlink(target: &Path, link: &Path) -> io::Result<()> {
+pub(super) fn symlink(target: &Path, path: &Path) -> io::Result<()> {
     fault_point(Space::Needed)?;
-    std::os::unix::fs::symlink(target, link)
+    std::os::unix::fs::symlink(target, path)
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -97,7 +97,7 @@ pub(super) fn create_folders(path: &Path) -> io::Result<()> {
 /// Finds or creates a folder that this user owns, for the follower's state or for files that it prepares. `mode`
 /// applies only to a new folder.
 ///
-/// If something else is at `path`, such as a link or another user's folder, the folder is `PATH-UID`, with this user's
+/// If something else is at `path`, such as a symlink or another user's folder, the folder is `PATH-UID`, with this user's
 /// id. Fails if that is taken too.
 pub(super) fn own_folder(path: &Path, mode: u32) -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
@@ -160,7 +160,7 @@ pub(super) fn move_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file, a link or a folder, if it exists. If permissions protect part of a folder, the rest is still
+/// Removes a file, a symlink or a folder, if it exists. If permissions protect part of a folder, the rest is still
 /// removed.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(path) {

@@ -32,7 +32,7 @@ use super::failure::{Failure, FollowError};
 use super::options::{FollowOptions, Reload};
 use super::selector_state::SelectorState;
 use super::signal::Signaller;
-use super::store::{Listener, PathKind, Store};
+use super::store::{Listener, PathKind, Store, UNKNOWN_SIZE};
 use super::turns::Turns;
 use super::unpack::{too_large, unpack, write_file};
 use crate::blocking::blocking;
@@ -179,8 +179,8 @@ impl<'a> Executor<'a> {
     pub(super) async fn copy_from_kubelet(&mut self, content: ObjectName) -> Result<(), Failure> {
         let volume = self.options.own_volume.clone().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.open_store().await?;
-        // The size is not known yet. 0 passes the store's checks of the size, and a ConfigMap has at most 1 MiB.
-        let staging = self.lend_store(|store| store.begin_staging(0)).await??;
+        // The size needs no check, because a ConfigMap has at most 1 MiB.
+        let staging = self.lend_store(|store| store.begin_staging(UNKNOWN_SIZE)).await??;
         let limits = self.options.limits;
         let folder = staging.clone();
         blocking(move || volume.copy(content, &folder, limits)).await?;
@@ -214,7 +214,7 @@ impl<'a> Executor<'a> {
             return Ok(staging.join(self.options.path.file_name().unwrap_or_default()));
         }
         let name = self.options.key.as_str().rsplit('/').next().unwrap_or_default();
-        // `..` leads out of the folder. Other names that begin with `..` are reserved, like the link `..data`.
+        // `..` leads out of the folder. Other names that begin with `..` are reserved, like the symlink `..data`.
         if name.is_empty() || name == "." || name.starts_with("..") {
             return Err(Failure::Refused("it is a file, and the end of its key is no name: follow into a file".into()));
         }

@@ -29,7 +29,7 @@ use crate::content::Mode;
 use crate::source::{Snapshot, SyncError};
 use crate::target::{TemplateHash, TemplateList};
 
-/// The link to the present version, which the kubelet switches.
+/// The symlink to the present version, which the kubelet switches.
 const DATA: &str = "..data";
 /// A temporary folder that holds all keys while the items are selected. No ConfigMap key begins with two dots.
 const ENTRIES: &str = "..entries";
@@ -201,7 +201,7 @@ fn data_folder(volume: &Path) -> Result<PathBuf, SyncError> {
 fn read_archive(volume: &Path) -> Result<Vec<u8>, SyncError> {
     let version = data_folder(volume)?;
     let archive = Snapshot::scan(&version)?.content()?;
-    // The kubelet deletes a version after it has switched the link. If the link has moved, the archive may lack files.
+    // The kubelet deletes a version after it has switched the symlink. If the symlink has moved, the archive may lack files.
     if data_folder(volume).ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(volume.to_owned())) }
 }
 

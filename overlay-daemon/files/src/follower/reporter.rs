@@ -26,6 +26,8 @@ use crate::timing::LONGEST_REPORT_PAUSE;
 
 /// How long a follower that stops tries to remove its report.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
+/// The code of a rejection because the token lacks a permission.
+const FORBIDDEN: u16 = 403;
 
 pub(super) struct Reporter<'a> {
     values: &'a Values,
@@ -154,8 +156,7 @@ impl<'a> Reporter<'a> {
         }
         self.has_warned = true;
         let cause = match error {
-            // 403 means that the token lacks the permission. `report_right` is the prefix that it needs.
-            ValueError::Rejected(rejection) if rejection.code == 403 => {
+            ValueError::Rejected(rejection) if rejection.code == FORBIDDEN => {
                 format!("add '{}' to values.write of its token", report_right("APPLICATION"))
             }
             error => error.to_string(),

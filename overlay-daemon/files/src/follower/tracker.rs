@@ -94,7 +94,7 @@ struct MeshWatch {
 /// The state of polling the kubelet's volumes.
 #[derive(Default)]
 struct VolumePoll {
-    /// The folders to which the kubelet's `..data` links pointed at the last read.
+    /// The folders to which the kubelet's `..data` symlinks pointed at the last read.
     data_folders: Vec<PathBuf>,
     warning: LastWarning,
 }

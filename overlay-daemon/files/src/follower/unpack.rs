@@ -4,7 +4,7 @@
 //! `Failure::Refused` says that the version is bad, and `Failure::Volume` is an error of the disk, which is retried.
 //!
 //! An archive is untrusted, since anybody who may write the key chooses it. It could contain `../../etc/passwd`, or a
-//! link that leads there. So only files and folders are created, never links. Each name must be relative and free of
+//! symlink that leads there. So only files and folders are created, never symlinks or hard links. Each name must be relative and free of
 //! `..`, and the destination is a new folder. [`Limits`] bound the use of the disk.
 
 use std::cell::Cell;
@@ -135,7 +135,7 @@ struct TreeWriter<'a> {
 
 impl TreeWriter<'_> {
     /// The path for an entry. No part of the name may begin with `..`: such a part leads outside, or is reserved for
-    /// the follower's own names, such as the link `..data` to the installed version.
+    /// the follower's own names, such as the symlink `..data` to the installed version.
     fn resolve(&self, name: &Path) -> Result<PathBuf, Failure> {
         if name.as_os_str().len() > MAX_PATH_BYTES {
             return Err(invalid(format_args!("a name has more than {MAX_PATH_BYTES} bytes")));

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use super::snapshot::Snapshot;
 use crate::log::Log;
 
-/// So many links of a snapshot are named. The others are counted.
-const MAX_NAMED_LINKS: usize = 10;
+/// So many symlinks of a snapshot are named. The others are counted.
+const MAX_NAMED_SYMLINKS: usize = 10;
 const READABLE_BY_ALL: u32 = 0o004;
 
 /// The warnings that a source has given, so that it does not repeat them at each sync.
 #[derive(Debug, Default)]
 pub(super) struct Exposure {
     /// Those for the last snapshot.
-    link_warnings: BTreeSet<String>,
+    symlink_warnings: BTreeSet<String>,
     has_named_private_file: bool,
 }
 
@@ -24,11 +24,11 @@ impl Exposure {
     /// Looks at a snapshot of `root`. It blocks.
     pub(super) fn warn(&mut self, root: &Path, snapshot: &Snapshot, log: &Log) {
         let paths = snapshot.paths();
-        let warnings = link_warnings(root.ancestors().skip(1).chain(paths.iter().map(PathBuf::as_path)));
-        for warning in warnings.difference(&self.link_warnings) {
+        let warnings = symlink_warnings(root.ancestors().skip(1).chain(paths.iter().map(PathBuf::as_path)));
+        for warning in warnings.difference(&self.symlink_warnings) {
             log.warn(warning.clone());
         }
-        self.link_warnings = warnings;
+        self.symlink_warnings = warnings;
 
         if !self.has_named_private_file
             && let Some(warning) = paths.iter().find_map(|path| private_file_warning(path))
@@ -48,9 +48,9 @@ fn private_file_warning(path: &Path) -> Option<String> {
     ))
 }
 
-fn link_warnings<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<String> {
-    let mut all = paths.filter_map(link_warning);
-    let mut warnings: BTreeSet<String> = all.by_ref().take(MAX_NAMED_LINKS).collect();
+fn symlink_warnings<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<String> {
+    let mut all = paths.filter_map(symlink_warning);
+    let mut warnings: BTreeSet<String> = all.by_ref().take(MAX_NAMED_SYMLINKS).collect();
     let unnamed = all.count();
     if unnamed > 0 {
         warnings.insert(format!("the Git checkout has {unnamed} more links that lead out of it"));
@@ -58,13 +58,13 @@ fn link_warnings<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<String> 
     warnings
 }
 
-/// Whoever can commit a link chooses which of this machine's files is synced.
-fn link_warning(path: &Path) -> Option<String> {
-    // With a `/` at its end, the path would mean the link's target.
-    let link = Some(path.components().as_path()).filter(|link| link.is_symlink())?;
-    let folder = std::path::absolute(link).ok()?.parent()?.canonicalize().ok()?;
+/// Whoever can commit a symlink chooses which of this machine's files is synced.
+fn symlink_warning(path: &Path) -> Option<String> {
+    // With a `/` at its end, the path would mean the symlink's target.
+    let symlink = Some(path.components().as_path()).filter(|symlink| symlink.is_symlink())?;
+    let folder = std::path::absolute(symlink).ok()?.parent()?.canonicalize().ok()?;
     let checkout = folder.ancestors().find(|folder| folder.join(".git").exists())?;
-    let target = link.canonicalize().ok()?;
+    let target = symlink.canonicalize().ok()?;
     // `.git/config` may have credentials, while git-annex keeps the checkout's large files in `.git/annex`.
     let is_checked_out = |within: &Path| !within.starts_with(".git") || within.starts_with(".git/annex");
     if target.strip_prefix(checkout).is_ok_and(is_checked_out) {
@@ -72,7 +72,7 @@ fn link_warning(path: &Path) -> Option<String> {
     }
     Some(format!(
         "the link {} leads out of its Git checkout, so {} is synced. If you don't mean that, remove it or use --exclude",
-        link.display(),
+        symlink.display(),
         target.display()
     ))
 }

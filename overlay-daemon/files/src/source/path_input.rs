@@ -51,7 +51,7 @@ pub struct PathOptions {
 
 /// A file or a folder on a disk.
 ///
-/// It finds changes by comparing metadata. Unlike inotify, that sees a switched link anywhere in the path, and works on any
+/// It finds changes by comparing metadata. Unlike inotify, that sees a switched symlink anywhere in the path, and works on any
 /// file system.
 #[derive(Debug)]
 pub struct PathInput {

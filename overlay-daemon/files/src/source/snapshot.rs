@@ -95,7 +95,7 @@ impl Snapshot {
         Ok(Self { root: None, excludes: Excludes::NONE, shape: Shape::Folder(items) })
     }
 
-    /// Lists a file or a folder, following links and leaving nothing out. It blocks.
+    /// Lists a file or a folder, following symlinks and leaving nothing out. It blocks.
     ///
     /// # Errors
     /// It is missing or cannot be read.
@@ -116,7 +116,7 @@ impl Snapshot {
         Ok(Self { root: Some(root.to_owned()), excludes: excludes.clone(), shape })
     }
 
-    /// Fails if the input has changed since the scan. Whatever was read between the two is of one version, even if a link
+    /// Fails if the input has changed since the scan. Whatever was read between the two is of one version, even if a symlink
     /// such as `..data` was switched. It blocks.
     pub(super) fn verify(&self) -> Result<(), SyncError> {
         match &self.root {
@@ -152,7 +152,7 @@ fn scan_folder(root: &Path, excludes: &Excludes) -> Result<Vec<Item>, SyncError>
     let mut items = Vec::new();
     for entry in walk.into_iter().filter_entry(|entry| !excludes.covers(root, entry.path())) {
         let entry = match entry {
-            // A link is followed before its name is looked at.
+            // A symlink is followed before its name is looked at.
             Err(error) if error.depth() > 0 && error.path().is_some_and(|path| excludes.covers(root, path)) => {
                 continue;
             }

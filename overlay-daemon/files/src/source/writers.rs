@@ -20,7 +20,7 @@ const MAX_WATCHES: usize = 1_024;
 /// The most events that are taken at once, which is the default length of the kernel's queue. It also bounds the files that
 /// are remembered as unclosed. Further ones count as closed.
 const MAX_EVENTS: usize = 16_384;
-/// The link of a descriptor in `/proc` has this permission if its file is open for writing.
+/// The symlink of a descriptor in `/proc` has this permission if its file is open for writing.
 const WRITABLE: u32 = 0o200;
 
 /// Identifies a file under any of its names.
@@ -132,7 +132,7 @@ impl Writers {
     }
 }
 
-/// An absolute path of the same file, whose last part is no link.
+/// An absolute path of the same file, whose last part is no symlink.
 fn resolve(path: &Path) -> Option<PathBuf> {
     if path.is_symlink() { path.canonicalize().ok() } else { std::path::absolute(path).ok() }
 }

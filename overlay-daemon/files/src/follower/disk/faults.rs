@@ -17,7 +17,7 @@ use super::Space;
 pub(crate) struct DiskFaults {
     /// The process ends after so many more changes. Nothing that it tries afterwards has an effect.
     pub(crate) steps_left: Option<u32>,
-    /// The volume has room for so many more files, folders and links.
+    /// The volume has room for so many more files, folders and symlinks.
     pub(crate) room_left: Option<u32>,
 }
 

@@ -1,15 +1,15 @@
 //! The [`Layout`] of a folder, which looks and changes like a ConfigMap volume.
 //!
 //! No system call replaces several files at once. So each version has its own subfolder, the program's names lead
-//! through the link `..data`, and a switch renames that one link. Programs that watch a ConfigMap volume rely on the
+//! through the symlink `..data`, and a switch renames that one symlink. Programs that watch a ConfigMap volume rely on the
 //! kubelet's sequence of events, so a switch takes the same steps in the same order.
 //!
 //! | Name | Is |
 //! | --- | --- |
 //! | `..v1_*/` | a version |
-//! | `..data` | a link to the present version |
-//! | `NAME` | a link to `..data/NAME`, for each entry of the present version |
-//! | `..previous` | a link to the version before it, if that is kept. The kubelet has no such link |
+//! | `..data` | a symlink to the present version |
+//! | `NAME` | a symlink to `..data/NAME`, for each entry of the present version |
+//! | `..previous` | a symlink to the version before it, if that is kept. The kubelet has no such symlink |
 //!
 //! A *retained* version is a subfolder that stays for a rollback. The *previous* version stays for slow readers that
 //! are still in it. `staging` is the folder in which a new version waits for its switch.
@@ -19,7 +19,7 @@
 //! 1. The new version moves from `staging` into a subfolder of its own.
 //! 2. `..previous` is pointed at the present version, or is removed.
 //! 3. `..data` is replaced. From now on, the program sees the new version.
-//! 4. New names get their links, and the links of names that the new version lacks are removed.
+//! 4. New names get their symlinks, and the symlinks of names that the new version lacks are removed.
 //! 5. Later, the store calls `tidy`, which deletes the subfolders that are no longer needed.
 
 use std::fs::{self, File};
@@ -34,7 +34,7 @@ use crate::follower::disk;
 
 pub(super) const DATA: &str = "..data";
 const PREVIOUS: &str = "..previous";
-/// A link that is about to be renamed into place.
+/// A symlink that is about to be renamed into place.
 const SCRATCH: &str = "..data_tmp";
 
 pub(super) struct FolderLayout {
@@ -45,33 +45,33 @@ pub(super) struct FolderLayout {
     lock: disk::Lock,
 }
 
-/// The name of the version to which a link in `folder` leads.
-fn link_target(folder: &Path, link: &str) -> Option<String> {
-    fs::read_link(folder.join(link)).ok()?.into_os_string().into_string().ok()
+/// The name of the version to which a symlink in `folder` leads.
+fn symlink_target(folder: &Path, symlink: &str) -> Option<String> {
+    fs::read_link(folder.join(symlink)).ok()?.into_os_string().into_string().ok()
 }
 
-/// Parses the name of the subfolder to which a link leads. That name contains the version's hash and size.
-pub(super) fn linked_version(folder: &Path, link: &str) -> Option<VersionName> {
-    VersionName::parse(&link_target(folder, link)?)
+/// Parses the name of the subfolder to which a symlink leads. That name contains the version's hash and size.
+pub(super) fn symlinked_version(folder: &Path, symlink: &str) -> Option<VersionName> {
+    VersionName::parse(&symlink_target(folder, symlink)?)
 }
 
 /// The version that a program finds in `folder`, unless that is damaged.
 fn intact_version(folder: &Path) -> Option<FileSet> {
-    // The time of the link is the time of the switch. `verify` uses it to find files that were changed afterwards.
+    // The time of the symlink is the time of the switch. `verify` uses it to find files that were changed afterwards.
     let installed = fs::symlink_metadata(folder.join(DATA)).ok()?.modified().ok()?;
-    let name = link_target(folder, DATA)?;
+    let name = symlink_target(folder, DATA)?;
     let files = VersionName::parse(&name)?.verify(&folder.join(name), installed)?;
-    // `verify` has checked the subfolder. The program must also reach each file through the links in `folder`.
+    // `verify` has checked the subfolder. The program must also reach each file through the symlinks in `folder`.
     files.inventory.is_intact(folder).then_some(files)
 }
 
 /// Whether a program can start with `folder`. Unlike [`intact_version`], this allows for edits by the reload command:
 /// the reachable files only need to have at least the size of the version.
 pub(super) fn has_all_files(folder: &Path) -> bool {
-    let Some(version) = linked_version(folder, DATA) else { return false };
+    let Some(version) = symlinked_version(folder, DATA) else { return false };
     let mut files = Inventory::scan(&folder.join(DATA));
     // Count only the files that the program can reach. Python's cache is exempt: the program may have a `__pycache__`
-    // of its own in place of our link.
+    // of its own in place of our symlink.
     files.retain(|name| is_python_cache(name) || folder.join(name).exists());
     folder.join(DATA).is_dir() && files.bytes() >= version.bytes
 }
@@ -87,40 +87,40 @@ impl FolderLayout {
         let layout = Self { path: path.to_owned(), trash: state.trash(), lock: disk::lock(File::open(path)?)? };
         // Release a previous version that an earlier run has kept, unless this run would keep it too. As in a switch,
         // the sizes of both versions count.
-        let sizes = [DATA, PREVIOUS].map(|link| linked_version(path, link).map_or(0, |version| version.bytes));
+        let sizes = [DATA, PREVIOUS].map(|symlink| symlinked_version(path, symlink).map_or(0, |version| version.bytes));
         if sizes.iter().all(|bytes| Previous::decide(keep_previous, *bytes) == Previous::Delete) {
             layout.release_previous()?;
         }
         Ok(layout)
     }
 
-    /// Creates a link under another name, and renames it into place. Readers thus never find `name` missing.
-    fn replace_link(&self, name: &Path, target: &Path) -> io::Result<()> {
+    /// Creates a symlink under another name, and renames it into place. Readers thus never find `name` missing.
+    fn replace_symlink(&self, name: &Path, target: &Path) -> io::Result<()> {
         let scratch = self.path.join(SCRATCH);
         disk::remove(&scratch)?;
         disk::symlink(target, &scratch)?;
         disk::rename(&scratch, &self.path.join(name))
     }
 
-    /// Whether `name` is our link to `..data/NAME`.
-    fn is_own_link(&self, name: &Path) -> bool {
+    /// Whether `name` is our symlink to `..data/NAME`.
+    fn is_own_symlink(&self, name: &Path) -> bool {
         fs::read_link(self.path.join(name)).is_ok_and(|target| target == Path::new(DATA).join(name))
     }
 
-    /// Whether `name` still needs its link. Python creates `__pycache__` beside the sources that it loads. That folder
-    /// stays and gets no link, even if the version has a `__pycache__` too.
-    fn lacks_link(&self, name: &Path) -> bool {
+    /// Whether `name` still needs its symlink. Python creates `__pycache__` beside the sources that it loads. That folder
+    /// stays and gets no symlink, even if the version has a `__pycache__` too.
+    fn lacks_symlink(&self, name: &Path) -> bool {
         let is_programs_cache = is_python_cache(name) && self.path.join(name).is_dir();
-        !self.is_own_link(name) && !is_programs_cache
+        !self.is_own_symlink(name) && !is_programs_cache
     }
 
-    /// Fails if a foreign file or folder has one of these names. A file that has replaced our link is not foreign, but
+    /// Fails if a foreign file or folder has one of these names. A file that has replaced our symlink is not foreign, but
     /// damage that may be overwritten: editors save files that way.
     fn require_free(&self, names: &[PathBuf]) -> io::Result<()> {
-        for name in names.iter().filter(|name| self.lacks_link(name)) {
+        for name in names.iter().filter(|name| self.lacks_symlink(name)) {
             let path = self.path.join(name);
             let Ok(entry) = fs::symlink_metadata(&path) else { continue };
-            // A file can have replaced our link only if the present version has that name. A folder is always foreign.
+            // A file can have replaced our symlink only if the present version has that name. A folder is always foreign.
             if entry.is_dir() || !self.path.join(DATA).join(name).exists() {
                 let advice = "is in the way: remove it, or follow into a folder of its own";
                 return Err(io::Error::other(format!("{} {advice}", path.display())));
@@ -129,13 +129,13 @@ impl FolderLayout {
         Ok(())
     }
 
-    /// Gives each of `names` its link to `..data/NAME`, and replaces a file that is in the way.
-    fn link_entries(&self, names: &[PathBuf]) -> io::Result<()> {
-        for name in names.iter().filter(|name| self.lacks_link(name)) {
+    /// Gives each of `names` its symlink to `..data/NAME`, and replaces a file that is in the way.
+    fn symlink_entries(&self, names: &[PathBuf]) -> io::Result<()> {
+        for name in names.iter().filter(|name| self.lacks_symlink(name)) {
             let target = Path::new(DATA).join(name);
             match disk::symlink(&target, &self.path.join(name)) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.replace_link(name, &target)?,
-                linked => linked?,
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.replace_symlink(name, &target)?,
+                created => created?,
             }
         }
         Ok(())
@@ -144,17 +144,17 @@ impl FolderLayout {
     /// Points `..data` at the folder `version`, whose top-level entries are `names`.
     fn switch_to(&self, version: &str, names: &[PathBuf], previous: Previous) -> io::Result<()> {
         let old_names = entry_names(&self.path.join(DATA)).unwrap_or_default();
-        match (previous, link_target(&self.path, DATA)) {
-            (Previous::Keep, Some(present)) => self.replace_link(PREVIOUS.as_ref(), present.as_ref())?,
+        match (previous, symlink_target(&self.path, DATA)) {
+            (Previous::Keep, Some(present)) => self.replace_symlink(PREVIOUS.as_ref(), present.as_ref())?,
             _ => self.release_previous()?,
         }
 
-        // This rename is the switch. Afterwards, new names get links, and names that the version lacks are removed.
-        self.replace_link(DATA.as_ref(), version.as_ref())?;
-        self.link_entries(names)?;
+        // This rename is the switch. Afterwards, new names get symlinks, and names that the version lacks are removed.
+        self.replace_symlink(DATA.as_ref(), version.as_ref())?;
+        self.symlink_entries(names)?;
         for name in old_names {
             let path = self.path.join(&name);
-            // Our link to a removed entry dangles by now. A real folder, such as the program's `__pycache__`, stays.
+            // Our symlink to a removed entry dangles by now. A real folder, such as the program's `__pycache__`, stays.
             if !self.path.join(DATA).join(name).exists() && !path.is_dir() {
                 disk::remove(&path)?;
             }
@@ -166,7 +166,7 @@ impl FolderLayout {
     /// to the trash.
     fn delete_version(&self, name: &Path) -> io::Result<()> {
         let version = self.path.join(name);
-        // A link `..previous` shows that slow readers are expected. Then move the version away first, so that no reader
+        // A symlink `..previous` shows that slow readers are expected. Then move the version away first, so that no reader
         // finds it half deleted.
         if self.path.join(PREVIOUS).is_symlink() && disk::move_to_trash(&version, &self.trash).is_ok() {
             return Ok(());
@@ -181,9 +181,9 @@ impl Layout for FolderLayout {
         Ok(intact_version(&self.path))
     }
 
-    /// Adds the links that a crash within a switch has left out. Returns whether that has worked.
+    /// Adds the symlinks that a crash within a switch has left out. Returns whether that has worked.
     fn mend(&self) -> bool {
-        entry_names(&self.path.join(DATA)).and_then(|names| self.link_entries(&names)).is_ok()
+        entry_names(&self.path.join(DATA)).and_then(|names| self.symlink_entries(&names)).is_ok()
     }
 
     fn scan(&self, staging: &Path) -> io::Result<Inventory> {
@@ -210,7 +210,7 @@ impl Layout for FolderLayout {
 
     /// Returns the name of the present version's subfolder, which stays for as long as `tidy` is given that name.
     fn retain(&self) -> io::Result<String> {
-        link_target(&self.path, DATA).ok_or_else(|| io::ErrorKind::NotFound.into())
+        symlink_target(&self.path, DATA).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Switches back to the subfolder that `retain` has named, and returns its files. The replaced version becomes the
@@ -228,28 +228,28 @@ impl Layout for FolderLayout {
         Ok(inventory)
     }
 
-    /// Removes only the link. The next `tidy` deletes the version, unless that is retained.
+    /// Removes only the symlink. The next `tidy` deletes the version, unless that is retained.
     fn release_previous(&self) -> io::Result<()> {
         disk::remove(&self.path.join(PREVIOUS))
     }
 
-    /// Removes unneeded versions and our dangling links. Goes on if a version cannot be deleted, and fails at the end.
+    /// Removes unneeded versions and our dangling symlinks. Goes on if a version cannot be deleted, and fails at the end.
     fn tidy(&self, retained: Option<&str>) -> io::Result<()> {
         // Only one old version stays: the retained one, or else the previous one. So the folder has at most three
         // versions, even while the next one is installed.
-        let old_version = retained.map(str::to_owned).or_else(|| link_target(&self.path, PREVIOUS));
-        let needed = [link_target(&self.path, DATA), old_version];
+        let old_version = retained.map(str::to_owned).or_else(|| symlink_target(&self.path, PREVIOUS));
+        let needed = [symlink_target(&self.path, DATA), old_version];
         let mut result = disk::remove(&self.path.join(SCRATCH));
         for name in entry_names(&self.path)? {
             let path = self.path.join(&name);
             let text = name.to_string_lossy();
             if text.starts_with(version_folder::PREFIX) && !needed.contains(&Some(text.into_owned())) {
                 result = result.and(self.delete_version(&name));
-            } else if !path.exists() && self.is_own_link(&name) {
+            } else if !path.exists() && self.is_own_symlink(&name) {
                 disk::remove(&path)?;
             }
         }
-        // `exists` follows the link, so this removes a link whose version is gone.
+        // `exists` follows the symlink, so this removes a symlink whose version is gone.
         if !self.path.join(PREVIOUS).exists() {
             self.release_previous()?;
         }

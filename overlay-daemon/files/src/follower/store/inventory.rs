@@ -46,7 +46,7 @@ impl FileFacts {
         other.is_some_and(|other| other.size == self.size && other.modified == self.modified)
     }
 
-    /// None if the path is missing, unreadable, or not a regular file. Follows symbolic links.
+    /// None if the path is missing, unreadable, or not a regular file. Follows symlinks.
     fn read(path: &Path) -> Option<Self> {
         fs::metadata(path).ok().filter(Metadata::is_file).as_ref().map(Self::of)
     }
@@ -59,7 +59,7 @@ pub(super) fn is_python_cache(name: &Path) -> bool {
 }
 
 impl Inventory {
-    /// Lists the files below a folder. Links and unreadable entries are left out.
+    /// Lists the files below a folder. Symlinks and unreadable entries are left out.
     pub(super) fn scan(root: &Path) -> Self {
         let mut inventory = Self::default();
         for entry in WalkDir::new(root).min_depth(1).into_iter().flatten() {

@@ -3,7 +3,7 @@
 //! A *follower* keeps a *path*, a file or folder, equal to the value of a key. A *version* is one state of those files,
 //! and the *program* is the application that reads them. The follower's *store* does the work on the disk.
 //!
-//! A single file is renamed itself (`file_layout`). A folder is switched by a link, like a ConfigMap volume
+//! A single file is renamed itself (`file_layout`). A folder is switched by a symlink, like a ConfigMap volume
 //! (`folder_layout`). The store uses both through [`Layout`].
 //!
 //! Two old versions may outlive a switch: the *previous* version, for readers that are still in it, and a *retained*

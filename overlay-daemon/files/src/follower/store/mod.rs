@@ -57,6 +57,7 @@ use takeover::OldState;
 pub(crate) use fallback::Listener;
 pub(crate) use path_kind::PathKind;
 pub use path_kind::has_version;
+pub(crate) use staging::UNKNOWN_SIZE;
 
 /// The files in the view, as they were when the store last installed or checked them.
 #[derive(Debug, Default)]

@@ -53,7 +53,7 @@ pub fn has_version(path: &Path) -> io::Result<bool> {
         None => false,
         // A file is put in place by one rename, so it is never partial.
         Some(PathKind::File) => true,
-        // A folder also exists before its first version, or with only some of the links to that version's files.
+        // A folder also exists before its first version, or with only some of the symlinks to that version's files.
         Some(PathKind::Folder) => has_all_files(path),
     })
 }

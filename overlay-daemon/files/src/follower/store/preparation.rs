@@ -42,10 +42,10 @@ impl Store {
         // Each staged file gets the permissions of the file that it replaces. `present.inventory` lists the files of
         // the installed version, and so still has the permissions of a file that somebody has deleted from the view.
         staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;
-        // A single file may refer to files beside it, as `nginx.conf` includes `mime.types`. The check needs links to
+        // A single file may refer to files beside it, as `nginx.conf` includes `mime.types`. The check needs symlinks to
         // those beside the staged file.
         if self.kind == PathKind::File && self.options.check.is_some() {
-            staging.link_neighbours(&self.view)?;
+            staging.symlink_neighbours(&self.view)?;
         }
         // The staging folder was private until the files had their permissions. Open it now if it is in the state
         // folder, whose ancestors protect it as they protect the view. A folder in `$TMPDIR` stays private.

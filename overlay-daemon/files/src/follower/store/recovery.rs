@@ -9,7 +9,7 @@
 //! the version that a rollback restores. A *reload* is the user's command that notifies the program, and it may edit
 //! the files.
 //!
-//! A folder is arranged like a ConfigMap volume: the link `..data` points to a subfolder with the files. That
+//! A folder is arranged like a ConfigMap volume: the symlink `..data` points to a subfolder with the files. That
 //! subfolder's name contains the version's hash, and shows whether the release that wrote it kept a record.
 //!
 //! A *switch* puts another version in place with one rename. The store's `layout` does that, for a folder or for a
@@ -21,7 +21,7 @@ use std::io;
 use overlay_client::ObjectName;
 
 use super::fallback::Acceptance;
-use super::folder_layout::{DATA, linked_version};
+use super::folder_layout::{DATA, symlinked_version};
 use super::layout::FileSet;
 use super::state_folder::Record;
 use super::takeover::OldState;
@@ -42,7 +42,7 @@ impl Store {
         // error with the next version.
         if self.state.write(&self.record).is_ok() {
             old_state.remove(&self.state);
-            // A crash within a folder's switch leaves new names without their links. Adding those saves a download.
+            // A crash within a folder's switch leaves new names without their symlinks. Adding those saves a download.
             if self.present.content.is_none() && self.layout.mend() {
                 self.load_present(expected)?;
             }
@@ -89,13 +89,13 @@ impl Store {
     ///
     /// | Path | Conclusive |
     /// | --- | --- |
-    /// | a folder | if its link `..data` names the same version |
+    /// | a folder | if its symlink `..data` names the same version |
     /// | a file that a reload has edited | yes, because its hash no longer tells its version |
     /// | any other file | no, because a power loss can leave zeros in it |
     fn is_conclusive(&self, saved: &FileSet) -> bool {
-        let is_linked = linked_version(&self.view, DATA).is_some_and(|version| version.content == saved.content);
+        let is_symlinked = symlinked_version(&self.view, DATA).is_some_and(|version| version.content == saved.content);
         let is_edited_file = self.kind == PathKind::File && saved.inventory.is_edited;
-        (is_linked || is_edited_file) && saved.inventory.is_intact(&self.view)
+        (is_symlinked || is_edited_file) && saved.inventory.is_intact(&self.view)
     }
 
     /// Sets `present` by examining the files themselves, and saves a new inventory if they are intact.
@@ -134,7 +134,7 @@ impl Store {
     /// If the name of the subfolder shows that there was a record, the program's answer was lost with the record. The
     /// files then count as `Unasked`, as they do if this follower gets no answers.
     fn first_record(&self) -> Record {
-        let had_record = linked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
+        let had_record = symlinked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
         // A program answers through a reload command or an HTTP endpoint. `Unasked` means that it was not notified, but
         // has probably started with these files.
         let acceptance =

@@ -5,10 +5,10 @@
 //! installed. The *state folder* has the follower's own files, and normally the staging folder too.
 //!
 //! The program must not see a version that is incomplete or unchecked. But a check such as `nginx -t` must see the
-//! files as the program will. So the staged files get their final permissions, and a single file gets links to its
+//! files as the program will. So the staged files get their final permissions, and a single file gets symlinks to its
 //! future *neighbours*, the other entries of the view and of its parent.
 //!
-//! The store creates the folder. After the download, it calls `set_permissions`, and also `link_neighbours` if a
+//! The store creates the folder. After the download, it calls `set_permissions`, and also `symlink_neighbours` if a
 //! single file is to be checked.
 
 use std::fs;
@@ -23,6 +23,8 @@ use crate::follower::disk;
 use crate::follower::options::FollowOptions;
 use crate::log::Log;
 
+/// Stands for a size that is not known yet. It passes every check of size and free space.
+pub(crate) const UNKNOWN_SIZE: u64 = 0;
 /// The largest value that is staged in `$TMPDIR`, which may be small.
 const MAX_TEMPORARY_BYTES: u64 = 16 << 20;
 /// The most neighbours that are linked from one folder.
@@ -55,7 +57,7 @@ impl StagingFolder {
         }
         let parent = std::path::absolute(std::env::temp_dir())?;
         disk::require_space(&parent, MAX_TEMPORARY_BYTES)?;
-        // Others can write to `$TMPDIR`. If a link or another user's folder has this name, `own_folder` returns another
+        // Others can write to `$TMPDIR`. If a symlink or another user's folder has this name, `own_folder` returns another
         // name. That folder is removed with any leftovers, and then created again.
         let folder = disk::own_folder(&parent.join(unique_name(path)), 0o700)?;
         disk::remove(&folder)?;
@@ -112,15 +114,15 @@ impl StagingFolder {
         Ok(())
     }
 
-    /// Links to the entries of `view` and of its parent, so that a check can resolve a path such as `../mime.types`.
-    pub(super) fn link_neighbours(&self, view: &Path) -> io::Result<()> {
+    /// Creates symlinks to the entries of `view` and of its parent, so that a check can resolve a path such as `../mime.types`.
+    pub(super) fn symlink_neighbours(&self, view: &Path) -> io::Result<()> {
         // The staged files' folder mirrors the view, and `root` mirrors the view's parent.
         for (real_folder, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
             for entry in fs::read_dir(real_folder).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {
-                let link = mirror.join(entry.file_name());
-                // Skip the staged files' names, and a folder that contains `root`, since its link would form a cycle.
-                if !link.exists() && !self.root.starts_with(entry.path()) {
-                    disk::symlink(&entry.path(), &link)?;
+                let symlink = mirror.join(entry.file_name());
+                // Skip the staged files' names, and a folder that contains `root`, since its symlink would form a cycle.
+                if !symlink.exists() && !self.root.starts_with(entry.path()) {
+                    disk::symlink(&entry.path(), &symlink)?;
                 }
             }
         }

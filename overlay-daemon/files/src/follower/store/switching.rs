@@ -32,7 +32,7 @@ use super::fallback::{Acceptance, Fallback, Listener};
 use super::inventory::{self, Inventory};
 use super::layout::{FileSet, Previous};
 use super::path_kind::PathKind;
-use super::staging::StagingFolder;
+use super::staging::{StagingFolder, UNKNOWN_SIZE};
 use super::state_folder::Record;
 use crate::content::Revision;
 
@@ -110,8 +110,7 @@ impl Store {
 
     /// Unpacks the archived fallback into a staging folder, and switches the view to it.
     fn restore_archive(&mut self, content: ObjectName) -> io::Result<Inventory> {
-        // The size only serves a check for free space, which 0 always passes.
-        let staging = StagingFolder::create(&self.state, 0)?;
+        let staging = StagingFolder::create(&self.state, UNKNOWN_SIZE)?;
         let folder = staging.folder();
         inventory::unpack(&self.state.fallback(), &folder)?;
         staging.set_permissions(&self.view, &self.present.inventory, &self.options, &self.log)?;

@@ -84,7 +84,7 @@ impl<'a> OldState<'a> {
             let good = self.state_file("good");
             // A file that this process cannot read is useless for a rollback, and must not keep it from starting.
             let Ok(file) = File::open(&good) else { return Ok(None) };
-            // A link can fail, for example if the state folder is on another volume.
+            // A hard link can fail, for example if the state folder is on another volume.
             fs::hard_link(&good, state.fallback()).or_else(|_| disk::copy_file(&good, &state.fallback()))?;
             // `retained` is None only for an archive. A single file is saved as it is, under a fixed name.
             return Ok(Some(Fallback {

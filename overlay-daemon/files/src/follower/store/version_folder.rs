@@ -1,7 +1,7 @@
 //! Names and verifies the subfolder that holds one version of a followed folder.
 //!
 //! A *follower* keeps a folder equal to a key of the mesh. As in a ConfigMap volume, each version has a subfolder, and
-//! the link `..data` leads to the installed one.
+//! the symlink `..data` leads to the installed one.
 //!
 //! The follower's saved state, its *record*, says which version is installed, and whether the program has accepted that
 //! version. The record may be missing, for example after somebody has copied the folder. So the subfolder's name says
@@ -49,7 +49,7 @@ pub(super) fn new_name(files: &FileSet) -> String {
 }
 
 impl VersionName {
-    /// Parses a subfolder's name. Returns None for any other name. Callers read the name from a link or a file, and
+    /// Parses a subfolder's name. Returns None for any other name. Callers read the name from a symlink or a file, and
     /// join it to the followed folder, so a name with `/` could lead elsewhere.
     pub(super) fn parse(name: &str) -> Option<Self> {
         if name.contains('/') {
@@ -69,7 +69,7 @@ impl VersionName {
 
     /// Returns this version's files in `folder`, or None if they are damaged.
     ///
-    /// `installed_at` is the modification time of `..data`, the link to this subfolder. Somebody else has edited, added
+    /// `installed_at` is the modification time of `..data`, the symlink to this subfolder. Somebody else has edited, added
     /// or copied any file that is newer.
     pub(super) fn verify(&self, folder: &Path, installed_at: SystemTime) -> Option<FileSet> {
         // If the files from before the installation add up to the right size, none was edited or deleted, and no

@@ -1,4 +1,4 @@
-//! Gives a [`Follower`] its sessions and timers.
+//! Gives a [`SubscriptionState`] its sessions and timers.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::{Incarnation, TenantId, TopicFilter};
-use overlay_core::subscriber::{self, Doubt, Follower, Position, Start};
+use overlay_core::subscriber::{self, Doubt, Position, Start, SubscriptionState};
 use overlay_core::time::Time;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -48,9 +48,9 @@ pub(super) enum Outcome {
 struct Active {
     session: AnySession,
     stream: StreamId,
-    /// When the follower last learnt that bytes had come.
+    /// When the subscription last learnt that bytes had come.
     last_received: Instant,
-    /// A session with another daemon, while the follower wants one.
+    /// A session with another daemon, while the subscription wants one.
     alternative: Option<BoxFuture<'static, Option<AnySession>>>,
 }
 
@@ -117,7 +117,7 @@ pub(super) struct Driver {
     connector: Arc<Connector>,
     tenant: TenantId,
     token: Token,
-    follower: Follower,
+    subscription: SubscriptionState,
     clock: ElapsedClock,
     /// The time of the last input.
     time: Time,
@@ -145,7 +145,7 @@ impl Driver {
             connector,
             tenant,
             token,
-            follower: Follower::new(tenant, topics, start, time),
+            subscription: SubscriptionState::new(tenant, topics, start, time),
             clock,
             time,
             connection: Connection::Connecting(pending().boxed()),
@@ -159,21 +159,21 @@ impl Driver {
     }
 
     pub(super) fn position(&self) -> Position {
-        self.follower.position(self.time)
+        self.subscription.position(self.time)
     }
 
     pub(super) fn doubt(&self) -> Option<Doubt> {
-        self.follower.doubt()
+        self.subscription.doubt()
     }
 
     /// Waits for what happens next. An error ends the subscription.
     pub(super) async fn next(&mut self) -> Result<Outcome, SubscribeError> {
-        if let Some(event) = self.follower.poll_event(self.time) {
+        if let Some(event) = self.subscription.poll_event(self.time) {
             return Ok(Outcome::Event(event));
         }
         self.look_for_another_daemon();
         let timer = async {
-            match self.follower.poll_timeout() {
+            match self.subscription.poll_timeout() {
                 Some(at) => sleep_until(self.clock.instant_at(at)).await,
                 None => pending().await,
             }
@@ -188,8 +188,8 @@ impl Driver {
         self.note_activity();
         let outcome = self.handle_input(input);
         // A steady flow of frames must not delay the timer.
-        if self.follower.poll_timeout().is_some_and(|at| at <= self.time.now) {
-            self.follower.handle_timeout(self.time);
+        if self.subscription.poll_timeout().is_some_and(|at| at <= self.time.now) {
+            self.subscription.handle_timeout(self.time);
         }
         outcome
     }
@@ -199,13 +199,13 @@ impl Driver {
         let received = active.session.last_received();
         if std::mem::replace(&mut active.last_received, received) != received {
             let now = self.clock.millis_at(received).unwrap_or(self.time.now);
-            self.follower.handle_activity(Time { now, ..self.time });
+            self.subscription.handle_activity(Time { now, ..self.time });
         }
         if let Some(sent) = active.session.pinged_at().and_then(|sent| self.clock.millis_at(sent)) {
-            self.follower.handle_ping(sent);
+            self.subscription.handle_ping(sent);
         }
         if let Some(sent) = active.session.take_answered_ping().and_then(|sent| self.clock.millis_at(sent)) {
-            self.follower.handle_pong(sent, self.time);
+            self.subscription.handle_pong(sent, self.time);
         }
     }
 
@@ -230,12 +230,12 @@ impl Driver {
     }
 
     fn handle_event(&mut self, payload: Bytes) -> Outcome {
-        if let Err(invalid) = self.follower.handle_event(payload, self.time) {
+        if let Err(invalid) = self.subscription.handle_event(payload, self.time) {
             self.reconnect(Duration::ZERO);
             return self.interruption(invalid.to_string());
         }
         self.backoff.reset();
-        self.follower.poll_event(self.time).map_or(Outcome::Progress, Outcome::Event)
+        self.subscription.poll_event(self.time).map_or(Outcome::Progress, Outcome::Event)
     }
 
     fn handle_end(&mut self, error: SessionError) -> Result<Outcome, SubscribeError> {
@@ -257,10 +257,10 @@ impl Driver {
         Outcome::Disconnected(reason)
     }
 
-    /// Connects to another daemon while the follower wants one. The present session goes on meanwhile.
+    /// Connects to another daemon while the subscription wants one. The present session goes on meanwhile.
     fn look_for_another_daemon(&mut self) {
         let Connection::Active(active) = &mut self.connection else { return };
-        if !self.follower.wants_another_daemon() || !self.connector.is_mesh() {
+        if !self.subscription.wants_another_daemon() || !self.connector.is_mesh() {
             active.alternative = None;
         } else if active.alternative.is_none() {
             let connector = Arc::clone(&self.connector);
@@ -286,7 +286,7 @@ impl Driver {
 
     /// Ends the session, and connects again after `wait` and the backoff.
     fn reconnect(&mut self, wait: Duration) {
-        self.follower.handle_disconnected(self.time);
+        self.subscription.handle_disconnected(self.time);
         let wait = wait + self.backoff.next_delay();
         let connector = Arc::clone(&self.connector);
         self.connection = Connection::Connecting(Box::pin(async move {
@@ -300,7 +300,7 @@ impl Driver {
         let daemon = session.daemon();
         let tenant = self.tenant;
         let token = self.token.read();
-        let request = self.follower.request(daemon, session.records(), self.time);
+        let request = self.subscription.request(daemon, session.records(), self.time);
         session.keep_fresh();
         let started = async move {
             let (stream, answer) = session.open_encoded(AppProto::PUBSUB, tenant, &token?, request).await?;
@@ -314,7 +314,7 @@ impl Driver {
             self.connector.handle_unavailable(daemon);
         }
         let (session, stream, payload) = result?;
-        let answered = self.follower.handle_answer(payload, self.time);
+        let answered = self.subscription.handle_answer(payload, self.time);
         answered.map_err(|_| SessionError::Protocol("the answer to START cannot be read"))?;
         let last_received = session.last_received();
         self.connection = Connection::Active(Box::new(Active { session, stream, last_received, alternative: None }));

@@ -11,7 +11,7 @@ use overlay_core::node::{CredentialExpiry, NewSession, SessionId};
 use overlay_core::readiness::{ReadinessReport, Shedding};
 use overlay_core::status::{Rejection, Status};
 use overlay_core::transfer::{Command, Naming, ObjectStats};
-use overlay_sync::{CountedBytes, ReadGate};
+use overlay_sync::{CountedBytes, ReadControl};
 use prometheus::IntGauge;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ pub enum Input {
         /// Takes the writer's first batch.
         writer: BatchSender,
         /// Controls the session's reader.
-        gate: Arc<ReadGate>,
+        read_control: Arc<ReadControl>,
     },
     /// A frame was read.
     Frame {

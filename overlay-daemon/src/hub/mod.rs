@@ -7,7 +7,7 @@
 //! | [`Hub::idle_writers`] | writers | that a writer has sent its batch and needs another |
 //! | [`Hub::readiness`] | the readiness monitor | whether to shed writes |
 //! | [`BatchSender`] | the hub | the next [`Batch`] of one writer |
-//! | [`overlay_sync::ReadGate`] | the hub | whether and when one reader may read |
+//! | [`overlay_sync::ReadControl`] | the hub | whether and when one reader may read |
 //! | [`Hub::objects`] | the hub | what happens on the streams of objects |
 //! | [`Hub::heartbeat`] | the hub | its state, for readiness and the drain |
 

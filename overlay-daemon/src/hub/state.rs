@@ -25,7 +25,7 @@ use overlay_core::config::PeerIndex;
 use overlay_core::frame::AppProto;
 use overlay_core::node::{ApplicationStats, Arrival, Node, Output, SessionId};
 use overlay_core::time::{Millis, Time};
-use overlay_sync::ReadGate;
+use overlay_sync::ReadControl;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::KeyExchangeGroup;
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ struct SessionHandle {
     /// The channel for the writer's next batch. `None` while the writer is sending a batch.
     idle_writer: Option<BatchSender>,
     /// Tells the reader whether HELLO was accepted, and until when to pause.
-    gate: Arc<ReadGate>,
+    read_control: Arc<ReadControl>,
     /// The TLS key exchange, for the metrics. `None` on the Unix socket.
     key_exchange: Option<KeyExchangeGroup>,
     /// Counts the session in the metrics until it is dropped. `None` until the session is established.
@@ -133,10 +133,11 @@ impl HubState {
             self.has_activity = true;
         }
         match input {
-            Input::Connected { id, session, group, writer, gate } => {
+            Input::Connected { id, session, group, writer, read_control } => {
                 // Add the handle even if the node refuses the session: `remove_session` needs the handle to pause the
                 // session's reader.
-                let handle = SessionHandle { idle_writer: Some(writer), gate, key_exchange: group, active: None };
+                let handle =
+                    SessionHandle { idle_writer: Some(writer), read_control, key_exchange: group, active: None };
                 self.sessions.insert(id, handle);
                 let is_open = self.node.handle_open(id, session, self.time.now);
                 if !is_open {
@@ -151,7 +152,7 @@ impl HubState {
                 drop(memory);
                 // HELLO is a control frame, so other frames can skip this lookup.
                 if is_control_frame {
-                    self.open_gate_after_hello(id);
+                    self.set_established_after_hello(id);
                 }
             }
             Input::NotDecompressed(id, frame, rejection) => {
@@ -195,7 +196,7 @@ impl HubState {
     fn remove_session(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             // An endless pause makes the reader discard any bytes that the client still sends.
-            session.gate.pause_until(Millis::NEVER.0);
+            session.read_control.pause_until(Millis::NEVER.0);
         }
         shrink(&mut self.sessions);
     }
@@ -205,12 +206,12 @@ impl HubState {
     /// The reader decompresses payloads only in an established session, and the client may send a compressed frame as
     /// soon as it has the answer. So the reader must know before the answer is sent. [`Output::Established`] would be
     /// too late, because outputs are applied after the batches have gone to the writers.
-    fn open_gate_after_hello(&mut self, id: SessionId) {
+    fn set_established_after_hello(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.get(&id)
             && session.active.is_none()
             && self.node.is_established(id)
         {
-            session.gate.set_established();
+            session.read_control.set_established();
         }
     }
 
@@ -303,7 +304,7 @@ impl HubState {
             Output::Rejected(reason) => self.metrics.rejected(reason).inc(),
             Output::PauseReading(id, until) => {
                 if let Some(session) = self.sessions.get(&id) {
-                    session.gate.pause_until(until.0);
+                    session.read_control.pause_until(until.0);
                 }
             }
             Output::Established(id) => {

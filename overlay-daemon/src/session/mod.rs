@@ -137,12 +137,12 @@ async fn run_tasks<S>(
         tracing::debug!(identity = %principal, transport, group = session.key_exchange, dialed, "session opened");
     });
     let (writer, first_batch) = oneshot::channel();
-    let gate = Arc::<overlay_sync::ReadGate>::default();
+    let read_control = Arc::<overlay_sync::ReadControl>::default();
     let Some(hub) = context.reserve().await else { return };
-    hub.send(Input::Connected { id, session, group, writer, gate: Arc::clone(&gate) });
+    hub.send(Input::Connected { id, session, group, writer, read_control: Arc::clone(&read_control) });
     let (read, write) = tokio::io::split(stream);
     let mut tasks = JoinSet::new();
-    let reader = Reader { id, principal, gate, context: context.clone() };
+    let reader = Reader { id, principal, read_control, context: context.clone() };
     tasks.spawn(reader.run(read).instrument(span.clone()));
     tasks.spawn(writer::send_batches(id, write, first_batch, context.clone()).instrument(span.clone()));
     let reason = tokio::select! {

@@ -16,7 +16,7 @@ use overlay_core::record::MAX_RECORD_BYTES;
 use overlay_core::status::{Reason, Rejection, Status};
 use overlay_core::time::Millis;
 use overlay_core::{codec, compress};
-use overlay_sync::ReadGate;
+use overlay_sync::ReadControl;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -37,7 +37,7 @@ pub(super) const MAX_DISCARDED_BYTES: usize = 1024 * 1024;
 pub(super) struct Reader {
     pub(super) id: SessionId,
     pub(super) principal: Principal,
-    pub(super) gate: Arc<ReadGate>,
+    pub(super) read_control: Arc<ReadControl>,
     pub(super) context: SessionContext,
 }
 
@@ -115,7 +115,7 @@ impl Reader {
 
     /// Until when the hub has paused this reader, if it has. Reads the clock only if there ever was a pause.
     fn paused_until(&self) -> Option<Millis> {
-        let until = Millis(self.gate.paused_until());
+        let until = Millis(self.read_control.paused_until());
         (until > Millis(0) && until > self.context.clock.now()).then_some(until)
     }
 
@@ -152,7 +152,7 @@ impl Reader {
         let received = self.context.clock.instant();
         if frame.flags.has(Flags::COMP) {
             let ratio = self.context.config.get().decompression_ratio;
-            if let Err(rejection) = compress::inflate_payload(&mut frame, self.gate.is_established(), ratio) {
+            if let Err(rejection) = compress::inflate_payload(&mut frame, self.read_control.is_established(), ratio) {
                 frame.cap = Bytes::new();
                 let Some(hub) = self.context.reserve().await else { return false };
                 hub.send(Input::NotDecompressed(self.id, frame, rejection));

@@ -4,7 +4,7 @@
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 
 mod sync;
-mod read_gate;
+mod read_control;
 mod byte_counter;
 mod evicting_pool;
 mod generation_cache;
@@ -12,4 +12,4 @@ mod generation_cache;
 pub use byte_counter::{ByteCounter, CountedBytes};
 pub use evicting_pool::{EvictingPool, PoolEntry};
 pub use generation_cache::GenerationCache;
-pub use read_gate::ReadGate;
+pub use read_control::ReadControl;

@@ -100,9 +100,11 @@ pub fn objects(data: &[u8]) {
                     4 => Purpose::Remove(layout.name),
                     5 => Purpose::Put(Put::default()),
                     6 => Purpose::Upload(Put::default()),
-                    link => {
-                        Purpose::Link { daemon: Incarnation(link), shares_node: link % 2 == 0, knows_leases: link > 0 }
-                    }
+                    link => Purpose::PeerStream {
+                        daemon: Incarnation(link),
+                        shares_node: link % 2 == 0,
+                        knows_leases: link > 0,
+                    },
                 };
                 vec![Event::Closed(id), Event::Opened(id, TenantId(0), purpose)]
             }

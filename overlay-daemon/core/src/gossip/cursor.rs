@@ -10,7 +10,7 @@
 //! A live subscription is offered each entry as soon as it is logged. One that is behind reads the log whenever its
 //! queue has capacity, and gets a gap if the log evicts what it has not read.
 //!
-//! A *follower* is a subscription that is also sent Progress records. They tell it its *position*, which is the set of
+//! A *resumable* subscription is also sent Progress records. They tell it its *position*, which is the set of
 //! counts with which it can resume at any daemon, and its *doubt*, which is the reason why it is not current. A
 //! position *in the log* is something else: the index of an entry in this daemon's log.
 
@@ -50,7 +50,7 @@ pub enum SubscriptionKind {
     /// Only messages and gaps.
     Plain,
     /// Also its position and its doubt.
-    Follower,
+    Resumable,
 }
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ pub struct Cursor {
     selection: Selection,
     /// The topics of the gaps that it gets next. None stands for any topic.
     pending_gaps: Vec<Option<Topic>>,
-    /// None unless it is a follower, which is told its position and its doubt.
+    /// None unless it is a resumable subscription, which is told its position and its doubt.
     reporter: Option<ProgressReporter>,
     /// Whether it is no longer offered new entries. Its position must then not follow the log.
     is_draining: bool,
@@ -94,7 +94,8 @@ pub struct Cursor {
 
 /// Beginning.
 impl Cursor {
-    /// Begins a subscription, and returns the first progress for a follower. None if the tenant is not carried here.
+    /// Begins a subscription, and returns the first progress for a resumable subscription. None if the tenant is not
+    /// carried here.
     pub(super) fn new(
         cx: &mut Context,
         tenant: TenantId,
@@ -102,7 +103,7 @@ impl Cursor {
         kind: SubscriptionKind,
         now: Millis,
     ) -> Option<(Self, Progress)> {
-        let is_follower = kind == SubscriptionKind::Follower;
+        let is_resumable = kind == SubscriptionKind::Resumable;
         let ledger = cx.ledgers.get_mut(&tenant)?;
         let Follow { topics, counts, since_ms, after } = request;
         let awaits_origins_since = match &counts {
@@ -123,11 +124,11 @@ impl Cursor {
             next_offer: cx.log.end(),
             selection: Selection { since: now.before(since_ms.unwrap_or(0)), ..Selection::default() },
             pending_gaps: Vec::new(),
-            reporter: is_follower.then(ProgressReporter::default),
+            reporter: is_resumable.then(ProgressReporter::default),
             is_draining: false,
             memory,
         };
-        let progress = if begins_now && is_follower {
+        let progress = if begins_now && is_resumable {
             cursor.begin_following_now(&cx.log, ledger, now)
         } else {
             let doubt = cursor.doubt(&cx.log, ledger, now);
@@ -136,7 +137,7 @@ impl Cursor {
         Some((cursor, progress))
     }
 
-    /// Gives a follower that wants only new messages its first position.
+    /// Gives a resumable subscription that wants only new messages its first position.
     fn begin_following_now(&mut self, log: &Log, ledger: &Ledger, now: Millis) -> Progress {
         let positions = ledger.positions();
         self.selection.covered = positions.backlog();
@@ -144,7 +145,7 @@ impl Cursor {
         let first_position = positions.at_end_of_log(&self.selection.covered);
         let progress = self.tell(doubt, first_position, now);
 
-        // The log may have messages that this position does not cover, such as those ahead of a hole. The follower
+        // The log may have messages that this position does not cover, such as those ahead of a hole. The subscription
         // reads them now. Otherwise it would get these old messages only when it resumes from this position.
         let log_has_uncovered_messages = ledger.is_counting() && !positions.is_exact();
         if log_has_uncovered_messages {
@@ -244,7 +245,7 @@ impl Cursor {
         !matches!(self.phase, Phase::Live) || !self.pending_gaps.is_empty() || is_position_due
     }
 
-    /// Arranges that a follower is told its position as soon as it has read the log.
+    /// Arranges that a resumable subscription is told its position as soon as it has read the log.
     pub fn request_progress(&mut self) {
         if !self.is_draining
             && let Some(reporter) = &mut self.reporter
@@ -254,8 +255,8 @@ impl Cursor {
     }
 
     /// Handles the start of the daemon's drain, after which the subscription is offered no new entries. `log_end` is
-    /// the end of the log at this moment. A live follower reads what is logged from there on, and is then told its last
-    /// position.
+    /// the end of the log at this moment. A live subscription reads what is logged from there on, and is then told its
+    /// last position.
     pub fn handle_drain(&mut self, log_end: u64) {
         match self.phase {
             // It has not begun, so there is nothing to read and no position to tell.
@@ -293,10 +294,10 @@ impl Cursor {
         self.send(events, log_end)
     }
 
-    /// Checks whether the last progress of a follower is stale, and if so makes a new one due.
+    /// Checks whether the last progress of a resumable subscription is stale, and if so makes a new one due.
     ///
-    /// `has_news` says that a ledger has changed, perhaps by a new retirement. The retired origins that the follower's
-    /// counts imply are then added to what it skips.
+    /// `has_news` says that a ledger has changed, perhaps by a new retirement. The retired origins that the
+    /// subscription's counts imply are then added to what it skips.
     pub(super) fn review(&mut self, cx: &Context, has_news: bool, now: Millis) {
         let Some(ledger) = cx.ledger(self.tenant) else { return };
         if self.reporter.is_none() || self.is_draining {
@@ -311,7 +312,7 @@ impl Cursor {
         }
     }
 
-    /// Turns a follower into the subscription of an older client.
+    /// Turns a resumable subscription into the subscription of an older client.
     #[cfg(test)]
     pub(super) fn stop_following(&mut self) {
         self.reporter = None;
@@ -455,7 +456,7 @@ impl Cursor {
     }
 }
 
-/// Telling a follower its position and its doubt.
+/// Telling a resumable subscription its position and its doubt.
 impl Cursor {
     /// Why the subscription is not current. None if it is.
     fn doubt(&self, log: &Log, ledger: &Ledger, now: Millis) -> Option<DaemonDoubt> {
@@ -470,14 +471,14 @@ impl Cursor {
         let is_behind = match self.phase {
             Phase::Waiting(_) => true,
             Phase::Behind { .. } => !was_current || log.lag_ms(self.next, now) > MAX_LAG_MS,
-            // The announcement that ends a follower's doubt may also show that messages are lost, or name origins with
-            // old messages. So the doubt lasts until the ledger has reviewed it, and has fetched these.
+            // The announcement that ends a resumable subscription's doubt may also show that messages are lost, or name
+            // origins with old messages. So the doubt lasts until the ledger has reviewed it, and has fetched these.
             Phase::Live => !was_current && (ledger.needs_review() || positions.lacks_history()),
         };
         is_behind.then_some(DaemonDoubt { cause: Cause::Behind, since: now })
     }
 
-    /// Takes what a follower must be told now.
+    /// Takes what a resumable subscription must be told now.
     fn take_progress(&mut self, cx: &Context, ledger: &Ledger, now: Millis) -> Option<Progress> {
         let doubt = self.doubt(&cx.log, ledger, now);
         let present = Present { cause: doubt.map(|doubt| doubt.cause), is_counting: ledger.is_counting() };
@@ -487,7 +488,7 @@ impl Cursor {
             Report::Position => {
                 let positions = ledger.positions();
                 let reached = positions.at_end_of_log(&self.selection.covered);
-                // The follower has read the whole log, so only the counts beyond the log can still make it skip
+                // The subscription has read the whole log, so only the counts beyond the log can still make it skip
                 // anything.
                 self.selection.covered.retain(|serial| positions.is_beyond_log(serial));
                 reached
@@ -516,8 +517,8 @@ impl Cursor {
     /// Makes a Progress record, and notes that it is sent.
     fn tell(&mut self, doubt: Option<DaemonDoubt>, reached: Reached, now: Millis) -> Progress {
         if matches!(reached, Reached::Counts { .. }) {
-            // A position promises that the follower gets every message beyond its counts. So from now on, none may be
-            // skipped for its age.
+            // A position promises that the subscription gets every message beyond its counts. So from now on, none may
+            // be skipped for its age.
             self.selection.stop_skipping_by_time();
         }
         let progress = progress_record(doubt, reached, now);

@@ -371,7 +371,7 @@ impl Engine {
 
 /// Subscriptions.
 impl Engine {
-    /// Begins a subscription. A follower is told counted positions, beginning with the progress that is
+    /// Begins a subscription. A resumable subscription is told counted positions, beginning with the progress that is
     /// returned here. None if the tenant is not carried here.
     #[must_use]
     pub fn subscribe(
@@ -393,7 +393,7 @@ impl Engine {
         has_news
     }
 
-    /// Notes what a follower must be told. Call it once a second, and when [`Self::poll_news`] says so.
+    /// Notes what a resumable subscription must be told. Call it once a second, and when [`Self::poll_news`] says so.
     pub fn review_cursor(&self, cursor: &mut Cursor, has_news: bool, now: Millis) {
         cursor.review(&self.cx, has_news, now);
     }

@@ -1,5 +1,5 @@
-//! A *follower* is a subscription that is told its position and its doubt, in Progress records. A position can take two
-//! kilobytes, so it can't come with every message. This module decides when a follower must be told what.
+//! A *resumable* subscription is told its position and its doubt, in Progress records. A position can take two
+//! kilobytes, so it can't come with every message. This module decides when a resumable subscription must be told what.
 
 use super::ledger::DaemonDoubt;
 use super::message::saturating_u32;
@@ -7,10 +7,11 @@ use crate::counts::Cause;
 use crate::record::{Progress, Reached};
 use crate::time::Millis;
 
-/// While messages flow, a follower is told its position at this interval. An idle one is told when it pings.
+/// While messages flow, a resumable subscription is told its position at this interval. An idle one is told when it
+/// pings.
 const PROGRESS_MS: u64 = 3_000;
 
-/// What a follower must be told.
+/// What a resumable subscription must be told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Report {
     /// Its position, and its doubt.
@@ -30,7 +31,7 @@ pub(super) struct Present {
     pub(super) is_counting: bool,
 }
 
-/// What a follower was last told, and what it is owed.
+/// What a resumable subscription was last told, and what it is owed.
 #[derive(Debug, Default)]
 pub(super) struct ProgressReporter {
     told_cause: Option<Cause>,
@@ -45,7 +46,7 @@ pub(super) struct ProgressReporter {
 }
 
 impl ProgressReporter {
-    /// Whether the follower was last told that it is current.
+    /// Whether the subscription was last told that it is current.
     pub(super) fn was_told_current(&self) -> bool {
         self.told_cause.is_none()
     }
@@ -54,22 +55,22 @@ impl ProgressReporter {
         self.is_position_due
     }
 
-    /// Notes that the follower must be told its position once it has read the log.
+    /// Notes that the subscription must be told its position once it has read the log.
     pub(super) fn request_position(&mut self) {
         self.is_position_due = true;
     }
 
-    /// Notes that the follower must be told to forget its counts, because it begins without them.
+    /// Notes that the subscription must be told to forget its counts, because it begins without them.
     pub(super) fn request_reset(&mut self) {
         self.is_reset_due = true;
     }
 
-    /// The follower was sent a message or a gap.
+    /// The subscription was sent a message or a gap.
     pub(super) fn handle_events(&mut self) {
         self.has_events_since_position = true;
     }
 
-    /// Makes the position due if what the follower was told is stale.
+    /// Makes the position due if what the subscription was told is stale.
     pub(super) fn review(&mut self, present: Present, now: Millis) {
         let is_position_old = self.has_events_since_position && now.since(self.position_told_at) >= PROGRESS_MS;
         let has_changed = self.told_cause != present.cause || self.told_counts != present.is_counting;
@@ -80,7 +81,7 @@ impl ProgressReporter {
         }
     }
 
-    /// Takes what the follower must be told now. `has_read_log` says whether the end of the log is its position.
+    /// Takes what the subscription must be told now. `has_read_log` says whether the end of the log is its position.
     pub(super) fn take_report(&mut self, present: Present, has_read_log: bool) -> Option<Report> {
         let is_reset_due = std::mem::take(&mut self.is_reset_due);
         if has_read_log && self.is_position_due {
@@ -95,7 +96,7 @@ impl ProgressReporter {
         }
     }
 
-    /// The follower is sent this progress.
+    /// The subscription is sent this progress.
     pub(super) fn handle_told(&mut self, progress: &Progress, now: Millis) {
         self.told_cause = progress.doubt.map(|(cause, _)| cause);
         if progress.reached != Reached::Unchanged {

@@ -39,8 +39,9 @@ impl Selection {
         self.since = Millis(0);
     }
 
-    /// What a subscription gets for an entry on one of its topics. A follower is one that is told its position.
-    pub(super) fn events(&self, position: u64, entry: &Entry, is_follower: bool) -> Option<Events> {
+    /// What a subscription gets for an entry on one of its topics. A resumable subscription is one that is told its
+    /// position.
+    pub(super) fn events(&self, position: u64, entry: &Entry, is_resumable: bool) -> Option<Events> {
         let is_covered = !self.covered.is_empty() && entry.serials().any(|serial| self.covered.covers(serial));
         if entry.is_hidden() || entry.published_at() < self.since || is_covered {
             return None;
@@ -50,9 +51,10 @@ impl Selection {
             Content::Loss(loss) => self.gap(position, entry, loss.missed),
             Content::Message { .. } if entry.disposition == Disposition::Late => self.gap(position, entry, 0),
             Content::Message { message, missed } => {
-                // A follower knows better what it has missed, since it may have had those messages from another daemon.
-                let missed = if is_follower { 0 } else { saturating_u32(*missed) };
-                let is_numbered = is_follower && entry.disposition == Disposition::InOrder;
+                // A resumable subscription knows better what it has missed, since it may have had those messages from
+                // another daemon.
+                let missed = if is_resumable { 0 } else { saturating_u32(*missed) };
+                let is_numbered = is_resumable && entry.disposition == Disposition::InOrder;
                 Some(Events::message(OutgoingMessage { message: Arc::clone(message), is_numbered }, missed))
             }
         }

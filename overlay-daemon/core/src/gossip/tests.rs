@@ -5,7 +5,7 @@ mod wire;
 mod mesh;
 mod publisher;
 mod checker;
-mod follower;
+mod subscriber;
 mod scripted;
 
 mod absence;

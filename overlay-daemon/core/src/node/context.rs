@@ -138,8 +138,8 @@ impl Context {
         self.sessions.get(id).is_some_and(|state| state.has_inbound_gossip(tenant))
     }
 
-    /// Describes a link for the object engine. A link is the stream that carries objects to and from the peer `daemon`.
-    pub(super) fn link_to(&self, daemon: Incarnation) -> Purpose {
+    /// Describes the peer stream to `daemon` for the object engine.
+    pub(super) fn peer_stream_to(&self, daemon: Incarnation) -> Purpose {
         // Here, "node" means the machine on which a daemon runs. Two copies on one machine are lost together, so the
         // object engine prefers other peers for an object's second copy.
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
@@ -147,6 +147,6 @@ impl Context {
         // value, and peers before version 0.4 don't know leases. `records` is the version of the peer's wire format.
         let knows_leases =
             self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
-        Purpose::Link { daemon, shares_node, knows_leases }
+        Purpose::PeerStream { daemon, shares_node, knows_leases }
     }
 }

@@ -81,7 +81,7 @@ impl Node {
             }
             // A response on a stream that this daemon has opened to a peer. On a stream for objects, it may carry data.
             // Any other response is about a gossip stream, and carries none.
-            Event::Response(frame) if frame.app == AppProto::OBJECTS => self.handle_link_response(id, frame),
+            Event::Response(frame) if frame.app == AppProto::OBJECTS => self.handle_peer_stream_response(id, frame),
             Event::Response(frame) => {
                 self.cx.sessions.count_useless(id, 1);
                 self.peering.streams.handle_gossip_response(&mut self.cx, &mut self.peering.health, id, &frame, time);

@@ -4,8 +4,8 @@
 //! stream, and queues its frames as events. The *shell*, the tokio code around the node, carries events to the engine
 //! ([`Node::poll_object_events`]), and brings commands back ([`Node::handle_object_commands`]).
 //!
-//! A client's stream is one request, such as a put or a get. A peer's stream is a *link*, which stays open and carries
-//! all transfers of a tenant.
+//! A client's stream is one request, such as a put or a get. A peer's stream is a *peer stream*, which stays open and
+//! carries all transfers of a tenant.
 //!
 //! A START is the frame that opens a stream, and its `Purpose` says what the stream is for. The payload of each later
 //! frame is a *record*, such as a 64 KiB *piece* of an object. In a put, the client sends each piece as `Data`, and
@@ -15,8 +15,8 @@
 //!
 //! - `streams.objects` is the queue of events for the engine.
 //! - `streams.downloads` holds back the `Read` records of clients until there is memory for the pieces.
-//! - `transfers` maintains the sessions that carry links. They are separate from the gossip sessions, so that messages
-//!   don't queue behind pieces. None is opened before `enable` is called.
+//! - `transfers` maintains the sessions that carry peer streams. They are separate from the gossip sessions, so that
+//!   messages don't queue behind pieces. None is opened before `enable` is called.
 
 use bytes::Bytes;
 
@@ -49,7 +49,7 @@ impl Node {
         // The statistics include the memory of stored objects, which shrinks the budget that is left for sessions.
         self.streams.objects.stats = stats;
         self.update_other_memory();
-        // Objects are in use if this daemon has any copy, as a keeper or in its cache. It then needs links.
+        // Objects are in use if this daemon has any copy, as a keeper or in its cache. It then needs peer streams.
         if stats.kept + stats.cached > 0 {
             self.transfers.enable();
         }
@@ -78,8 +78,10 @@ impl Node {
         let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
         let stream = stream_id(id, start.corr_id);
         match purpose {
-            // Fails unless `daemon` is a peer, or if the session has a link for this tenant already.
-            Purpose::Link { daemon, .. } => self.transfers.accept_link(&mut self.cx, id, daemon, start.tenant)?,
+            // Fails unless `daemon` is a peer, or if the session has a peer stream for this tenant already.
+            Purpose::PeerStream { daemon, .. } => {
+                self.transfers.accept_peer_stream(&mut self.cx, id, daemon, start.tenant)?
+            }
             Purpose::Get(name) => self.streams.downloads.open(stream, name),
             _ => {}
         }
@@ -114,7 +116,7 @@ impl Node {
             Purpose::Remove(_) => permit(Action::Put),
             // A list reveals names, and a name is all that it takes to read an object.
             Purpose::List => permit(Action::Admin).and_then(|()| permit(Action::Get)),
-            Purpose::Link { .. } => permit(Action::Gossip),
+            Purpose::PeerStream { .. } => permit(Action::Gossip),
         }
     }
 
@@ -150,10 +152,11 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a peer's response on a link that this daemon opened. If the link ends, for example because its token has
-    /// expired, it is reopened within a second.
-    pub(super) fn handle_link_response(&mut self, id: SessionId, response: Frame) {
-        // END closes the link, `PARTIAL` carries a record, and 200 says that the peer has accepted the link.
+    /// Handles a peer's response on a peer stream that this daemon opened. If the peer stream ends, for example because
+    /// its token has expired, it is reopened within a second.
+    pub(super) fn handle_peer_stream_response(&mut self, id: SessionId, response: Frame) {
+        // END closes the peer stream, `PARTIAL` carries a record, and 200 says that the peer has accepted the peer
+        // stream.
         if response.flags.has(Flags::END) {
             self.streams.close_stream(&mut self.cx, id, response.corr_id);
         } else if response.code == PARTIAL {
@@ -161,7 +164,7 @@ impl Node {
         } else if response.code == 200
             && let Some(daemon) = self.transfers.daemon(id)
         {
-            let purpose = self.cx.link_to(daemon);
+            let purpose = self.cx.peer_stream_to(daemon);
             self.streams.objects.push(Event::Opened(stream_id(id, response.corr_id), response.tenant, purpose));
         }
         // The response carried no data, so it counts against the session's flood limit.

@@ -122,7 +122,7 @@ impl Node {
             // The peer `daemon` opens a stream that carries objects between the two daemons. Unlike a client's stream
             // of objects, it awaits no result, so it is not pending.
             StartRequest::Transfer(daemon) => {
-                self.open_object_stream(id, start, self.cx.link_to(daemon), grant, time)?;
+                self.open_object_stream(id, start, self.cx.peer_stream_to(daemon), grant, time)?;
             }
             StartRequest::Publish { topic, nonce, after } => {
                 grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
@@ -297,10 +297,10 @@ impl Node {
 
         // The *cursor* tracks how far the subscription has read the log, and `progress` is where it begins.
         let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
-        // A `Follower` here is not a follower of files, but a subscriber that is told its position among the messages,
+        // A resumable subscription is told its position among the messages,
         // starting with this answer.
         let answer = match kind {
-            SubscriptionKind::Follower => Record::Progress(progress).encode(),
+            SubscriptionKind::Resumable => Record::Progress(progress).encode(),
             SubscriptionKind::Plain => Bytes::new(),
         };
         let kind = admission::admit_stream(&self.cx, StreamKind::Subscribe(cursor))?;

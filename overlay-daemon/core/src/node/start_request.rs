@@ -40,7 +40,7 @@ pub(super) enum StartRequest {
         after: Option<LastMessage>,
     },
     /// A subscription to messages. `Follow` says which topics, and where to begin. The kind `Plain` gets only messages
-    /// and gaps. `Follower` is also told its position for resuming, and whether it may be missing messages.
+    /// and gaps. `Resumable` is also told its position for resuming, and whether it may be missing messages.
     Subscribe(Follow, SubscriptionKind),
     /// Continues the open stream with the id `stream` under a new token. A stream ends when its token expires.
     Renew {
@@ -104,7 +104,7 @@ impl StartRequest {
     /// Like `of_operation`, for the newer operations.
     fn of_later_operation(app: AppProto, operation: LaterOperation) -> Option<Self> {
         Some(match (app, operation) {
-            (AppProto::PUBSUB, LaterOperation::Follow(follow)) => Self::Subscribe(follow, SubscriptionKind::Follower),
+            (AppProto::PUBSUB, LaterOperation::Follow(follow)) => Self::Subscribe(follow, SubscriptionKind::Resumable),
             (AppProto::OBJECTS, LaterOperation::Extend { name, ttl_ms }) => {
                 Self::Objects(Purpose::Extend(name, ttl_ms))
             }
@@ -140,7 +140,7 @@ fn object_kind(purpose: &Purpose) -> RequestKind {
         Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,
         // `decode` never returns this purpose. `start.rs` makes it from a `Transfer`, which has the same kind.
-        Purpose::Link { .. } => RequestKind::PeerStream,
+        Purpose::PeerStream { .. } => RequestKind::PeerStream,
     }
 }
 

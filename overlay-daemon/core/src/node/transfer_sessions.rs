@@ -1,7 +1,7 @@
 //! Maintains the *transfer sessions*, which carry objects between peers.
 //!
 //! On the gossip session, messages would queue behind the pieces of a large object. So each pair of peers uses a second
-//! session for objects. It has one stream for each tenant, called a *link*.
+//! session for objects. It has one stream for each tenant, called a *peer stream*.
 //!
 //! A mesh opens no transfer sessions until it first handles an object. From then on, each gossip session has a transfer
 //! session beside it. The same daemon dials both, because the network may allow only that direction. For example, if
@@ -11,8 +11,8 @@
 //!
 //! 1. The dialer sends HELLO, without introducing itself as a daemon. So the acceptor takes it for a client at first.
 //! 2. The answer names the acceptor's incarnation, by which the dialer finds the peer: `attach_transfers`.
-//! 3. The dialer opens each link with a START frame that has its token and its own incarnation: `open_links`. The
-//!    acceptor now finds the peer too: `accept_link`.
+//! 3. The dialer opens each peer stream with a START frame that has its token and its own incarnation:
+//!    `open_peer_streams`. The acceptor now finds the peer too: `accept_peer_stream`.
 
 use std::collections::BTreeMap;
 
@@ -51,8 +51,9 @@ impl TransferSessions {
         }
     }
 
-    /// Schedules [`Self::maintain_transfers`], because a session or link may be missing or obsolete. The node calls
-    /// this once a second, and when a gossip stream is accepted or answered. Does nothing until objects are in use.
+    /// Schedules [`Self::maintain_transfers`], because a session or peer stream may be missing or obsolete. The node
+    /// calls this once a second, and when a gossip stream is accepted or answered. Does nothing until objects are in
+    /// use.
     pub(super) fn check_soon(&mut self) {
         self.is_due = self.is_enabled;
     }
@@ -72,9 +73,9 @@ impl TransferSessions {
         self.sessions.iter().find(|(_, session)| **session == id).map(|(daemon, _)| *daemon)
     }
 
-    /// Opens missing sessions and links, and closes the transfer sessions whose gossip session is gone. A daemon that
-    /// is shutting down asks for no new sessions. `token` is this daemon's token for peers, which it presents on each
-    /// link that it opens.
+    /// Opens missing sessions and peer streams, and closes the transfer sessions whose gossip session is gone. A daemon
+    /// that is shutting down asks for no new sessions. `token` is this daemon's token for peers, which it presents on
+    /// each peer stream that it opens.
     pub(super) fn maintain_transfers(&mut self, cx: &mut Context, token: &Bytes) {
         if !self.is_due {
             return;
@@ -82,7 +83,7 @@ impl TransferSessions {
         self.is_due = false;
         for (daemon, id) in self.sessions.clone() {
             match self.gossip_session(cx, id, daemon) {
-                Some(gossip) => self.open_links(cx, id, gossip, token),
+                Some(gossip) => self.open_peer_streams(cx, id, gossip, token),
                 None => cx.sessions.close(id, None),
             }
         }
@@ -102,7 +103,6 @@ impl TransferSessions {
                 missing.push((state.dialed, peer.link, tenant));
             }
         }
-        // Here, `link` is the gossip engine's id for the gossip session, and not a stream of objects.
         for (dialed, link, tenant) in missing {
             // `dialed` is set only if this daemon dialed the gossip session.
             if let Some(peer) = dialed {
@@ -128,7 +128,7 @@ impl TransferSessions {
     }
 
     /// Makes `id` the transfer session with a peer. Returns false if that is not allowed, or if another session is
-    /// kept. The dialer calls this when its HELLO is answered, and the acceptor for each link.
+    /// kept. The dialer calls this when its HELLO is answered, and the acceptor for each peer stream.
     pub(super) fn attach_transfers(&mut self, cx: &mut Context, id: SessionId, daemon: Incarnation) -> bool {
         // Both ends must keep the same of two sessions. If each daemon dialed, the lower incarnation keeps the session
         // that it dialed. If one daemon dialed twice, the newer session is kept.
@@ -159,44 +159,44 @@ impl TransferSessions {
         true
     }
 
-    /// Accepts a peer's link for a tenant. The first link turns an accepted session into a transfer session.
-    pub(super) fn accept_link(
+    /// Accepts a peer's stream for a tenant. The first peer stream turns an accepted session into a transfer session.
+    pub(super) fn accept_peer_stream(
         &mut self,
         cx: &mut Context,
         id: SessionId,
         daemon: Incarnation,
         tenant: TenantId,
     ) -> Result<(), Rejection> {
-        if self.linked_tenants(cx, id).contains(&tenant) {
+        if self.tenants_with_stream(cx, id).contains(&tenant) {
             return Err(Rejection::new(Status::BadRequest, "the session has a stream of this tenant already"));
         }
         if self.attach_transfers(cx, id, daemon) { Ok(()) } else { Err(NOT_A_PEER) }
     }
 
-    /// The tenants that have a link on this session.
-    fn linked_tenants(&self, cx: &Context, id: SessionId) -> Vec<TenantId> {
+    /// The tenants that have a peer stream on this session.
+    fn tenants_with_stream(&self, cx: &Context, id: SessionId) -> Vec<TenantId> {
         cx.sessions.get(id).iter().flat_map(|state| state.protocol.streams()).map(|(_, stream)| stream.tenant).collect()
     }
 
-    /// Opens the missing links of a transfer session that this daemon dialed.
-    fn open_links(&mut self, cx: &mut Context, id: SessionId, gossip: SessionId, token: &Bytes) {
-        let linked = self.linked_tenants(cx, id);
+    /// Opens the missing peer streams of a transfer session that this daemon dialed.
+    fn open_peer_streams(&mut self, cx: &mut Context, id: SessionId, gossip: SessionId, token: &Bytes) {
+        let with_stream = self.tenants_with_stream(cx, id);
 
         // The peer presents no token on this session. Its gossip streams show which tenants its token allows.
         let mut allowed = cx.config.overlay.tenants.clone();
         allowed.retain(|tenant| cx.accepts_gossip(gossip, *tenant));
-        // Only the dialer opens links. `open_mut` is None for a session that is closing.
+        // Only the dialer opens peer streams. `open_mut` is None for a session that is closing.
         let Some(state) = cx.sessions.open_mut(id).filter(|state| state.protocol.role() == Role::Dialer) else {
             return;
         };
 
-        // The peer has lost its permission for a tenant. The next session will have only the allowed links.
-        if linked.iter().any(|tenant| !allowed.contains(tenant)) {
+        // The peer has lost its permission for a tenant. The next session will have only the allowed peer streams.
+        if with_stream.iter().any(|tenant| !allowed.contains(tenant)) {
             return cx.sessions.close(id, None);
         }
         let payload = json(&Operation::Transfer { incarnation: cx.hello.incarnation });
         let mut starts: Vec<Frame> = Vec::new();
-        for tenant in allowed.into_iter().filter(|tenant| !linked.contains(tenant)) {
+        for tenant in allowed.into_iter().filter(|tenant| !with_stream.contains(tenant)) {
             let kind = StreamKind::Objects;
             let start = state.protocol.open_stream(AppProto::OBJECTS, tenant, token.clone(), payload.clone(), kind);
             starts.extend(start);

@@ -71,7 +71,7 @@ pub struct Holding {
     pub is_on_disk: bool,
 }
 
-/// One record on a client's stream, or on a link between daemons.
+/// One record on a client's stream, or on a peer stream between daemons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObjectRecord {
     /// The sender can get an object.
@@ -282,8 +282,8 @@ impl ObjectRecord {
 }
 
 impl Description {
-    /// Adds what another `put` of the same object says: the later content type, the longer lifetime and the later claim.
-    /// Returns whether anything changed.
+    /// Adds what another `put` of the same object says: the later content type, the longer lifetime and the later
+    /// claim. Returns whether anything changed.
     pub(crate) fn merge(&mut self, other: &Self) -> bool {
         let before = (self.put_at_ms, self.expires_at_ms, self.lease);
         if self.lease.is_some() || other.lease.is_some() {

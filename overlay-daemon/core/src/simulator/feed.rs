@@ -1,4 +1,4 @@
-//! A [`Follower`] decides what a subscription delivers, but has no session. A feed gives it one, as the client
+//! A [`SubscriptionState`] decides what a subscription delivers, but has no session. A feed gives it one, as the client
 //! library's `driver.rs` does, and replaces that session when it ends or its daemon is of no use.
 
 use super::clock::Clock;
@@ -7,7 +7,7 @@ use super::ground_truth::MessageIndex;
 use super::network::{Input, Network};
 use super::publisher::index_of;
 use crate::record::VERSION;
-use crate::subscriber::{Buffer, Event, Follower, InvalidEvent, Item, Start};
+use crate::subscriber::{Buffer, Event, InvalidEvent, Item, Start, SubscriptionState};
 use crate::time::Time;
 
 /// A feed stays with a daemon for at least this long before it tries another.
@@ -19,7 +19,7 @@ const WANTS_SESSION: bool = true;
 /// One subscription at the mesh.
 pub(super) struct Feed {
     pub(super) connection: Connection,
-    pub(super) follower: Follower,
+    pub(super) subscription: SubscriptionState,
     /// What the applications of a sidecar read. Other feeds have none.
     buffer: Option<Buffer<MessageIndex>>,
     /// Whether any daemon has accepted the subscription.
@@ -32,14 +32,15 @@ pub(super) struct Feed {
 impl Feed {
     pub(super) fn new(settings: Settings, number: usize, topics: &[&str], start: Start, time: Time) -> Self {
         let topics = topics.iter().map(|topic| topic.parse().unwrap()).collect();
-        let follower = Follower::new(settings.tenant, topics, start, time);
+        let subscription = SubscriptionState::new(settings.tenant, topics, start, time);
         let connection = Connection::new(settings, number);
-        Self { connection, follower, buffer: None, has_started: false, last_current_at: 0 }
+        Self { connection, subscription, buffer: None, has_started: false, last_current_at: 0 }
     }
 
     /// Makes it the feed of a sidecar.
     pub(super) fn add_buffer(&mut self, time: Time) {
-        self.buffer = Some(Buffer::new(self.follower.position(time), self.follower.doubt().unwrap(), BUFFER_BYTES));
+        self.buffer =
+            Some(Buffer::new(self.subscription.position(time), self.subscription.doubt().unwrap(), BUFFER_BYTES));
     }
 
     /// The buffer of a sidecar's feed.
@@ -48,7 +49,7 @@ impl Feed {
     }
 
     fn is_current(&self) -> bool {
-        self.follower.doubt().is_none()
+        self.subscription.doubt().is_none()
     }
 
     /// When it was last up to date with a daemon.
@@ -58,12 +59,12 @@ impl Feed {
 
     fn leaves_at(&self) -> Option<u64> {
         let can_leave = self.connection.addresses.len() > 1 && self.connection.daemon().is_some();
-        (can_leave && self.follower.wants_another_daemon()).then_some(self.connection.started_at + MIN_STAY_MS)
+        (can_leave && self.subscription.wants_another_daemon()).then_some(self.connection.started_at + MIN_STAY_MS)
     }
 
     pub(super) fn poll_timeout(&self, clock: Clock) -> Option<u64> {
-        let follower = self.follower.poll_timeout().map(|at| clock.when(at));
-        [follower, self.leaves_at(), self.connection.poll_timeout(WANTS_SESSION)].into_iter().flatten().min()
+        let subscription = self.subscription.poll_timeout().map(|at| clock.when(at));
+        [subscription, self.leaves_at(), self.connection.poll_timeout(WANTS_SESSION)].into_iter().flatten().min()
     }
 
     pub(super) fn handle(&mut self, input: Input, clock: Clock, network: &mut Network) {
@@ -77,32 +78,32 @@ impl Feed {
         }
         match self.connection.handle(input, WANTS_SESSION, network) {
             Some(Notice::Established(daemon)) => {
-                let request = self.follower.request(Some(daemon), VERSION, time);
+                let request = self.subscription.request(Some(daemon), VERSION, time);
                 self.connection.start_following(request, network);
             }
             Some(Notice::Started(payload)) => {
-                self.follower.handle_answer(payload, time).unwrap();
+                self.subscription.handle_answer(payload, time).unwrap();
                 self.handle_started(time);
             }
             Some(Notice::Frame(frame)) => {
-                if let Err(invalid) = self.follower.handle_event(frame.payload, time) {
+                if let Err(invalid) = self.subscription.handle_event(frame.payload, time) {
                     assert_eq!(invalid, InvalidEvent::Stale);
                     self.connection.close(network);
-                    self.follower.handle_disconnected(time);
+                    self.subscription.handle_disconnected(time);
                 }
             }
-            Some(Notice::Pong(sent_at)) => self.follower.handle_pong(clock.at(sent_at).now, time),
-            Some(Notice::Lost | Notice::Finished(_)) => self.follower.handle_disconnected(time),
-            None if is_frame => self.follower.handle_activity(time),
+            Some(Notice::Pong(sent_at)) => self.subscription.handle_pong(clock.at(sent_at).now, time),
+            Some(Notice::Lost | Notice::Finished(_)) => self.subscription.handle_disconnected(time),
+            None if is_frame => self.subscription.handle_activity(time),
             None => {}
         }
     }
 
     fn handle_timeout(&mut self, time: Time, network: &mut Network) {
-        self.follower.handle_timeout(time);
+        self.subscription.handle_timeout(time);
         if self.leaves_at().is_some_and(|at| at <= network.now) {
             self.connection.leave(network);
-            self.follower.handle_disconnected(time);
+            self.subscription.handle_disconnected(time);
         }
     }
 
@@ -117,9 +118,9 @@ impl Feed {
         self.has_started = true;
     }
 
-    /// Takes the next message or gap from the follower.
+    /// Takes the next message or gap from the subscription.
     pub(super) fn poll_item(&mut self, time: Time) -> Option<Item<MessageIndex>> {
-        let item = match self.follower.poll_event(time)? {
+        let item = match self.subscription.poll_event(time)? {
             Event::Gap { missed, topic } => Item::Gap { missed, topic },
             Event::Message(message) => Item::Message {
                 publisher: message.envelope.publisher,
@@ -132,13 +133,13 @@ impl Feed {
         Some(item)
     }
 
-    /// Moves all that the follower has into the buffer of a sidecar's feed: its items, its position and its state.
+    /// Moves all that the subscription has into the buffer of a sidecar's feed: its items, its position and its state.
     pub(super) fn fill_buffer(&mut self, time: Time) {
         loop {
             let item = self.poll_item(time);
             let is_last = item.is_none();
-            let position = self.follower.position(time);
-            let doubt = self.follower.doubt();
+            let position = self.subscription.position(time);
+            let doubt = self.subscription.doubt();
             let buffer = self.buffer.as_mut().unwrap();
             let payload_bytes = 0;
             buffer.advance(item.map(|item| (item, payload_bytes)), position, doubt, time.unix_ms);

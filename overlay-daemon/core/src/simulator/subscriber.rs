@@ -74,7 +74,7 @@ impl Subscriber {
         self.settings.preferred = Some(daemon);
         for feed in self.feeds.values_mut() {
             feed.connection.move_to(daemon, network);
-            feed.follower.handle_disconnected(self.clock.at(network.now));
+            feed.subscription.handle_disconnected(self.clock.at(network.now));
         }
     }
 
@@ -90,7 +90,7 @@ impl Subscriber {
     pub(super) fn position(&self, index: usize, now: u64) -> Option<Position> {
         match &self.applications[index].source {
             Source::Away { .. } => None,
-            Source::Library { feed } => Some(self.feeds[feed].follower.position(self.clock.at(now))),
+            Source::Library { feed } => Some(self.feeds[feed].subscription.position(self.clock.at(now))),
             Source::Sidecar { reader, .. } => Some(reader.position()),
         }
     }
@@ -217,17 +217,17 @@ impl Subscriber {
         let Some(application) = owner else { return };
         application.checker.hear(feed.connection.heard);
         if feed.has_started && !application.has_begun() {
-            application.begin(&feed.follower.position(time), network.now, network, truth);
+            application.begin(&feed.subscription.position(time), network.now, network, truth);
         }
         while let Some(item) = feed.poll_item(time) {
             application.handle_item(item, network, truth);
             if let Some(plan) = application.due_leave() {
-                application.leave(&feed.follower.position(time), plan.away_ms, network, truth);
+                application.leave(&feed.subscription.position(time), plan.away_ms, network, truth);
                 return;
             }
         }
-        application.handle_doubt(feed.follower.doubt(), network, truth);
-        application.handle_position(&feed.follower.position(time), truth);
+        application.handle_doubt(feed.subscription.doubt(), network, truth);
+        application.handle_position(&feed.subscription.position(time), truth);
     }
 
     /// Lets an application of a sidecar read all that its feed's buffer has.

@@ -18,7 +18,8 @@ fn with_offset(monotonic: Millis) -> Millis {
     monotonic.after(OFFSET_MS)
 }
 
-/// The time of a follower's position. It is kept by the monotonic clock, so that setting the wall clock loses nothing.
+/// The time of a subscription's position. It is kept by the monotonic clock, so that setting the wall clock loses
+/// nothing.
 #[derive(Debug)]
 pub(super) struct Watermark {
     /// The subscription wants nothing that was published before this time.

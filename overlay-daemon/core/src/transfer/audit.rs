@@ -1,6 +1,6 @@
-//! Both keepers of an object may fail together, and a cache is then its last copy. So a cache is *audited* after a link
-//! has ended, after the daemon's start, and before it expires: a census looks for a keeper, first among the peers and
-//! then in the whole mesh. If it finds none, this daemon becomes a keeper.
+//! Both keepers of an object may fail together, and a cache is then its last copy. So a cache is *audited* after a peer
+//! stream has ended, after the daemon's start, and before it expires: a census looks for a keeper, first among the
+//! peers and then in the whole mesh. If it finds none, this daemon becomes a keeper.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ pub(super) struct Audits {
 }
 
 impl Audits {
-    /// Has all caches audited anew. A link has ended, so a keeper that has answered before may be gone.
+    /// Has all caches audited anew. A peer stream has ended, so a keeper that has answered before may be gone.
     pub(super) fn restart(&mut self, state: &mut State) {
         self.running.clear();
         for (_, copy) in state.copies.iter_mut() {
@@ -81,8 +81,8 @@ impl Audits {
     fn begin_due_audits(&mut self, state: &mut State) {
         let due = state.copies.matching(|key, copy| {
             let is_waiting = copy.role == Role::UnauditedCache && copy.is_whole() && !self.running.contains_key(&key);
-            // A daemon that is cut off would find no keeper, so it holds its caches until it has a link again.
-            is_waiting && !state.cx.links.is_cut_off(key.tenant)
+            // A daemon that is cut off would find no keeper, so it holds its caches until it has a peer stream again.
+            is_waiting && !state.cx.peer_streams.is_cut_off(key.tenant)
         });
         let free_slots = MAX_AUDITS - self.running.len();
         for key in due.into_iter().take(free_slots) {

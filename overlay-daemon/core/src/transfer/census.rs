@@ -3,8 +3,8 @@
 //!
 //! This is the echo algorithm (Chang, 1982). A daemon that hears of a census for the first time passes it on to its
 //! other peers, and answers the sender, its *parent*, once all of them have answered. A daemon that hears of it again
-//! answers at once, and counts nothing. A result is complete only if every daemon on the way had a link to each of its
-//! configured peers.
+//! answers at once, and counts nothing. A result is complete only if every daemon on the way had a peer stream to each
+//! of its configured peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +114,7 @@ impl Censuses {
     pub(super) fn handle_census(
         &mut self,
         cx: &mut Context,
-        link: StreamId,
+        stream: StreamId,
         id: CensusId,
         question: Question,
         own_answer: OwnAnswer,
@@ -130,11 +130,11 @@ impl Censuses {
         } else if self.open.len() >= MAX_OPEN {
             INCOMPLETE
         } else {
-            self.pass_on(cx, id, Some(link), question, own_answer);
+            self.pass_on(cx, id, Some(stream), question, own_answer);
             self.report_to_parent(cx, id);
             return;
         };
-        cx.links.send(link, &ObjectRecord::Tally(id, answer));
+        cx.peer_streams.send(stream, &ObjectRecord::Tally(id, answer));
     }
 
     /// Sends a census to all peers but its parent, and waits for their answers.
@@ -147,13 +147,17 @@ impl Censuses {
         own_answer: OwnAnswer,
     ) {
         let tenant = question.key.tenant;
-        cx.links.broadcast_except(tenant, parent, &ObjectRecord::Census(id, question.key.name, question.subject));
-        let links = cx.links.matching(|link| link.tenant == tenant);
+        cx.peer_streams.broadcast_except(
+            tenant,
+            parent,
+            &ObjectRecord::Census(id, question.key.name, question.subject),
+        );
+        let peer_streams = cx.peer_streams.matching(|stream| stream.tenant == tenant);
         let census = OpenCensus {
             parent,
             began_at: cx.time.now,
-            awaited: links.into_iter().filter(|link| Some(*link) != parent).collect(),
-            is_complete: cx.links.reaches_all_peers(tenant),
+            awaited: peer_streams.into_iter().filter(|stream| Some(*stream) != parent).collect(),
+            is_complete: cx.peer_streams.reaches_all_peers(tenant),
             found: own_answer.count(),
             reported: 0,
         };
@@ -161,11 +165,11 @@ impl Censuses {
     }
 
     /// A peer answers a census. More answers follow while its state is pending.
-    pub(super) fn handle_answer(&mut self, cx: &mut Context, link: StreamId, id: CensusId, answer: Tally) {
-        let Some(census) = self.open.get_mut(&id).filter(|census| census.awaited.contains(&link)) else { return };
+    pub(super) fn handle_answer(&mut self, cx: &mut Context, stream: StreamId, id: CensusId, answer: Tally) {
+        let Some(census) = self.open.get_mut(&id).filter(|census| census.awaited.contains(&stream)) else { return };
         census.found = census.found.saturating_add(answer.found).min(Tally::ENOUGH);
         if answer.state != Counted::Pending {
-            census.awaited.remove(&link);
+            census.awaited.remove(&stream);
         }
         if answer.state == Counted::Some {
             census.is_complete = false;
@@ -181,7 +185,7 @@ impl Censuses {
         census.reported = census.found;
         let is_final = news.state != Counted::Pending;
         if news.found > 0 || is_final {
-            cx.links.send(parent, &ObjectRecord::Tally(id, news));
+            cx.peer_streams.send(parent, &ObjectRecord::Tally(id, news));
         }
         if is_final {
             // All peers have answered, so none of them will send this census again.
@@ -189,11 +193,11 @@ impl Censuses {
         }
     }
 
-    /// A link has ended. The censuses that wait for it are incomplete.
-    pub(super) fn remove_link(&mut self, cx: &mut Context, link: StreamId) {
+    /// A peer stream has ended. The censuses that wait for it are incomplete.
+    pub(super) fn remove_peer_stream(&mut self, cx: &mut Context, stream: StreamId) {
         let ids: Vec<CensusId> = self.open.keys().copied().collect();
         for id in ids {
-            self.handle_answer(cx, link, id, INCOMPLETE);
+            self.handle_answer(cx, stream, id, INCOMPLETE);
         }
     }
 

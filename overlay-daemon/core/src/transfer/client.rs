@@ -143,7 +143,7 @@ impl Client {
                 let index = upload.push(state, &bytes)?;
                 let received = index + 1;
                 if received.is_multiple_of(CREDIT_EVERY_PIECES) {
-                    state.cx.links.send(self.id, &ObjectRecord::Credit(received + WINDOW_PIECES));
+                    state.cx.peer_streams.send(self.id, &ObjectRecord::Credit(received + WINDOW_PIECES));
                 }
             }
             (Stage::Uploading(upload), Some(ObjectRecord::Done(name))) => {
@@ -172,7 +172,7 @@ impl Client {
         let Stage::Reading { requested, .. } = &mut self.stage else { return };
         if requested.front() == Some(&index) {
             requested.pop_front();
-            state.cx.links.send(self.id, piece);
+            state.cx.peer_streams.send(self.id, piece);
             self.active_at = state.cx.time.now;
         }
     }
@@ -235,7 +235,7 @@ impl Client {
         let _ = receive::start(state, key, &offer.description);
         state.copies.pin(key);
         self.stage = Stage::Reading { description: Box::new(offer.description.clone()), requested: VecDeque::new() };
-        state.cx.links.send(self.id, &ObjectRecord::Offer(offer));
+        state.cx.peer_streams.send(self.id, &ObjectRecord::Offer(offer));
     }
 
     /// Asks all daemons to keep their copies for longer.
@@ -255,13 +255,13 @@ impl Client {
         while let Some(&index) = requested.front() {
             let Some(piece) = copies.read_piece(cx, key, index) else { break };
             requested.pop_front();
-            cx.links.send(self.id, &piece);
+            cx.peer_streams.send(self.id, &piece);
             self.active_at = now;
         }
 
         let copy = copies.get(key);
         let fetch = copy.and_then(|copy| copy.fetch.as_ref());
-        let may_exist_elsewhere = cx.links.has_peers() && cx.is_alive(key, description);
+        let may_exist_elsewhere = cx.peer_streams.has_peers() && cx.is_alive(key, description);
         let is_gone = copy.is_none() && !may_exist_elsewhere;
         let is_client_stalled = now.since(self.active_at) >= ABANDONED_MS;
         let is_fetch_stalled = fetch.is_none_or(|fetch| fetch.stalled_ms(now) >= ABANDONED_MS);
@@ -311,7 +311,7 @@ fn remove_unseen(state: &mut State, lookup: &Lookup) {
 fn poll_replication(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> Step {
     let copy = state.copies.whole(key).ok_or(DROPPED)?;
     match copy.role.partner_search() {
-        Some(partner_search) if state.cx.links.has_peers() => {
+        Some(partner_search) if state.cx.peer_streams.has_peers() => {
             if partner_search.failed_rounds < MAX_ROUNDS {
                 return Ok(StepOutcome::Pending);
             }
@@ -334,7 +334,7 @@ fn accept_put(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> Step {
 
 /// Drops the provisional copy of a `put` that has found no second keeper. Returns why it has found none.
 fn give_up_put(state: &mut State, key: ObjectKey) -> Rejection {
-    let rejection = if state.cx.links.is_cut_off(key.tenant) {
+    let rejection = if state.cx.peer_streams.is_cut_off(key.tenant) {
         NO_PEER
     } else if keepers::eligible_partners(state, key).is_empty() {
         NO_OTHER_NODE
@@ -350,7 +350,7 @@ fn give_up_put(state: &mut State, key: ObjectKey) -> Rejection {
 /// Confirms a new lifetime once two keepers have it. In a mesh of one, this daemon is enough.
 fn poll_extension(state: &mut State, census: CensusId, offer: &Offer) -> Step {
     let keepers = state.censuses.poll_result(census);
-    let needed = if state.cx.links.has_peers() { Tally::ENOUGH } else { 1 };
+    let needed = if state.cx.peer_streams.has_peers() { Tally::ENOUGH } else { 1 };
     if keepers.found >= needed {
         Ok(StepOutcome::Finished(Box::new(offer.clone())))
     } else if keepers.state == Counted::Pending {

@@ -69,8 +69,8 @@ impl Clients {
                 finish_with_capacity(state, id);
                 return Ok(());
             }
-            // The engine handles links itself.
-            Purpose::Link { .. } => return Ok(()),
+            // The engine handles peer streams itself.
+            Purpose::PeerStream { .. } => return Ok(()),
         };
         self.streams.insert(id, Client::new(id, tenant, stage, now));
         Ok(())
@@ -136,13 +136,13 @@ fn begin_upload(
     lifetime: Lifetime,
 ) -> Result<Stage, Refusal> {
     let upload = Upload::new(state, tenant, put, lifetime)?;
-    state.cx.links.send(id, &ObjectRecord::Credit(WINDOW_PIECES));
+    state.cx.peer_streams.send(id, &ObjectRecord::Credit(WINDOW_PIECES));
     Ok(Stage::Uploading(Box::new(upload)))
 }
 
 /// Sends a client one record for each copy of a tenant.
 fn list_copies(state: &mut State, id: StreamId, tenant: TenantId) {
-    let needs_partner = state.cx.links.has_peers();
+    let needs_partner = state.cx.peer_streams.has_peers();
     for (_, copy) in state.copies.iter().filter(|(key, _)| key.tenant == tenant) {
         let has_partner = matches!(copy.role, Role::PairedKeeper(_)) && copy.is_whole();
         let holding = Holding {
@@ -153,7 +153,7 @@ fn list_copies(state: &mut State, id: StreamId, tenant: TenantId) {
             is_paired: has_partner || !needs_partner,
             is_on_disk: copy.is_on_disk(),
         };
-        state.cx.links.send(id, &ObjectRecord::Holding(holding));
+        state.cx.peer_streams.send(id, &ObjectRecord::Holding(holding));
     }
 }
 
@@ -163,9 +163,9 @@ fn finish_with_capacity(state: &mut State, id: StreamId) {
 }
 
 fn finish(state: &mut State, id: StreamId, answer: &ObjectRecord) {
-    state.cx.links.push(Command::Finish(id, answer.encode_without_lease()));
+    state.cx.peer_streams.push(Command::Finish(id, answer.encode_without_lease()));
 }
 
 fn reject(state: &mut State, id: StreamId, Refusal(rejection, detail): Refusal) {
-    state.cx.links.push(Command::Reject(id, rejection, detail));
+    state.cx.peer_streams.push(Command::Reject(id, rejection, detail));
 }

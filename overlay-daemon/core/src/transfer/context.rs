@@ -1,10 +1,10 @@
-//! Nearly every part of the engine needs the time, the limits and the links, and has something to report. The context
-//! carries these, so that they are one parameter.
+//! Nearly every part of the engine needs the time, the limits and the peer streams, and has something to report. The
+//! context carries these, so that they are one parameter.
 
 use super::events::{ObjectStats, Peers, Warning};
 use super::key::ObjectKey;
-use super::links::Links;
 use super::named::NamedObjects;
+use super::peer_streams::PeerStreams;
 use super::removal::Removals;
 use crate::config::ObjectLimits;
 use crate::identity::TenantId;
@@ -23,7 +23,7 @@ pub(super) struct Context {
     pub(super) time: Time,
     pub(super) limits: ObjectLimits,
     pub(super) is_draining: bool,
-    pub(super) links: Links,
+    pub(super) peer_streams: PeerStreams,
     pub(super) removals: Removals,
     pub(super) named: NamedObjects,
     pub(super) warnings: Vec<Warning>,
@@ -37,7 +37,7 @@ impl Context {
             time,
             limits,
             is_draining: false,
-            links: Links::new(peers),
+            peer_streams: PeerStreams::new(peers),
             removals: Removals::default(),
             named: NamedObjects::default(),
             warnings: Vec::new(),
@@ -71,6 +71,6 @@ impl Context {
 
     /// Whether this daemon and its peers can all answer a roll call, and no copy is about to leave with one of them.
     pub(super) fn is_settled(&self, tenant: TenantId) -> bool {
-        !self.is_draining && self.links.are_settled(tenant)
+        !self.is_draining && self.peer_streams.are_settled(tenant)
     }
 }

@@ -10,9 +10,9 @@ use super::context::Context;
 use super::copies::{Copies, Disk, LaterFormat};
 use super::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
 use super::key::ObjectKey;
-use super::links::{DrainReports, Link};
 use super::losses::LossDetector;
 use super::pass_through::PassThroughs;
+use super::peer_streams::{DrainReports, PeerStream};
 use super::receive::{self, PieceOutcome};
 use super::role::{OFFER_WAIT_MS, RECONNECT_WAIT_MS};
 use super::roll_call::{Roll, RollCalls};
@@ -60,7 +60,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine without objects and links, for the process `daemon` with this many configured peers.
+    /// An engine without objects and peer streams, for the process `daemon` with this many configured peers.
     #[must_use]
     pub fn new(
         daemon: Incarnation,
@@ -120,10 +120,10 @@ impl Engine {
         let lost = self.loss_detector.advance(state);
         if state.cx.is_draining {
             let only_copies = state.copies.matching(|key, copy| keepers::is_only_copy(&state.cx, key, copy));
-            state.cx.links.report_only_copies(&only_copies);
+            state.cx.peer_streams.report_only_copies(&only_copies);
         }
 
-        let commands = state.cx.links.take_commands();
+        let commands = state.cx.peer_streams.take_commands();
         let warnings = std::mem::take(&mut state.cx.warnings);
         Outcome { commands, lost, warnings, stats: self.stats() }
     }
@@ -175,16 +175,16 @@ impl Engine {
     fn handle_event(&mut self, event: Event) {
         let state = &mut self.state;
         match event {
-            Event::Opened(id, tenant, Purpose::Link { daemon, shares_node, knows_leases }) => {
-                let link = Link { tenant, daemon, shares_node, knows_leases, drain: DrainReports::default() };
-                self.handle_link_opened(id, link);
+            Event::Opened(id, tenant, Purpose::PeerStream { daemon, shares_node, knows_leases }) => {
+                let stream = PeerStream { tenant, daemon, shares_node, knows_leases, drain: DrainReports::default() };
+                self.handle_peer_stream_opened(id, stream);
             }
             Event::Opened(id, tenant, purpose) => self.clients.open(state, id, tenant, purpose),
             Event::Record(id, payload) => self.handle_payload(id, payload),
-            Event::Closed(id) if state.cx.links.get(id).is_some() => self.remove_link(id),
+            Event::Closed(id) if state.cx.peer_streams.get(id).is_some() => self.remove_peer_stream(id),
             Event::Closed(id) => self.clients.handle_closed(state, id),
             Event::Limits(limits) => state.cx.limits = limits,
-            Event::Peers(peers) => state.cx.links.set_peers(peers),
+            Event::Peers(peers) => state.cx.peer_streams.set_peers(peers),
             Event::Named(namings) => {
                 for naming in namings {
                     leases::handle_named(state, naming);
@@ -207,99 +207,99 @@ impl Engine {
             }
             Event::Drain => {
                 state.cx.is_draining = true;
-                for link in state.cx.links.matching(|_| true) {
-                    state.cx.links.send(link, &ObjectRecord::Leaving);
+                for stream in state.cx.peer_streams.matching(|_| true) {
+                    state.cx.peer_streams.send(stream, &ObjectRecord::Leaving);
                 }
                 keepers::retry_soon(state);
             }
         }
     }
 
-    /// Adds a link, and tells its peer all that it may have missed.
-    fn handle_link_opened(&mut self, id: StreamId, link: Link) {
+    /// Adds a peer stream, and tells its peer all that it may have missed.
+    fn handle_peer_stream_opened(&mut self, id: StreamId, stream: PeerStream) {
         let state = &mut self.state;
-        let is_added = state.cx.links.insert(id, link);
+        let is_added = state.cx.peer_streams.insert(id, stream);
         if !is_added || state.cx.is_draining {
-            state.cx.links.send(id, &ObjectRecord::Leaving);
+            state.cx.peer_streams.send(id, &ObjectRecord::Leaving);
         }
         if !is_added {
             return;
         }
-        for (key, at_ms) in state.cx.removals.of(link.tenant) {
-            state.cx.links.send(id, &ObjectRecord::Remove(key.name, at_ms));
+        for (key, at_ms) in state.cx.removals.of(stream.tenant) {
+            state.cx.peer_streams.send(id, &ObjectRecord::Remove(key.name, at_ms));
         }
-        state.search.handle_link(&mut state.cx, id, link.tenant);
-        for key in state.copies.matching(|key, copy| key.tenant == link.tenant && !copy.is_whole()) {
+        state.search.handle_peer_stream(&mut state.cx, id, stream.tenant);
+        for key in state.copies.matching(|key, copy| key.tenant == stream.tenant && !copy.is_whole()) {
             receive::announce_all_pieces(state, id, key);
         }
-        if !link.shares_node {
-            keepers::split_pairs_on_own_node(state, link.tenant);
+        if !stream.shares_node {
+            keepers::split_pairs_on_own_node(state, stream.tenant);
         }
         keepers::retry_soon(state);
     }
 
     fn handle_payload(&mut self, id: StreamId, payload: Bytes) {
-        let Some(link) = self.state.cx.links.get(id) else {
+        let Some(stream) = self.state.cx.peer_streams.get(id) else {
             self.clients.handle_record(&mut self.state, id, payload);
             return;
         };
         // A peer's record that cannot be decoded is ignored, since a later version may have more kinds.
         if let Some(record) = ObjectRecord::decode(payload) {
-            self.handle_peer_record(id, link.tenant, record);
+            self.handle_peer_record(id, stream.tenant, record);
         }
     }
 
-    fn handle_peer_record(&mut self, link: StreamId, tenant: TenantId, record: ObjectRecord) {
+    fn handle_peer_record(&mut self, stream: StreamId, tenant: TenantId, record: ObjectRecord) {
         let state = &mut self.state;
         let State { cx, copies, search, censuses, roll_calls, .. } = state;
         let key = |name| ObjectKey { tenant, name };
         match record {
             // Finding objects.
-            ObjectRecord::Find(name, hops) => search.handle_find(cx, copies, link, key(name), hops),
-            ObjectRecord::Offer(offer) => search.handle_offer(cx, link, key(offer.description.layout.name), &offer),
-            ObjectRecord::NotHere(name) => search.handle_not_here(link, key(name), cx.time.now),
+            ObjectRecord::Find(name, hops) => search.handle_find(cx, copies, stream, key(name), hops),
+            ObjectRecord::Offer(offer) => search.handle_offer(cx, stream, key(offer.description.layout.name), &offer),
+            ObjectRecord::NotHere(name) => search.handle_not_here(stream, key(name), cx.time.now),
             ObjectRecord::Census(id, name, subject) => {
-                self.handle_census(link, id, Question { key: key(name), subject })
+                self.handle_census(stream, id, Question { key: key(name), subject })
             }
-            ObjectRecord::Tally(id, answer) => censuses.handle_answer(cx, link, id, answer),
-            ObjectRecord::RollCall(id, names) => roll_calls.handle_call(cx, copies, link, id, Roll { tenant, names }),
-            ObjectRecord::Present(id, counted, names) => roll_calls.handle_answer(cx, link, id, counted, names),
+            ObjectRecord::Tally(id, answer) => censuses.handle_answer(cx, stream, id, answer),
+            ObjectRecord::RollCall(id, names) => roll_calls.handle_call(cx, copies, stream, id, Roll { tenant, names }),
+            ObjectRecord::Present(id, counted, names) => roll_calls.handle_answer(cx, stream, id, counted, names),
 
             // Moving pieces.
-            ObjectRecord::Relay(name) => receive::handle_relay(state, link, key(name)),
+            ObjectRecord::Relay(name) => receive::handle_relay(state, stream, key(name)),
             ObjectRecord::Have(name, _) if copies.whole(key(name)).is_some() => {
-                send::add_reader(state, link, key(name))
+                send::add_reader(state, stream, key(name))
             }
-            ObjectRecord::Have(name, ranges) => receive::handle_have(state, link, key(name), ranges),
+            ObjectRecord::Have(name, ranges) => receive::handle_have(state, stream, key(name), ranges),
             ObjectRecord::Stripe { name, remainder, readers } => {
                 if let Some(fetch) = copies.fetch_mut(key(name)) {
-                    fetch.handle_whole(link, Some(Stripe { remainder: remainder.into(), readers: readers.into() }));
+                    fetch.handle_whole(stream, Some(Stripe { remainder: remainder.into(), readers: readers.into() }));
                 }
             }
             ObjectRecord::Read(name, ranges) => {
-                keepers::handle_read(state, link, key(name));
-                send::note_pass_through_reader(state, link, key(name), &ranges);
-                self.send_queue.push(link, key(name), ranges);
+                keepers::handle_read(state, stream, key(name));
+                send::note_pass_through_reader(state, stream, key(name), &ranges);
+                self.send_queue.push(stream, key(name), ranges);
             }
-            ObjectRecord::Piece { name, index, .. } => self.handle_piece(link, key(name), index, &record),
-            ObjectRecord::Done(name) => self.handle_done(link, key(name)),
+            ObjectRecord::Piece { name, index, .. } => self.handle_piece(stream, key(name), index, &record),
+            ObjectRecord::Done(name) => self.handle_done(stream, key(name)),
             ObjectRecord::Gone(name) => {
-                keepers::handle_dropped(state, link, key(name));
-                self.forget_peer_copy(link, key(name), OFFER_WAIT_MS);
+                keepers::handle_dropped(state, stream, key(name));
+                self.forget_peer_copy(stream, key(name), OFFER_WAIT_MS);
             }
 
             // Keeping objects.
             ObjectRecord::Keep(description) => {
-                keepers::handle_keep(state, link, key(description.layout.name), &description);
+                keepers::handle_keep(state, stream, key(description.layout.name), &description);
             }
-            ObjectRecord::Kept(name) => keepers::handle_kept(state, link, key(name)),
-            ObjectRecord::Refuse(name) => keepers::lose_partner(state, link, key(name), OFFER_WAIT_MS),
-            ObjectRecord::Busy(name) => keepers::handle_busy(state, link, key(name)),
-            ObjectRecord::Release(name) => keepers::handle_release(state, link, key(name)),
-            ObjectRecord::Lease(name, lease) => leases::handle_lease(state, link, key(name), lease),
-            ObjectRecord::Leaving => keepers::handle_leaving(state, link),
-            ObjectRecord::OnlyCopies(count) => cx.links.set_peer_only_copies(link, count),
-            ObjectRecord::Remove(name, at_ms) => state.remove_everywhere(key(name), at_ms, Some(link)),
+            ObjectRecord::Kept(name) => keepers::handle_kept(state, stream, key(name)),
+            ObjectRecord::Refuse(name) => keepers::lose_partner(state, stream, key(name), OFFER_WAIT_MS),
+            ObjectRecord::Busy(name) => keepers::handle_busy(state, stream, key(name)),
+            ObjectRecord::Release(name) => keepers::handle_release(state, stream, key(name)),
+            ObjectRecord::Lease(name, lease) => leases::handle_lease(state, stream, key(name), lease),
+            ObjectRecord::Leaving => keepers::handle_leaving(state, stream),
+            ObjectRecord::OnlyCopies(count) => cx.peer_streams.set_peer_only_copies(stream, count),
+            ObjectRecord::Remove(name, at_ms) => state.remove_everywhere(key(name), at_ms, Some(stream)),
 
             // Only daemons of version 0.2 send NoRoom. The fetch then stalls, and turns to another peer.
             ObjectRecord::NoRoom(_) => {}
@@ -308,77 +308,77 @@ impl Engine {
         }
     }
 
-    fn handle_census(&mut self, link: StreamId, id: CensusId, question: Question) {
+    fn handle_census(&mut self, stream: StreamId, id: CensusId, question: Question) {
         let state = &mut self.state;
         let is_new = !state.censuses.is_open(id);
         let own_answer = if is_new { state.answer_census(question) } else { OwnAnswer::No };
         if is_new && question.subject == Subject::Superseded {
             leases::handle_superseded(state, question.key);
         }
-        state.censuses.handle_census(&mut state.cx, link, id, question, own_answer);
+        state.censuses.handle_census(&mut state.cx, stream, id, question, own_answer);
     }
 
-    fn handle_piece(&mut self, link: StreamId, key: ObjectKey, index: u32, piece: &ObjectRecord) {
-        match receive::handle_piece(&mut self.state, link, key, piece) {
+    fn handle_piece(&mut self, stream: StreamId, key: ObjectKey, index: u32, piece: &ObjectRecord) {
+        match receive::handle_piece(&mut self.state, stream, key, piece) {
             PieceOutcome::Ignored | PieceOutcome::Stored => {}
             PieceOutcome::PassedThrough => self.clients.handle_passing_piece(&mut self.state, key, index, piece),
-            PieceOutcome::False => self.ban(link),
+            PieceOutcome::False => self.ban(stream),
         }
     }
 
     /// A peer has got the last piece of an object. It needs no more, and can now supply all.
-    fn handle_done(&mut self, link: StreamId, key: ObjectKey) {
+    fn handle_done(&mut self, stream: StreamId, key: ObjectKey) {
         let state = &mut self.state;
         if let Some(fetch) = state.copies.fetch_mut(key) {
-            fetch.handle_whole(link, None);
+            fetch.handle_whole(stream, None);
         }
         if !state.copies.contains(key) {
-            state.search.handle_done(&mut state.cx, link, key);
+            state.search.handle_done(&mut state.cx, stream, key);
         }
-        send::remove_reader(state, link, key);
+        send::remove_reader(state, stream, key);
     }
 
     /// A peer has sent a false piece. Until it restarts, it is no part of any transfer.
-    fn ban(&mut self, link: StreamId) {
+    fn ban(&mut self, stream: StreamId) {
         let cx = &mut self.state.cx;
-        let Some(Link { daemon, .. }) = cx.links.get(link) else { return };
+        let Some(PeerStream { daemon, .. }) = cx.peer_streams.get(stream) else { return };
         cx.totals.false_pieces += 1;
         cx.warnings.push(Warning::FalsePiece(daemon));
-        cx.links.ban(daemon);
-        for id in cx.links.matching(|link| link.daemon == daemon) {
+        cx.peer_streams.ban(daemon);
+        for id in cx.peer_streams.matching(|stream| stream.daemon == daemon) {
             // Without Leaving, the peer would go on counting on this daemon as its partner.
-            self.state.cx.links.send(id, &ObjectRecord::Leaving);
-            self.remove_link(id);
+            self.state.cx.peer_streams.send(id, &ObjectRecord::Leaving);
+            self.remove_peer_stream(id);
         }
     }
 
     /// Stops relying on a peer for an object. If it was the partner, the search for another begins after `wait_ms`.
-    fn forget_peer_copy(&mut self, link: StreamId, key: ObjectKey, wait_ms: u64) {
+    fn forget_peer_copy(&mut self, stream: StreamId, key: ObjectKey, wait_ms: u64) {
         let state = &mut self.state;
-        state.search.forget_route(key, link);
-        state.pass_throughs.handle_gone(link, key);
+        state.search.forget_route(key, stream);
+        state.pass_throughs.handle_gone(stream, key);
         if let Some(fetch) = state.copies.fetch_mut(key) {
-            fetch.remove_link(link);
+            fetch.remove_peer_stream(stream);
         }
-        send::remove_reader(state, link, key);
-        keepers::lose_partner(state, link, key, wait_ms);
+        send::remove_reader(state, stream, key);
+        keepers::lose_partner(state, stream, key, wait_ms);
     }
 
-    fn remove_link(&mut self, id: StreamId) {
+    fn remove_peer_stream(&mut self, id: StreamId) {
         let state = &mut self.state;
-        let Some(link) = state.cx.links.remove(id) else { return };
-        let abandoned = link.drain.peer_only_copies;
-        // A daemon that stops ends its links itself, while the peer may still hand its objects to another.
+        let Some(stream) = state.cx.peer_streams.remove(id) else { return };
+        let abandoned = stream.drain.peer_only_copies;
+        // A daemon that stops ends its peer streams itself, while the peer may still hand its objects to another.
         if abandoned > 0 && !state.cx.is_draining {
             state.cx.totals.abandoned += u64::from(abandoned);
             state.cx.warnings.push(Warning::Abandoned(abandoned));
         }
-        self.send_queue.remove_link(id);
-        state.search.remove_link(id);
-        state.censuses.remove_link(&mut state.cx, id);
-        state.roll_calls.remove_link(&mut state.cx, id);
-        state.pass_throughs.remove_link(id);
-        state.cx.named.suspect_all_of(link.tenant);
+        self.send_queue.remove_peer_stream(id);
+        state.search.remove_peer_stream(id);
+        state.censuses.remove_peer_stream(&mut state.cx, id);
+        state.roll_calls.remove_peer_stream(&mut state.cx, id);
+        state.pass_throughs.remove_peer_stream(id);
+        state.cx.named.suspect_all_of(stream.tenant);
         self.audits.restart(state);
         for key in state.copies.keys() {
             self.forget_peer_copy(id, key, RECONNECT_WAIT_MS);

@@ -20,8 +20,8 @@ pub struct StreamId {
 /// What a stream is for. The node has checked that its token allows that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// The stream is the link to a peer.
-    Link {
+    /// The stream leads to a peer.
+    PeerStream {
         /// The peer's process.
         daemon: Incarnation,
         /// Whether the peer runs on this daemon's Kubernetes node.
@@ -56,7 +56,8 @@ pub struct Peers {
     pub count: usize,
     /// Whether that peer must be on another Kubernetes node.
     pub excludes_own_node: bool,
-    /// Whether one of them has no session. The links don't show that, since a former peer's link may still be open.
+    /// Whether one of them has no session. The peer streams don't show that, since a former peer's stream may still be
+    /// open.
     pub is_any_missing: bool,
 }
 

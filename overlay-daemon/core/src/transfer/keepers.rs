@@ -46,11 +46,11 @@ pub(super) const MAX_ROUNDS: u32 = 5;
 pub(super) fn handle_put(state: &mut State, key: ObjectKey) {
     let State { cx, copies, search, .. } = state;
     let Some(copy) = copies.get_mut(key) else { return };
-    cx.links.broadcast(key.tenant, &ObjectRecord::Done(key.name));
+    cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Done(key.name));
     if let Some(partner) = copy.role.partner() {
         let next_at = cx.time.now.after(ANSWER_TIMEOUT_MS);
         copy.role = Role::LoneKeeper(PartnerSearch { asked: Some(partner), next_at, ..PartnerSearch::default() });
-        cx.links.send(partner, &ObjectRecord::Keep(copy.description.clone()));
+        cx.peer_streams.send(partner, &ObjectRecord::Keep(copy.description.clone()));
     } else {
         let next_at = cx.time.now.after(PUT_OFFER_WAIT_MS);
         copy.role = Role::LoneKeeper(PartnerSearch { awaits_offers: true, next_at, ..PartnerSearch::default() });
@@ -60,7 +60,7 @@ pub(super) fn handle_put(state: &mut State, key: ObjectKey) {
 
 /// A fetched copy has become whole.
 pub(super) fn handle_whole(state: &mut State, key: ObjectKey) {
-    state.cx.links.broadcast(key.tenant, &ObjectRecord::Done(key.name));
+    state.cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Done(key.name));
     confirm_to_partner(state, key, Role::Cache);
 }
 
@@ -93,8 +93,8 @@ fn is_next_peer_due(state: &State, key: ObjectKey, partner_search: &PartnerSearc
     if partner_search.next_at <= state.cx.time.now {
         return true;
     }
-    let has_answered = |link: &StreamId| state.search.has_heard_from(key, *link);
-    partner_search.awaits_offers && state.cx.links.staying(key.tenant).iter().all(has_answered)
+    let has_answered = |stream: &StreamId| state.search.has_heard_from(key, *stream);
+    partner_search.awaits_offers && state.cx.peer_streams.staying(key.tenant).iter().all(has_answered)
 }
 
 /// Whether an object is spare, and no peer has wanted it.
@@ -112,11 +112,11 @@ fn ask_next_peer(state: &mut State, key: ObjectKey) -> bool {
     let Some(copy) = state.copies.get_mut(key) else { return false };
     let Role::LoneKeeper(partner_search) = &mut copy.role else { return false };
     partner_search.awaits_offers = false;
-    partner_search.asked = eligible.into_iter().find(|link| !partner_search.tried.contains(link));
-    if let Some(link) = partner_search.asked {
-        partner_search.tried.insert(link);
+    partner_search.asked = eligible.into_iter().find(|stream| !partner_search.tried.contains(stream));
+    if let Some(stream) = partner_search.asked {
+        partner_search.tried.insert(stream);
         partner_search.next_at = now.after(ANSWER_TIMEOUT_MS);
-        state.cx.links.send(link, &ObjectRecord::Keep(copy.description.clone()));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Keep(copy.description.clone()));
         return true;
     }
 
@@ -143,11 +143,11 @@ enum PeerCopy {
 }
 
 impl PeerCopy {
-    fn of(search: &Search, key: ObjectKey, link: StreamId) -> Self {
-        match search.route(key, link) {
+    fn of(search: &Search, key: ObjectKey, stream: StreamId) -> Self {
+        match search.route(key, stream) {
             Some(route) if route.distance == 0 && route.is_keeper => Self::Kept,
             Some(route) if route.distance == 0 => Self::Cached,
-            _ if search.has_heard_from(key, link) => Self::Absent,
+            _ if search.has_heard_from(key, stream) => Self::Absent,
             _ => Self::Unknown,
         }
     }
@@ -158,56 +158,57 @@ impl PeerCopy {
 /// Peers on other nodes come first, and among these the ones that need no transfer. Ties are broken by rendezvous
 /// hashing, so all daemons have the same order for an object, and two lone keepers choose each other.
 pub(super) fn eligible_partners(state: &State, key: ObjectKey) -> Vec<StreamId> {
-    let links = &state.cx.links;
+    let peer_streams = &state.cx.peer_streams;
     // For an object that was accepted, a second copy on this node is better than none.
     let is_accepted = state.copies.get(key).is_some_and(|copy| !copy.is_provisional);
-    let may_share_node = is_accepted || !links.excludes_own_node();
-    let mut eligible =
-        links.matching(|link| link.tenant == key.tenant && !link.is_leaving() && (may_share_node || !link.shares_node));
+    let may_share_node = is_accepted || !peer_streams.excludes_own_node();
+    let mut eligible = peer_streams.matching(|stream| {
+        stream.tenant == key.tenant && !stream.is_leaving() && (may_share_node || !stream.shares_node)
+    });
 
     let object_seed = key.name.0.first_chunk().copied().map_or(0, u64::from_be_bytes);
     eligible.sort_by_cached_key(|id| {
-        let link = links.get(*id)?;
+        let stream = peer_streams.get(*id)?;
         // The first number of a generator with this seed serves as the hash.
-        let hash = Jitter::new(object_seed ^ link.daemon.0).below(u64::MAX);
-        Some((link.shares_node, PeerCopy::of(&state.search, key, *id), hash))
+        let hash = Jitter::new(object_seed ^ stream.daemon.0).below(u64::MAX);
+        Some((stream.shares_node, PeerCopy::of(&state.search, key, *id), hash))
     });
     eligible
 }
 
 /// Tells the peers that drain that they need not wait for this object.
 fn release_leaving_peers(state: &mut State, key: ObjectKey) {
-    for link in state.cx.links.matching(|link| link.tenant == key.tenant && link.is_leaving()) {
-        state.cx.links.send(link, &ObjectRecord::Release(key.name));
+    for stream in state.cx.peer_streams.matching(|stream| stream.tenant == key.tenant && stream.is_leaving()) {
+        state.cx.peer_streams.send(stream, &ObjectRecord::Release(key.name));
     }
 }
 
 /// A peer asks this daemon to be its partner, or tells its partner of another `put`.
-pub(super) fn handle_keep(state: &mut State, link: StreamId, key: ObjectKey, description: &Description) {
+pub(super) fn handle_keep(state: &mut State, stream: StreamId, key: ObjectKey, description: &Description) {
     if !receive::may_fetch(state, key) {
-        state.cx.links.send(link, &ObjectRecord::Busy(key.name));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Busy(key.name));
         return;
     }
     if !is_willing_to_keep(state, key, description) {
-        state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name));
         return;
     }
     let started = receive::start(state, key, description);
     let copy = if started.is_ok() { state.copies.get_mut(key) } else { None };
     let Some(copy) = copy else {
-        state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name));
         return;
     };
     let has_changed = copy.description.merge(description);
-    let Some(other_partner) = copy.role.partner().filter(|partner| *partner != link) else {
-        become_partner(state, link, key, description);
+    let Some(other_partner) = copy.role.partner().filter(|partner| *partner != stream) else {
+        become_partner(state, stream, key, description);
         return;
     };
 
     // If this daemon and another peer both keep whole copies, the sender is not needed as a keeper.
     let has_two_keepers = copy.role == Role::PairedKeeper(other_partner) && copy.is_whole();
     if has_two_keepers && has_changed {
-        state.cx.links.send(other_partner, &ObjectRecord::Keep(copy.description.clone()));
+        state.cx.peer_streams.send(other_partner, &ObjectRecord::Keep(copy.description.clone()));
     }
     let is_saved = state.copies.save(&mut state.cx, key);
     let answer = if !has_two_keepers {
@@ -217,7 +218,7 @@ pub(super) fn handle_keep(state: &mut State, link: StreamId, key: ObjectKey, des
     } else {
         ObjectRecord::Refuse(key.name)
     };
-    state.cx.links.send(link, &answer);
+    state.cx.peer_streams.send(stream, &answer);
 }
 
 fn is_willing_to_keep(state: &State, key: ObjectKey, description: &Description) -> bool {
@@ -230,19 +231,19 @@ fn is_willing_to_keep(state: &State, key: ObjectKey, description: &Description) 
 }
 
 /// Accepts a peer's Keep. If this daemon knows more about the lifetime than that peer has said, it tells it.
-fn become_partner(state: &mut State, link: StreamId, key: ObjectKey, peer_description: &Description) {
+fn become_partner(state: &mut State, stream: StreamId, key: ObjectKey, peer_description: &Description) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     let description = &copy.description;
     if description.expires_at_ms > peer_description.expires_at_ms && copy.is_whole() {
-        state.cx.links.send(link, &ObjectRecord::Keep(description.clone()));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Keep(description.clone()));
     } else if let Some(lease) = description.lease
         && description.lease != peer_description.lease
     {
-        state.cx.links.send(link, &ObjectRecord::Lease(key.name, lease));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Lease(key.name, lease));
     }
     let role_if_unsaved =
         if copy.role.is_keeper() { Role::lone_keeper(state.cx.time.now.after(ANSWER_TIMEOUT_MS)) } else { Role::Cache };
-    copy.role = Role::PairedKeeper(link);
+    copy.role = Role::PairedKeeper(stream);
     confirm_to_partner(state, key, role_if_unsaved);
 }
 
@@ -252,41 +253,43 @@ fn confirm_to_partner(state: &mut State, key: ObjectKey, role_if_unsaved: Role) 
     let Some(copy) = state.copies.get_mut(key).filter(|copy| copy.is_whole()) else { return };
     let Role::PairedKeeper(partner) = copy.role else { return };
     if is_saved {
-        state.cx.links.send(partner, &ObjectRecord::Kept(key.name));
+        state.cx.peer_streams.send(partner, &ObjectRecord::Kept(key.name));
         pair(state, partner, key);
     } else {
         copy.role = role_if_unsaved;
-        state.cx.links.send(partner, &ObjectRecord::Refuse(key.name));
+        state.cx.peer_streams.send(partner, &ObjectRecord::Refuse(key.name));
     }
 }
 
 /// A peer says that it keeps a whole copy together with this daemon. It is corrected if that is not so any more.
-pub(super) fn handle_kept(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn handle_kept(state: &mut State, stream: StreamId, key: ObjectKey) {
     match state.copies.get(key).map(|copy| &copy.role) {
-        None | Some(Role::Cache | Role::UnauditedCache) => state.cx.links.send(link, &ObjectRecord::Refuse(key.name)),
-        Some(Role::PairedKeeper(partner)) if *partner != link => {
-            state.cx.links.send(link, &ObjectRecord::Release(key.name));
+        None | Some(Role::Cache | Role::UnauditedCache) => {
+            state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name))
         }
-        Some(Role::LoneKeeper(_) | Role::PairedKeeper(_)) => pair(state, link, key),
+        Some(Role::PairedKeeper(partner)) if *partner != stream => {
+            state.cx.peer_streams.send(stream, &ObjectRecord::Release(key.name));
+        }
+        Some(Role::LoneKeeper(_) | Role::PairedKeeper(_)) => pair(state, stream, key),
     }
 }
 
 /// Notes that this daemon and a peer both have the object, and keep it.
-fn pair(state: &mut State, link: StreamId, key: ObjectKey) {
+fn pair(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
-    copy.role = Role::PairedKeeper(link);
+    copy.role = Role::PairedKeeper(stream);
     copy.is_provisional = false;
-    if state.cx.links.get(link).is_some_and(|link| link.is_leaving()) {
-        lose_partner(state, link, key, OFFER_WAIT_MS);
+    if state.cx.peer_streams.get(stream).is_some_and(|stream| stream.is_leaving()) {
+        lose_partner(state, stream, key, OFFER_WAIT_MS);
     } else if !state.cx.is_draining {
         release_leaving_peers(state, key);
     }
 }
 
 /// A peer says that this daemon need not keep an object. That counts only from the partner, or the peer that was asked.
-pub(super) fn handle_release(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn handle_release(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
-    if copy.role.partner() != Some(link) {
+    if copy.role.partner() != Some(stream) {
         return;
     }
     copy.role = Role::Cache;
@@ -297,45 +300,45 @@ pub(super) fn handle_release(state: &mut State, link: StreamId, key: ObjectKey) 
 }
 
 /// The search for an object's partner, if it waits for the answer of this peer.
-fn search_awaiting(state: &mut State, link: StreamId, key: ObjectKey) -> Option<&mut PartnerSearch> {
+fn search_awaiting(state: &mut State, stream: StreamId, key: ObjectKey) -> Option<&mut PartnerSearch> {
     match &mut state.copies.get_mut(key)?.role {
-        Role::LoneKeeper(partner_search) if partner_search.asked == Some(link) => Some(partner_search),
+        Role::LoneKeeper(partner_search) if partner_search.asked == Some(stream) => Some(partner_search),
         _ => None,
     }
 }
 
 /// The peer that was asked is probably about to pair with another one, and will then answer Release. So it is asked
 /// again. Turning to a third peer would make four keepers.
-pub(super) fn handle_busy(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn handle_busy(state: &mut State, stream: StreamId, key: ObjectKey) {
     let now = state.cx.time.now;
-    let Some(partner_search) = search_awaiting(state, link, key) else { return };
+    let Some(partner_search) = search_awaiting(state, stream, key) else { return };
     if partner_search.busy_answers < MAX_BUSY_ANSWERS {
         partner_search.busy_answers += 1;
-        partner_search.tried.remove(&link);
+        partner_search.tried.remove(&stream);
     }
     partner_search.asked = None;
     partner_search.next_at = now.after(RETRY_MS);
 }
 
 /// A peer requests pieces. If it was asked to keep the object, it is making progress, and its timeout begins anew.
-pub(super) fn handle_read(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn handle_read(state: &mut State, stream: StreamId, key: ObjectKey) {
     let now = state.cx.time.now;
-    if let Some(partner_search) = search_awaiting(state, link, key) {
+    if let Some(partner_search) = search_awaiting(state, stream, key) {
         partner_search.next_at = now.after(ANSWER_TIMEOUT_MS);
     }
 }
 
 /// A peer cannot keep an object with this daemon. If it was the partner, the search for another begins after `wait_ms`.
 /// If it was only asked, the next peer is asked at once.
-pub(super) fn lose_partner(state: &mut State, link: StreamId, key: ObjectKey, wait_ms: u64) {
+pub(super) fn lose_partner(state: &mut State, stream: StreamId, key: ObjectKey, wait_ms: u64) {
     let State { cx, copies, search, .. } = state;
     let Some(copy) = copies.get_mut(key) else { return };
     match &mut copy.role {
-        Role::PairedKeeper(partner) if *partner == link => {
+        Role::PairedKeeper(partner) if *partner == stream => {
             search.ask(cx, key, PEERS_ONLY);
             copy.role = Role::lone_keeper(cx.time.now.after(wait_ms));
         }
-        Role::LoneKeeper(partner_search) if partner_search.asked == Some(link) => {
+        Role::LoneKeeper(partner_search) if partner_search.asked == Some(stream) => {
             partner_search.asked = None;
             partner_search.next_at = cx.time.now;
         }
@@ -344,9 +347,9 @@ pub(super) fn lose_partner(state: &mut State, link: StreamId, key: ObjectKey, wa
 }
 
 /// A peer has dropped its copy. If the partner has evicted a spare object, this daemon looks for no other.
-pub(super) fn handle_dropped(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn handle_dropped(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
-    if copy.role == Role::PairedKeeper(link) && state.cx.is_spare(key, &copy.description) {
+    if copy.role == Role::PairedKeeper(stream) && state.cx.is_spare(key, &copy.description) {
         // After one failed round, a spare object counts as given up.
         copy.role = Role::LoneKeeper(PartnerSearch { failed_rounds: 1, ..PartnerSearch::default() });
     }
@@ -355,10 +358,10 @@ pub(super) fn handle_dropped(state: &mut State, link: StreamId, key: ObjectKey) 
 /// Ends the pairs within this daemon's node, because a peer on another node has appeared. If no other peer has the
 /// capacity, the two keepers come back to each other.
 pub(super) fn split_pairs_on_own_node(state: &mut State, tenant: TenantId) {
-    for link in state.cx.links.matching(|link| link.tenant == tenant && link.shares_node) {
-        for key in state.copies.matching(|_, copy| copy.role == Role::PairedKeeper(link) && copy.is_whole()) {
-            state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
-            lose_partner(state, link, key, OFFER_WAIT_MS);
+    for stream in state.cx.peer_streams.matching(|stream| stream.tenant == tenant && stream.shares_node) {
+        for key in state.copies.matching(|_, copy| copy.role == Role::PairedKeeper(stream) && copy.is_whole()) {
+            state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name));
+            lose_partner(state, stream, key, OFFER_WAIT_MS);
         }
     }
 }
@@ -382,11 +385,11 @@ pub(super) fn retry_soon(state: &mut State) {
 }
 
 /// A peer says that it drains.
-pub(super) fn handle_leaving(state: &mut State, link: StreamId) {
-    state.cx.links.set_leaving(link);
+pub(super) fn handle_leaving(state: &mut State, stream: StreamId) {
+    state.cx.peer_streams.set_leaving(stream);
     // A copy that is still arriving keeps this partner until it is whole. `pair` then looks for another.
     for key in state.copies.matching(|_, copy| copy.is_whole()) {
-        lose_partner(state, link, key, OFFER_WAIT_MS);
+        lose_partner(state, stream, key, OFFER_WAIT_MS);
     }
 }
 

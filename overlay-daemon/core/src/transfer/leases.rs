@@ -59,12 +59,12 @@ pub(super) fn handle_values_loaded(state: &mut State) {
 }
 
 /// A peer says what it knows about a lease. It is answered if this daemon knows more.
-pub(super) fn handle_lease(state: &mut State, link: StreamId, key: ObjectKey, peer_lease: Lease) {
+pub(super) fn handle_lease(state: &mut State, stream: StreamId, key: ObjectKey, peer_lease: Lease) {
     let Some(copy) = state.copies.get_mut(key) else { return };
     let lease = copy.description.lease_mut();
     *lease = lease.merged(peer_lease);
     if *lease != peer_lease {
-        state.cx.links.send(link, &ObjectRecord::Lease(key.name, *lease));
+        state.cx.peer_streams.send(stream, &ObjectRecord::Lease(key.name, *lease));
     }
     state.copies.save(&mut state.cx, key);
 }
@@ -130,6 +130,6 @@ fn save_and_tell_partner(state: &mut State, key: ObjectKey) {
     let Some(copy) = state.copies.get(key) else { return };
     let Some(partner) = copy.role.partner() else { return };
     if let Some(lease) = copy.description.lease {
-        state.cx.links.send(partner, &ObjectRecord::Lease(key.name, lease));
+        state.cx.peer_streams.send(partner, &ObjectRecord::Lease(key.name, lease));
     }
 }

@@ -61,12 +61,12 @@ impl Lookup {
     }
 
     pub(super) fn advance(&mut self, state: &mut State, access: Access) -> Result<LookupResult, Refusal> {
-        let waits_for_peer = access == Access::Change && state.cx.links.is_cut_off(self.key.tenant);
+        let waits_for_peer = access == Access::Change && state.cx.peer_streams.is_cut_off(self.key.tenant);
         if !waits_for_peer && let Some(offer) = state.offer(self.key) {
             return Ok(LookupResult::Found(Box::new(offer)));
         }
         let is_proven_absent = self.poll_census(state);
-        if is_proven_absent || !state.cx.links.has_peers() {
+        if is_proven_absent || !state.cx.peer_streams.has_peers() {
             return Ok(LookupResult::Absent);
         }
         let waited_ms = state.cx.time.now.since(self.began_at);
@@ -96,18 +96,18 @@ impl Lookup {
         let hops = if waited_ms < PEERS_ONLY_MS { PEERS_ONLY } else { MAX_HOPS };
         search.ask(cx, key, hops);
         let is_census_due = self.census.is_none() && waited_ms >= self.next_census_ms;
-        if is_census_due && cx.links.reaches_all_peers(key.tenant) {
+        if is_census_due && cx.peer_streams.reaches_all_peers(key.tenant) {
             self.next_census_ms = 2 * waited_ms;
             self.census = Some(censuses.begin(cx, Question { key, subject: Subject::Copy }, OwnAnswer::No));
         }
     }
 
     fn time_out(&self, state: &State) -> Result<LookupResult, Refusal> {
-        let peers = state.cx.links.staying(self.key.tenant);
+        let peers = state.cx.peer_streams.staying(self.key.tenant);
         if peers.is_empty() {
             return Err(NO_PEER.into());
         }
-        let all_have_denied = peers.iter().all(|link| state.search.is_denied_by(self.key, *link));
+        let all_have_denied = peers.iter().all(|stream| state.search.is_denied_by(self.key, *stream));
         if !all_have_denied || self.has_counted_copy {
             return Err(unavailable("a peer that may have the object doesn't answer").into());
         }

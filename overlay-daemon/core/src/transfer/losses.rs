@@ -5,7 +5,7 @@
 //!
 //! | Reason | Who looks, and for what |
 //! | --- | --- |
-//! | a link has ended | the daemon at its other end, for all named objects |
+//! | a peer stream has ended | the daemon at its other end, for all named objects |
 //! | a daemon has started | that daemon, for all named objects |
 //! | a copy was dropped | the daemon that had it, for that object |
 //! | a value has arrived | each daemon whose incarnation is below those of its peers, for its object |
@@ -63,7 +63,8 @@ impl LossDetector {
     /// A value has arrived, and its object may have been lost already. Every daemon gets the value, so it is enough
     /// that those look whose incarnation is below those of their peers.
     pub(super) fn handle_named(&self, state: &mut State, key: ObjectKey) {
-        let lower_peers = state.cx.links.matching(|link| link.tenant == key.tenant && link.daemon < self.daemon);
+        let lower_peers =
+            state.cx.peer_streams.matching(|stream| stream.tenant == key.tenant && stream.daemon < self.daemon);
         if lower_peers.is_empty() {
             state.cx.named.suspect(key);
         }

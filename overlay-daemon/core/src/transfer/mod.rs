@@ -11,17 +11,17 @@
 //!
 //! | Question | Modules |
 //! | --- | --- |
-//! | Which peers are there, which objects were removed, and which ones do values name? | `links`, `removal`, `named` |
+//! | Which peers are there, which objects were removed, and which ones do values name? | `peer_streams`, `removal`, `named` |
 //! | Does an object fit, and where are its bytes? | `copies` |
 //! | Where is an object, and what do all daemons say about it? | `search`, `census`, `roll_call` |
-//! | Which pieces cross which link? | `swarm`, `receive`, `send`, `pass_through` |
+//! | Which pieces cross which peer stream? | `swarm`, `receive`, `send`, `pass_through` |
 //! | Which two daemons keep it? | `role`, `keepers`, `audit` |
 //! | When may the object of a value be evicted, and when is it lost? | `leases`, `losses` |
 //! | What does a client's stream get next? | `lookup`, `upload`, `client`, `clients` |
 
 mod events;
 mod key;
-mod links;
+mod peer_streams;
 mod removal;
 mod named;
 mod context;

@@ -77,8 +77,8 @@ impl PassThrough {
             self.queue.push_back(index);
         }
         let piece = self.wanted.entry(index).or_insert(WantedPiece { peers: BTreeSet::new(), wanted_at: now });
-        if let Requester::Peer(link) = requester {
-            piece.peers.insert(link);
+        if let Requester::Peer(stream) = requester {
+            piece.peers.insert(stream);
         }
         piece.wanted_at = now;
         self.used_at = now;
@@ -103,12 +103,12 @@ impl PassThrough {
         let Some(source) = self.source else { return };
         if is_stalled {
             // A daemon of version 0.2 passes nothing through, so it must fetch the object.
-            cx.links.send(source, &ObjectRecord::Relay(key.name));
+            cx.peer_streams.send(source, &ObjectRecord::Relay(key.name));
         }
         let unrequested = self.queue.iter().take(max_in_flight).skip(self.in_flight);
         for range in to_ranges(unrequested.copied()) {
             self.in_flight += range.len();
-            cx.links.send(source, &ObjectRecord::Read(key.name, vec![range]));
+            cx.peer_streams.send(source, &ObjectRecord::Read(key.name, vec![range]));
         }
     }
 
@@ -116,9 +116,9 @@ impl PassThrough {
     /// timed out as the source, or if it waits for pieces from this daemon. Such a peer is only the last resort.
     fn choose_source(&mut self, search: &Search, key: ObjectKey, now: Millis) {
         let has_timed_out = now.since(self.progress_at) >= SOURCE_TIMEOUT_MS;
-        let is_of_use = |link: StreamId| {
-            let is_failed_source = has_timed_out && Some(link) == self.source;
-            let is_downstream = self.wanted.values().any(|piece| piece.peers.contains(&link));
+        let is_of_use = |stream: StreamId| {
+            let is_failed_source = has_timed_out && Some(stream) == self.source;
+            let is_downstream = self.wanted.values().any(|piece| piece.peers.contains(&stream));
             !is_failed_source && !is_downstream
         };
         if self.source.is_some_and(|source| is_of_use(source) && search.route(key, source).is_some()) {
@@ -131,8 +131,8 @@ impl PassThrough {
         }
     }
 
-    fn remove_source(&mut self, link: StreamId) {
-        if self.source == Some(link) {
+    fn remove_source(&mut self, stream: StreamId) {
+        if self.source == Some(stream) {
             self.source = None;
         }
     }
@@ -206,7 +206,7 @@ impl PassThroughs {
         let Some(wanted) = object.remove_piece(index) else { return };
         for peer in wanted.peers {
             cx.totals.sent_bytes += object.layout.piece(index).count() as u64;
-            cx.links.send(peer, piece);
+            cx.peer_streams.send(peer, piece);
         }
     }
 
@@ -222,15 +222,15 @@ impl PassThroughs {
     }
 
     /// A peer has nothing of an object any more.
-    pub(super) fn handle_gone(&mut self, link: StreamId, key: ObjectKey) {
+    pub(super) fn handle_gone(&mut self, stream: StreamId, key: ObjectKey) {
         if let Some(object) = self.objects.get_mut(&key) {
-            object.remove_source(link);
+            object.remove_source(stream);
         }
     }
 
-    pub(super) fn remove_link(&mut self, link: StreamId) {
+    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
         for object in self.objects.values_mut() {
-            object.remove_source(link);
+            object.remove_source(stream);
         }
     }
 

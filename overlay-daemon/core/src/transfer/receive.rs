@@ -56,7 +56,7 @@ pub(super) fn start(state: &mut State, key: ObjectKey, description: &Description
     }
     state.copies.add_empty(&mut state.cx, key, description)?;
     // An empty Have joins the swarm. Peers answer it with their pieces, or with a stripe.
-    state.cx.links.broadcast(key.tenant, &ObjectRecord::Have(key.name, Vec::new()));
+    state.cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Have(key.name, Vec::new()));
     ask_for_relay(state, key);
     Ok(())
 }
@@ -68,9 +68,9 @@ fn ask_for_relay(state: &mut State, key: ObjectKey) {
     if fetch.relays.values().any(|asked_at| now.since(*asked_at) < STALLED_MS) {
         return;
     }
-    if let Some(link) = state.search.nearest(key, |link| !fetch.relays.contains_key(&link)) {
-        fetch.relays.insert(link, now);
-        state.cx.links.send(link, &ObjectRecord::Relay(key.name));
+    if let Some(stream) = state.search.nearest(key, |stream| !fetch.relays.contains_key(&stream)) {
+        fetch.relays.insert(stream, now);
+        state.cx.peer_streams.send(stream, &ObjectRecord::Relay(key.name));
     } else {
         // Every peer with a route has been asked, so the earlier ones may be asked again.
         fetch.relays.retain(|_, asked_at| now.since(*asked_at) < 2 * STALLED_MS);
@@ -78,9 +78,9 @@ fn ask_for_relay(state: &mut State, key: ObjectKey) {
 }
 
 /// A peer asks this daemon to relay an object.
-pub(super) fn handle_relay(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn handle_relay(state: &mut State, stream: StreamId, key: ObjectKey) {
     // The route to the object must not lead back through the peer that asks.
-    state.search.forget_route(key, link);
+    state.search.forget_route(key, stream);
     if state.cx.is_draining {
         return;
     }
@@ -88,36 +88,36 @@ pub(super) fn handle_relay(state: &mut State, link: StreamId, key: ObjectKey) {
     let started = start(state, key, &offer.description);
     if started.is_err() {
         // This daemon acts as a seed with a single stripe, and passes through whatever the peer requests.
-        state.cx.links.send(link, &ObjectRecord::Stripe { name: key.name, remainder: 0, readers: 1 });
+        state.cx.peer_streams.send(stream, &ObjectRecord::Stripe { name: key.name, remainder: 0, readers: 1 });
     }
 }
 
 /// A peer announces pieces of an object that this daemon fetches too. If that peer is new, it is told the same.
-pub(super) fn handle_have(state: &mut State, link: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
+pub(super) fn handle_have(state: &mut State, stream: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
     let Some(fetch) = state.copies.fetch_mut(key) else { return };
-    let is_new_peer = !fetch.knows_peer(link);
-    fetch.handle_have(link, ranges);
+    let is_new_peer = !fetch.knows_peer(stream);
+    fetch.handle_have(stream, ranges);
     if is_new_peer {
-        announce_all_pieces(state, link, key);
+        announce_all_pieces(state, stream, key);
     }
 }
 
 /// Tells a peer that this daemon fetches an object, and what it has of it.
-pub(super) fn announce_all_pieces(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn announce_all_pieces(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(fetch) = state.copies.fetch_mut(key) else { return };
     let mut ranges = fetch.ranges();
     ranges.truncate(MAX_RANGES);
-    state.cx.links.send(link, &ObjectRecord::Have(key.name, ranges));
+    state.cx.peer_streams.send(stream, &ObjectRecord::Have(key.name, ranges));
 }
 
 /// Verifies a piece from a peer, and gives it to the fetch and the pass-through that wait for it.
-pub(super) fn handle_piece(state: &mut State, link: StreamId, key: ObjectKey, piece: &ObjectRecord) -> PieceOutcome {
+pub(super) fn handle_piece(state: &mut State, stream: StreamId, key: ObjectKey, piece: &ObjectRecord) -> PieceOutcome {
     let State { cx, copies, pass_throughs, .. } = state;
     let &ObjectRecord::Piece { index, ref proof, ref bytes, .. } = piece else { return PieceOutcome::Ignored };
     let is_for_pass_through = pass_throughs.is_wanted(key, index);
     let mut is_for_fetch = false;
     if let Some(fetch) = copies.fetch_mut(key) {
-        let was_requested = fetch.end_request(link, index);
+        let was_requested = fetch.end_request(stream, index);
         is_for_fetch = (was_requested || is_for_pass_through) && !fetch.has(index);
     }
 
@@ -161,10 +161,10 @@ fn advance_fetch(state: &mut State, key: ObjectKey, fetches: usize) {
     let now = state.cx.time.now;
     let Some(fetch) = state.copies.fetch_mut(key) else { return };
     for announcement in fetch.poll_announcements() {
-        state.cx.links.send(announcement.link, &ObjectRecord::Have(key.name, announcement.ranges));
+        state.cx.peer_streams.send(announcement.stream, &ObjectRecord::Have(key.name, announcement.ranges));
     }
     for request in fetch.poll_requests(fetches, state.cx.limits.pieces_in_flight, now) {
-        state.cx.links.send(request.link, &ObjectRecord::Read(key.name, request.ranges));
+        state.cx.peer_streams.send(request.stream, &ObjectRecord::Read(key.name, request.ranges));
     }
     let stalled_ms = fetch.stalled_ms(now);
     if stalled_ms >= ABANDONED_MS {

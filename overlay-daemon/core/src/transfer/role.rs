@@ -4,12 +4,12 @@
 //! | From | When | To |
 //! | --- | --- | --- |
 //! | any | a client puts the object | `LoneKeeper`, which first asks its former partner |
-//! | `Cache` | a link ends, the daemon starts, or the cache is about to expire | `UnauditedCache` |
+//! | `Cache` | a peer stream ends, the daemon starts, or the cache is about to expire | `UnauditedCache` |
 //! | `UnauditedCache` | a keeper answers the audit | `Cache` |
 //! | `UnauditedCache` | no keeper answers it | `LoneKeeper` |
 //! | any but `PairedKeeper` | a peer sends Keep. The answer Kept follows once the copy is whole | `PairedKeeper` |
 //! | `LoneKeeper` | a peer sends Kept | `PairedKeeper` |
-//! | `PairedKeeper` | the partner drains or drops its copy, or its link ends | `LoneKeeper` |
+//! | `PairedKeeper` | the partner drains or drops its copy, or its stream ends | `LoneKeeper` |
 //! | `PairedKeeper` | the partner shares this node, and a peer on another node appears | `LoneKeeper` |
 //! | either keeper | the partner, or the peer that was asked to be it, sends Release | `Cache` |
 
@@ -21,7 +21,8 @@ use crate::time::Millis;
 /// How long a keeper that has lost its partner waits for offers before it asks a peer. One that has a copy already
 /// needs no transfer.
 pub(super) const OFFER_WAIT_MS: u64 = 250;
-/// How long it waits if the partner's link has ended. If only a token has expired, the link is back within a second.
+/// How long it waits if the partner's stream has ended. If only a token has expired, the peer stream is back within a
+/// second.
 pub(super) const RECONNECT_WAIT_MS: u64 = 1_500;
 
 /// The role of a copy.
@@ -33,7 +34,7 @@ pub(super) enum Role {
     UnauditedCache,
     /// This daemon keeps the object, and looks for a partner.
     LoneKeeper(PartnerSearch),
-    /// This daemon keeps the object together with the peer at this link.
+    /// This daemon keeps the object together with the peer at this peer stream.
     PairedKeeper(StreamId),
 }
 

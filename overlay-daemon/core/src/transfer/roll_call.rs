@@ -86,14 +86,21 @@ impl RollCalls {
     }
 
     /// A peer passes a roll call on to this daemon.
-    pub(super) fn handle_call(&mut self, cx: &mut Context, copies: &Copies, link: StreamId, id: CensusId, roll: Roll) {
+    pub(super) fn handle_call(
+        &mut self,
+        cx: &mut Context,
+        copies: &Copies,
+        stream: StreamId,
+        id: CensusId,
+        roll: Roll,
+    ) {
         let is_repeated = self.open.contains_key(&id) || id.daemon == self.last_id.daemon;
         if is_repeated {
-            cx.links.send(link, &ObjectRecord::Present(id, Counted::All, Vec::new()));
+            cx.peer_streams.send(stream, &ObjectRecord::Present(id, Counted::All, Vec::new()));
         } else if self.open.len() >= MAX_OPEN {
-            cx.links.send(link, &ObjectRecord::Present(id, Counted::Some, Vec::new()));
+            cx.peer_streams.send(stream, &ObjectRecord::Present(id, Counted::Some, Vec::new()));
         } else {
-            self.pass_on(cx, copies, id, Some(link), roll);
+            self.pass_on(cx, copies, id, Some(stream), roll);
             self.report_to_parent(cx, id);
         }
     }
@@ -106,10 +113,10 @@ impl RollCalls {
         let mut awaited = BTreeSet::new();
         if !missing.is_empty() {
             let record = ObjectRecord::RollCall(id, missing.clone());
-            for link in cx.links.matching(|link| link.tenant == tenant && link.knows_leases) {
-                if Some(link) != parent {
-                    cx.links.send(link, &record);
-                    awaited.insert(link);
+            for stream in cx.peer_streams.matching(|stream| stream.tenant == tenant && stream.knows_leases) {
+                if Some(stream) != parent {
+                    cx.peer_streams.send(stream, &record);
+                    awaited.insert(stream);
                 }
             }
         }
@@ -127,13 +134,13 @@ impl RollCalls {
     pub(super) fn handle_answer(
         &mut self,
         cx: &mut Context,
-        link: StreamId,
+        stream: StreamId,
         id: CensusId,
         counted: Counted,
         found: Vec<ObjectName>,
     ) {
-        let Some(call) = self.open.get_mut(&id).filter(|call| call.awaited.contains(&link)) else { return };
-        call.awaited.remove(&link);
+        let Some(call) = self.open.get_mut(&id).filter(|call| call.awaited.contains(&stream)) else { return };
+        call.awaited.remove(&stream);
         if counted != Counted::All {
             call.is_complete = false;
         }
@@ -152,15 +159,15 @@ impl RollCalls {
         let Some(parent) = call.parent else { return };
         let counted = if call.is_complete { Counted::All } else { Counted::Some };
         let found = std::mem::take(&mut call.found);
-        cx.links.send(parent, &ObjectRecord::Present(id, counted, found));
+        cx.peer_streams.send(parent, &ObjectRecord::Present(id, counted, found));
         self.open.remove(&id);
     }
 
-    /// A link has ended. The roll calls that wait for it are incomplete.
-    pub(super) fn remove_link(&mut self, cx: &mut Context, link: StreamId) {
+    /// A peer stream has ended. The roll calls that wait for it are incomplete.
+    pub(super) fn remove_peer_stream(&mut self, cx: &mut Context, stream: StreamId) {
         let ids: Vec<CensusId> = self.open.keys().copied().collect();
         for id in ids {
-            self.handle_answer(cx, link, id, Counted::Some, Vec::new());
+            self.handle_answer(cx, stream, id, Counted::Some, Vec::new());
         }
     }
 

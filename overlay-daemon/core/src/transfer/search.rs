@@ -1,9 +1,9 @@
 //! No daemon has an index of where objects are (I-1). So a daemon finds an object by flooding: it sends Find to its
 //! peers, which pass it on to theirs for a number of hops.
 //!
-//! Offers travel back along the same links, and each hop adds one to their distance. So every daemon on the way learns
-//! which of its peers is nearest to a whole copy. A daemon has one query for each object, however many ask for it.
-//! Queries and offers expire within seconds, so no stale route remains.
+//! Offers travel back along the same peer streams, and each hop adds one to their distance. So every daemon on the way
+//! learns which of its peers is nearest to a whole copy. A daemon has one query for each object, however many ask for
+//! it. Queries and offers expire within seconds, so no stale route remains.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const MAX_QUERIES: usize = 1_024;
 /// What a peer has offered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
-    pub(super) link: StreamId,
+    pub(super) stream: StreamId,
     /// The hops from the peer to a whole copy. It is 0 if the peer has one itself.
     pub(super) distance: u8,
     /// Whether the peer is a keeper.
@@ -73,9 +73,9 @@ struct Query {
 }
 
 impl Query {
-    /// The shortest route over a link that `may_use` allows. Among equals, it is the one that lasts longest.
+    /// The shortest route over a peer stream that `may_use` allows. Among equals, it is the one that lasts longest.
     fn best_route(&self, may_use: impl Fn(StreamId) -> bool) -> Option<Route> {
-        let usable = self.routes.values().copied().filter(|route| may_use(route.link));
+        let usable = self.routes.values().copied().filter(|route| may_use(route.stream));
         usable.min_by_key(|route| (route.distance, Reverse(route.expires_at)))
     }
 
@@ -92,12 +92,12 @@ impl Query {
             return;
         }
         let mut askers = std::mem::take(&mut self.askers);
-        for (&link, asker) in &mut askers {
-            let Some(route) = self.best_route(|other| other != link) else { continue };
+        for (&stream, asker) in &mut askers {
+            let Some(route) = self.best_route(|other| other != stream) else { continue };
             let is_news = asker.told.is_none_or(|told| route.improves_on(told));
             if is_news && let Some(offer) = self.offer_via(route, cx.time.now) {
                 asker.told = Some(route);
-                cx.links.send(link, &ObjectRecord::Offer(offer));
+                cx.peer_streams.send(stream, &ObjectRecord::Offer(offer));
             }
         }
         self.askers = askers;
@@ -109,7 +109,7 @@ impl Query {
         let is_due = self.last_sent.is_none_or(|sent| hops > sent.hops || now.since(sent.at) >= repeat_ms);
         if is_due {
             self.last_sent = Some(SentFind { at: now, hops });
-            cx.links.broadcast(key.tenant, &ObjectRecord::Find(key.name, hops));
+            cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Find(key.name, hops));
         }
     }
 
@@ -142,23 +142,23 @@ impl Search {
     }
 
     /// What a peer has offered.
-    pub(super) fn route(&self, key: ObjectKey, link: StreamId) -> Option<Route> {
-        self.queries.get(&key)?.routes.get(&link).copied()
+    pub(super) fn route(&self, key: ObjectKey, stream: StreamId) -> Option<Route> {
+        self.queries.get(&key)?.routes.get(&stream).copied()
     }
 
     /// Whether a peer has said that it has no copy.
-    pub(super) fn is_denied_by(&self, key: ObjectKey, link: StreamId) -> bool {
-        self.queries.get(&key).is_some_and(|query| query.denials.contains_key(&link))
+    pub(super) fn is_denied_by(&self, key: ObjectKey, stream: StreamId) -> bool {
+        self.queries.get(&key).is_some_and(|query| query.denials.contains_key(&stream))
     }
 
-    pub(super) fn has_heard_from(&self, key: ObjectKey, link: StreamId) -> bool {
-        self.is_denied_by(key, link) || self.route(key, link).is_some()
+    pub(super) fn has_heard_from(&self, key: ObjectKey, stream: StreamId) -> bool {
+        self.is_denied_by(key, stream) || self.route(key, stream).is_some()
     }
 
     /// The peer that is nearest to a whole copy, of those that `may_use` allows.
     pub(super) fn nearest(&self, key: ObjectKey, may_use: impl Fn(StreamId) -> bool) -> Option<StreamId> {
         let route = self.queries.get(&key)?.best_route(may_use)?;
-        Some(route.link)
+        Some(route.stream)
     }
 
     /// The nearest whole copy that is known, here or elsewhere.
@@ -178,52 +178,59 @@ impl Search {
         query.send_if_due(cx, key, hops, REPEAT_MS);
     }
 
-    /// Sends the open queries to a new link.
-    pub(super) fn handle_link(&self, cx: &mut Context, link: StreamId, tenant: TenantId) {
+    /// Sends the open queries to a new peer stream.
+    pub(super) fn handle_peer_stream(&self, cx: &mut Context, stream: StreamId, tenant: TenantId) {
         for (key, query) in self.queries.iter().filter(|(key, _)| key.tenant == tenant) {
             if let Some(sent) = query.last_sent {
-                cx.links.send(link, &ObjectRecord::Find(key.name, sent.hops));
+                cx.peer_streams.send(stream, &ObjectRecord::Find(key.name, sent.hops));
             }
         }
     }
 
     /// A peer has just got a whole copy. If a query still has no route, that peer is asked again.
-    pub(super) fn handle_done(&self, cx: &mut Context, link: StreamId, key: ObjectKey) {
+    pub(super) fn handle_done(&self, cx: &mut Context, stream: StreamId, key: ObjectKey) {
         if self.queries.get(&key).is_some_and(|query| query.routes.is_empty()) {
-            cx.links.send(link, &ObjectRecord::Find(key.name, PEERS_ONLY));
+            cx.peer_streams.send(stream, &ObjectRecord::Find(key.name, PEERS_ONLY));
         }
     }
 
-    pub(super) fn handle_find(&mut self, cx: &mut Context, copies: &Copies, link: StreamId, key: ObjectKey, hops: u8) {
+    pub(super) fn handle_find(
+        &mut self,
+        cx: &mut Context,
+        copies: &Copies,
+        stream: StreamId,
+        key: ObjectKey,
+        hops: u8,
+    ) {
         if let Some(copy) = copies.whole(key) {
-            cx.links.send(link, &ObjectRecord::Offer(offer_of(copy)));
+            cx.peer_streams.send(stream, &ObjectRecord::Offer(offer_of(copy)));
             return;
         }
-        cx.links.send(link, &ObjectRecord::NotHere(key.name));
+        cx.peer_streams.send(stream, &ObjectRecord::NotHere(key.name));
         let has_room = self.queries.len() < MAX_QUERIES || self.queries.contains_key(&key);
         if hops == PEERS_ONLY || !has_room {
             return;
         }
         let query = self.queries.entry(key).or_default();
-        query.askers.insert(link, Asker { expires_at: cx.time.now.after(VALID_MS.into()), told: None });
+        query.askers.insert(stream, Asker { expires_at: cx.time.now.after(VALID_MS.into()), told: None });
         // A repetition may arrive a little early, and must still be passed on. So half the interval is enough here.
         query.send_if_due(cx, key, hops.min(MAX_HOPS) - 1, REPEAT_MS / 2);
         query.answer_askers(cx);
     }
 
-    pub(super) fn handle_not_here(&mut self, link: StreamId, key: ObjectKey, now: Millis) {
+    pub(super) fn handle_not_here(&mut self, stream: StreamId, key: ObjectKey, now: Millis) {
         if let Some(query) = self.queries.get_mut(&key) {
-            query.denials.insert(link, now.after(VALID_MS.into()));
+            query.denials.insert(stream, now.after(VALID_MS.into()));
         }
     }
 
-    pub(super) fn handle_offer(&mut self, cx: &mut Context, link: StreamId, key: ObjectKey, offer: &Offer) {
+    pub(super) fn handle_offer(&mut self, cx: &mut Context, stream: StreamId, key: ObjectKey, offer: &Offer) {
         if offer.distance > MAX_HOPS || !cx.is_alive(key, &offer.description) {
             return;
         }
         let Some(query) = self.queries.get_mut(&key) else { return };
         let expires_at = cx.time.now.after(offer.valid_ms.min(VALID_MS).into());
-        query.routes.insert(link, Route { link, distance: offer.distance, is_keeper: offer.is_keeper, expires_at });
+        query.routes.insert(stream, Route { stream, distance: offer.distance, is_keeper: offer.is_keeper, expires_at });
         let description = query.description.get_or_insert_with(|| offer.description.clone());
         description.merge(&offer.description);
         query.answer_askers(cx);
@@ -238,9 +245,9 @@ impl Search {
         }
     }
 
-    pub(super) fn forget_route(&mut self, key: ObjectKey, link: StreamId) {
+    pub(super) fn forget_route(&mut self, key: ObjectKey, stream: StreamId) {
         if let Some(query) = self.queries.get_mut(&key) {
-            query.routes.remove(&link);
+            query.routes.remove(&stream);
         }
     }
 
@@ -248,10 +255,10 @@ impl Search {
         self.queries.remove(&key);
     }
 
-    pub(super) fn remove_link(&mut self, link: StreamId) {
+    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
         for query in self.queries.values_mut() {
-            query.routes.remove(&link);
-            query.askers.remove(&link);
+            query.routes.remove(&stream);
+            query.askers.remove(&stream);
         }
     }
 

@@ -8,20 +8,20 @@ use std::ops::Range;
 use super::copies::LocalCopy;
 use super::events::StreamId;
 use super::key::ObjectKey;
-use super::links::Links;
 use super::pass_through::Requester;
+use super::peer_streams::PeerStreams;
 use super::state::State;
 use crate::object::{Layout, ObjectRecord};
 use crate::time::Millis;
 
-/// How many pieces one link may wait for. An honest peer requests fewer, and further ones are ignored.
+/// How many pieces one peer stream may wait for. An honest peer requests fewer, and further ones are ignored.
 const MAX_WAITING: usize = 128;
 /// How much unused time of the rate may be caught up with, in microseconds.
 const BURST_US: u64 = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PieceRequest {
-    link: StreamId,
+    stream: StreamId,
     key: ObjectKey,
     index: u32,
 }
@@ -30,19 +30,19 @@ struct PieceRequest {
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
     waiting: VecDeque<PieceRequest>,
-    /// How many of these each link has.
-    waiting_by_link: BTreeMap<StreamId, usize>,
+    /// How many of these each peer stream has.
+    waiting_by_stream: BTreeMap<StreamId, usize>,
     /// When the rate allows the next piece, in microseconds.
     next_at_us: u64,
 }
 
 impl SendQueue {
     /// Queues the pieces that a peer requests.
-    pub(super) fn push(&mut self, link: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
-        let count = self.waiting_by_link.entry(link).or_default();
+    pub(super) fn push(&mut self, stream: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
+        let count = self.waiting_by_stream.entry(stream).or_default();
         let free_slots = MAX_WAITING - *count;
         for index in ranges.into_iter().flatten().take(free_slots) {
-            let request = PieceRequest { link, key, index };
+            let request = PieceRequest { stream, key, index };
             // At a low rate, a peer repeats a request that is still in the queue.
             if !self.waiting.contains(&request) {
                 *count += 1;
@@ -51,9 +51,9 @@ impl SendQueue {
         }
     }
 
-    pub(super) fn remove_link(&mut self, link: StreamId) {
-        self.waiting.retain(|request| request.link != link);
-        self.waiting_by_link.remove(&link);
+    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
+        self.waiting.retain(|request| request.stream != stream);
+        self.waiting_by_stream.remove(&stream);
     }
 
     /// When the next piece may be sent, if any waits.
@@ -76,14 +76,14 @@ impl SendQueue {
             return None;
         }
         let request = self.waiting.pop_front()?;
-        if let Some(count) = self.waiting_by_link.get_mut(&request.link) {
+        if let Some(count) = self.waiting_by_stream.get_mut(&request.stream) {
             *count -= 1;
         }
         Some(request)
     }
 
     /// Sends a piece that is here, and has any other passed through.
-    fn serve(&mut self, state: &mut State, PieceRequest { link, key, index }: PieceRequest) {
+    fn serve(&mut self, state: &mut State, PieceRequest { stream, key, index }: PieceRequest) {
         let Some(layout) = known_layout(state, key) else { return };
         let State { cx, copies, pass_throughs, .. } = state;
         let bytes = layout.piece(index).count() as u64;
@@ -91,14 +91,14 @@ impl SendQueue {
             self.charge(bytes, cx.limits.bytes_per_second, cx.time.now);
             if let Some(piece) = copies.read_piece(cx, key, index) {
                 cx.totals.sent_bytes += bytes;
-                cx.links.send(link, &piece);
+                cx.peer_streams.send(stream, &piece);
             }
         } else {
             // The piece will be sent once, however often the peer requests it meanwhile.
-            if !pass_throughs.is_wanted_by(key, index, link) {
+            if !pass_throughs.is_wanted_by(key, index, stream) {
                 self.charge(bytes, cx.limits.bytes_per_second, cx.time.now);
             }
-            pass_throughs.want(key, layout, index, Requester::Peer(link), cx.time.now);
+            pass_throughs.want(key, layout, index, Requester::Peer(stream), cx.time.now);
         }
     }
 
@@ -124,42 +124,42 @@ fn known_layout(state: &State, key: ObjectKey) -> Option<Layout> {
 
 /// Notes a request from a peer that has no stripe, so that the copy is not evicted under it. Such a peer passes the
 /// pieces through, and never says that it is done. It counts as done once it has requested the last piece.
-pub(super) fn note_pass_through_reader(state: &mut State, link: StreamId, key: ObjectKey, ranges: &[Range<u32>]) {
+pub(super) fn note_pass_through_reader(state: &mut State, stream: StreamId, key: ObjectKey, ranges: &[Range<u32>]) {
     let Some(copy) = state.copies.get_mut(key) else { return };
-    if copy.readers.contains(&link) {
+    if copy.readers.contains(&stream) {
         return;
     }
     let requests_last_piece = ranges.last().is_some_and(|range| range.end >= copy.description.layout.pieces());
     if requests_last_piece {
-        copy.pass_through_readers.remove(&link);
+        copy.pass_through_readers.remove(&stream);
     } else {
-        copy.pass_through_readers.insert(link, state.cx.time.now);
+        copy.pass_through_readers.insert(stream, state.cx.time.now);
     }
 }
 
 /// A peer begins to fetch an object of which this daemon may have a whole copy.
-pub(super) fn add_reader(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn add_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
-    copy.pass_through_readers.remove(&link);
-    let is_new = copy.readers.insert(link);
+    copy.pass_through_readers.remove(&stream);
+    let is_new = copy.readers.insert(stream);
     if is_new {
-        assign_stripes(&mut state.cx.links, key, copy);
+        assign_stripes(&mut state.cx.peer_streams, key, copy);
     }
 }
 
 /// A peer needs no more pieces of an object.
-pub(super) fn remove_reader(state: &mut State, link: StreamId, key: ObjectKey) {
+pub(super) fn remove_reader(state: &mut State, stream: StreamId, key: ObjectKey) {
     let Some(copy) = state.copies.get_mut(key) else { return };
-    copy.pass_through_readers.remove(&link);
-    let was_reader = copy.readers.remove(&link);
+    copy.pass_through_readers.remove(&stream);
+    let was_reader = copy.readers.remove(&stream);
     if was_reader {
-        assign_stripes(&mut state.cx.links, key, copy);
+        assign_stripes(&mut state.cx.peer_streams, key, copy);
     }
 }
 
-fn assign_stripes(links: &mut Links, key: ObjectKey, copy: &LocalCopy) {
+fn assign_stripes(peer_streams: &mut PeerStreams, key: ObjectKey, copy: &LocalCopy) {
     let readers = u8::try_from(copy.readers.len()).unwrap_or(u8::MAX);
     for (remainder, reader) in (0..readers).zip(&copy.readers) {
-        links.send(*reader, &ObjectRecord::Stripe { name: key.name, remainder, readers });
+        peer_streams.send(*reader, &ObjectRecord::Stripe { name: key.name, remainder, readers });
     }
 }

@@ -38,7 +38,7 @@ impl State {
         let is_new = cx.removals.insert(key, at_ms);
         if is_new {
             search.forget(key);
-            cx.links.broadcast_except(key.tenant, from, &ObjectRecord::Remove(key.name, at_ms));
+            cx.peer_streams.broadcast_except(key.tenant, from, &ObjectRecord::Remove(key.name, at_ms));
         }
         if copies.get(key).is_some_and(|copy| copy.description.put_at_ms <= at_ms) {
             copies.remove(cx, key);

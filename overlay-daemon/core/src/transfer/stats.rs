@@ -39,13 +39,13 @@ fn is_unpaired(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
         Role::LoneKeeper(_) => !copy.is_provisional,
         Role::PairedKeeper(_) => !copy.is_whole(),
     };
-    lacks_second_copy && cx.links.has_peers() && !cx.is_spare(key, &copy.description)
+    lacks_second_copy && cx.peer_streams.has_peers() && !cx.is_spare(key, &copy.description)
 }
 
 /// Whether this daemon keeps an object that a peer may still take over.
 fn awaits_handover(state: &State) -> bool {
     let State { cx, copies, .. } = state;
     let keeps_any = copies.iter().any(|(key, copy)| copy.role.is_keeper() && !keepers::is_given_up(cx, key, copy));
-    let is_last_to_leave = cx.is_draining && cx.links.matching(|link| !link.is_leaving()).is_empty();
+    let is_last_to_leave = cx.is_draining && cx.peer_streams.matching(|stream| !stream.is_leaving()).is_empty();
     keeps_any && !is_last_to_leave
 }

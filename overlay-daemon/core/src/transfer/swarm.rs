@@ -44,7 +44,7 @@ impl Stripe {
 /// Pieces to announce to a peer, or to request from it.
 #[derive(Debug)]
 pub(super) struct PeerPieces {
-    pub(super) link: StreamId,
+    pub(super) stream: StreamId,
     pub(super) ranges: Vec<Range<u32>>,
 }
 
@@ -120,39 +120,39 @@ impl Fetch {
         now.since(self.progress_at)
     }
 
-    pub(super) fn knows_peer(&self, link: StreamId) -> bool {
-        self.peers.contains_key(&link)
+    pub(super) fn knows_peer(&self, stream: StreamId) -> bool {
+        self.peers.contains_key(&stream)
     }
 
     /// A peer announces pieces.
-    pub(super) fn handle_have(&mut self, link: StreamId, ranges: Vec<Range<u32>>) {
-        let peer = self.peer_mut(link);
+    pub(super) fn handle_have(&mut self, stream: StreamId, ranges: Vec<Range<u32>>) {
+        let peer = self.peer_mut(stream);
         for range in ranges {
             peer.has.insert(range);
         }
     }
 
     /// A peer has all pieces. It names no stripe if it has only just finished its own fetch.
-    pub(super) fn handle_whole(&mut self, link: StreamId, stripe: Option<Stripe>) {
-        let peer = self.peer_mut(link);
+    pub(super) fn handle_whole(&mut self, stream: StreamId, stripe: Option<Stripe>) {
+        let peer = self.peer_mut(stream);
         peer.has.insert(0..u32::MAX);
         peer.stripe = stripe;
     }
 
     /// Adds the peer if it is new.
-    fn peer_mut(&mut self, link: StreamId) -> &mut SwarmPeer {
+    fn peer_mut(&mut self, stream: StreamId) -> &mut SwarmPeer {
         let new_peer = || SwarmPeer { has: PieceSet::new(self.pieces), stripe: None, requests: BTreeMap::new() };
-        self.peers.entry(link).or_insert_with(new_peer)
+        self.peers.entry(stream).or_insert_with(new_peer)
     }
 
-    pub(super) fn remove_link(&mut self, link: StreamId) {
-        self.peers.remove(&link);
-        self.relays.remove(&link);
+    pub(super) fn remove_peer_stream(&mut self, stream: StreamId) {
+        self.peers.remove(&stream);
+        self.relays.remove(&stream);
     }
 
     /// Ends the request for a piece that a peer has sent. Returns whether there was one.
-    pub(super) fn end_request(&mut self, link: StreamId, index: u32) -> bool {
-        let Some(peer) = self.peers.get_mut(&link) else { return false };
+    pub(super) fn end_request(&mut self, stream: StreamId, index: u32) -> bool {
+        let Some(peer) = self.peers.get_mut(&stream) else { return false };
         let requested_at = peer.requests.remove(&index);
         requested_at.is_some()
     }
@@ -168,18 +168,18 @@ impl Fetch {
     /// The new pieces to announce to each peer. A peer is told only of those that it lacks.
     pub(super) fn poll_announcements(&mut self) -> Vec<PeerPieces> {
         let mut announcements = Vec::new();
-        for (&link, peer) in &self.peers {
+        for (&stream, peer) in &self.peers {
             let lacking = self.unannounced.iter().copied().filter(|index| !peer.has.contains(*index));
             let ranges = to_ranges(lacking);
             if !ranges.is_empty() {
-                announcements.push(PeerPieces { link, ranges });
+                announcements.push(PeerPieces { stream, ranges });
             }
         }
         self.unannounced.clear();
         announcements
     }
 
-    /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the links
+    /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the peer streams
     /// and `max_in_flight` requests.
     pub(super) fn poll_requests(&mut self, fetches: usize, max_in_flight: usize, now: Millis) -> Vec<PeerPieces> {
         for peer in self.peers.values_mut() {
@@ -195,7 +195,7 @@ impl Fetch {
 
         let requests = self.pick_pieces(in_flight, self.pipeline_depth(fetches, max_in_flight), now);
         for request in &requests {
-            let peer = self.peer_mut(request.link);
+            let peer = self.peer_mut(request.stream);
             for index in request.ranges.iter().cloned().flatten() {
                 peer.requests.insert(index, now);
             }
@@ -237,13 +237,13 @@ impl Fetch {
             responsive.iter().map(|(_, peer)| *peer).filter(|peer| peer.stripe.is_none()).collect();
 
         let mut requests = Vec::new();
-        for (&link, peer) in responsive {
+        for (&stream, peer) in responsive {
             let free_slots = pipeline_depth.saturating_sub(peer.requests.len());
             let unrequested = self.wanted_from(peer, &leechers).filter(|index| !in_flight.contains(index));
             let picked: Vec<u32> = unrequested.take(free_slots).collect();
             if !picked.is_empty() {
                 in_flight.extend(&picked);
-                requests.push(PeerPieces { link, ranges: to_ranges(picked) });
+                requests.push(PeerPieces { stream, ranges: to_ranges(picked) });
             }
         }
         requests

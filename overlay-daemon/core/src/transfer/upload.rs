@@ -145,7 +145,7 @@ impl Upload {
         // A new copy goes again if no second keeper is found. One that was whole or kept before stays: it may be the
         // last.
         if let Some(copy) = copies.get_mut(key)
-            && cx.links.has_peers()
+            && cx.peer_streams.has_peers()
             && !was_whole
             && !copy.role.is_keeper()
         {

@@ -18,7 +18,7 @@ fn progress(cause: Option<Cause>, count: u64) -> Record {
 }
 
 impl Test {
-    async fn accept_follower(&self, answer: Record) -> (ScriptedDaemon, Frame, Follow) {
+    async fn accept_follow(&self, answer: Record) -> (ScriptedDaemon, Frame, Follow) {
         let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
         daemon.answer_hello_with(4, COUNTS_SINCE).await;
         let start = daemon.receive().await.unwrap();
@@ -29,7 +29,7 @@ impl Test {
 
     async fn follow(&self) -> (Subscription, ScriptedDaemon, Frame) {
         let subscribe = self.client.subscribe(vec!["news".parse().unwrap()]);
-        let (subscription, (daemon, start, _)) = tokio::join!(subscribe, self.accept_follower(progress(None, 4)));
+        let (subscription, (daemon, start, _)) = tokio::join!(subscribe, self.accept_follow(progress(None, 4)));
         (subscription.unwrap(), daemon, start)
     }
 }
@@ -54,7 +54,7 @@ async fn a_checkpoint_resumes_with_its_counts() {
     assert!(matches!(subscription.next_update().await, Some(Ok(Update::Event(Event::Message(_))))));
     let checkpoint = subscription.checkpoint().to_string().parse().unwrap();
     let resume = test.client.resume(vec!["news".parse().unwrap()], checkpoint);
-    let (resumed, (_daemon, _, follow)) = tokio::join!(resume, test.accept_follower(progress(Some(Cause::Behind), 6)));
+    let (resumed, (_daemon, _, follow)) = tokio::join!(resume, test.accept_follow(progress(Some(Cause::Behind), 6)));
     assert_eq!(follow.counts, Some(Counts::from_iter([serial(6)])));
     assert!(follow.since_ms.is_some() && !resumed.unwrap().is_current());
 }
@@ -70,7 +70,7 @@ async fn doubt_comes_from_the_daemon_from_silence_and_while_reconnecting() {
     assert_eq!(next_reason(&mut subscription).await, Some("disconnected"));
     daemon.push(&start, &progress(None, 4)).await;
     // A cut may have held that up, so it takes another session to be current.
-    let (reason, again) = tokio::join!(next_reason(&mut subscription), test.accept_follower(progress(None, 4)));
+    let (reason, again) = tokio::join!(next_reason(&mut subscription), test.accept_follow(progress(None, 4)));
     assert_eq!(reason, None);
     drop((daemon, again, test.listener));
     assert_eq!(next_reason(&mut subscription).await, Some("disconnected"));

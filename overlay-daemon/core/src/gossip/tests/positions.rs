@@ -1,7 +1,7 @@
-//! One engine, and what it tells a follower: positions, gaps, and whether it is current.
+//! One engine, and what it tells a subscriber: positions, gaps, and whether it is current.
 
-use super::follower::{Follower, NOTHING, OWN, counts};
 use super::scripted::*;
+use super::subscriber::{NOTHING, OWN, Subscriber, counts};
 use super::*;
 use crate::counts::{Cause, MAX_LISTED};
 use crate::record::{Contact, Count, Item, PageEntry, Retirement, Row, Stage, Trace};
@@ -37,22 +37,26 @@ pub(super) fn retirement(number: u64, last: Serial) -> Item {
 #[test]
 fn a_position_stays_before_a_hole() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "*");
-    assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
+    assert_eq!(subscriber.counts, Some(counts(&[(OWN, 0)])));
     for n in [1, 3] {
         test.push_numbered(LINK_A, n, &message(n));
     }
-    assert_eq!(follower.read(&mut test), ["1", "ahead"]);
-    assert_eq!(follower.count(ORIGIN), Some(1));
-    assert!(!follower.is_exact);
-    assert_eq!(Follower::from_now(&mut test, "*").read(&mut test), ["ahead"], "its first position doesn't cover that");
+    assert_eq!(subscriber.read(&mut test), ["1", "ahead"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(1));
+    assert!(!subscriber.is_exact);
+    assert_eq!(
+        Subscriber::from_now(&mut test, "*").read(&mut test),
+        ["ahead"],
+        "its first position doesn't cover that"
+    );
     test.push_numbered(LINK_A, 2, &message(2));
-    assert_eq!(follower.read(&mut test), ["2"]);
-    assert_eq!(follower.count(ORIGIN), Some(3));
-    assert!(follower.is_exact);
+    assert_eq!(subscriber.read(&mut test), ["2"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(3));
+    assert!(subscriber.is_exact);
     test.run(1_000);
     for (count, expected) in [(0, &["1", "ahead", "2"][..]), (2, &["ahead"]), (3, &[]), (7, &[])] {
-        let mut resumed = Follower::resuming(&mut test, "*", &[(ORIGIN, count)]);
+        let mut resumed = Subscriber::resuming(&mut test, "*", &[(ORIGIN, count)]);
         assert_eq!(resumed.cause, Some(Cause::Behind));
         assert_eq!(resumed.read(&mut test), expected, "{count}");
         assert_eq!(resumed.count(ORIGIN), Some(count.max(3)));
@@ -71,9 +75,9 @@ fn only_evicted_topics_have_a_gap() {
     for (topic, count, expected) in
         [("quiet", 0, &["gap quiet"][..]), ("quiet", 1, &[]), ("never", 0, &[]), ("busy.*", 1, &["gap *"])]
     {
-        let mut follower = Follower::resuming(&mut test, topic, &[(ORIGIN, count)]);
-        assert_eq!(follower.read(&mut test), expected, "{topic} {count}");
-        assert_eq!(follower.count(ORIGIN), Some(500));
+        let mut subscriber = Subscriber::resuming(&mut test, topic, &[(ORIGIN, count)]);
+        assert_eq!(subscriber.read(&mut test), expected, "{topic} {count}");
+        assert_eq!(subscriber.count(ORIGIN), Some(500));
     }
 
     // With this many topics, the summary of the evicted messages has to forget the oldest ones.
@@ -82,8 +86,8 @@ fn only_evicted_topics_have_a_gap() {
     }
     test.run(EVICTED_AFTER_MS);
     for (count, expected) in [(1, &["gap never"][..]), (400, &[])] {
-        let mut follower = Follower::resuming(&mut test, "never", &[(ORIGIN, count)]);
-        assert_eq!(follower.read(&mut test), expected, "{count}");
+        let mut subscriber = Subscriber::resuming(&mut test, "never", &[(ORIGIN, count)]);
+        assert_eq!(subscriber.read(&mut test), expected, "{count}");
     }
     assert_eq!(test.engine.stats().lost, 0);
 }
@@ -91,7 +95,7 @@ fn only_evicted_topics_have_a_gap() {
 #[test]
 fn what_one_peer_has_evicted_is_fetched_from_another() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "news");
+    let mut subscriber = Subscriber::from_now(&mut test, "news");
     let trace = |topic: &str, number| Trace { topic: topic.parse().ok(), number, age_ms: 0 };
     let evicted = |number, traces| PageEntry::Evicted(Serial { origin: ORIGIN, number }, traces);
     for link in [LINK_A, LINK_B] {
@@ -101,17 +105,17 @@ fn what_one_peer_has_evicted_is_fetched_from_another() {
     assert_eq!(test.wants(LINK_A), [1..=3]);
     test.answer(LINK_A, vec![evicted(2, vec![trace("news", 2)]), entry(3, 0, &message(3))]);
     test.run(0);
-    assert_eq!(follower.read(&mut test), NOTHING);
+    assert_eq!(subscriber.read(&mut test), NOTHING);
     assert_eq!(test.wants(LINK_B), [1..=3]);
     test.answer(LINK_B, vec![evicted(1, vec![trace("other", 1)]), entry(2, 0, &message(2)), entry(3, 0, &message(3))]);
-    assert_eq!(follower.read(&mut test), ["2", "3"]);
+    assert_eq!(subscriber.read(&mut test), ["2", "3"]);
     test.offer(LINK_B, 6);
     test.answer(
         LINK_B,
         vec![evicted(5, vec![trace("news", 4), trace("other", 1)]), PageEntry::Lost(ORIGIN, trace("other", 6))],
     );
-    assert_eq!(follower.read(&mut test), ["gap news"]);
-    assert_eq!(follower.count(ORIGIN), Some(6));
+    assert_eq!(subscriber.read(&mut test), ["gap news"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(6));
     assert_eq!(test.engine.stats().lost, 3);
 }
 
@@ -124,7 +128,7 @@ fn what_the_log_has_before_an_evicted_range_is_still_delivered() {
     test.offer(LINK_A, 9);
     let trace = Trace { topic: "news".parse().ok(), number: 9, age_ms: 0 };
     test.answer(LINK_A, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 9 }, vec![trace])]);
-    assert_eq!(Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]).read(&mut test), ["gap news", "2"]);
+    assert_eq!(Subscriber::resuming(&mut test, "*", &[(ORIGIN, 1)]).read(&mut test), ["gap news", "2"]);
 }
 
 #[test]
@@ -141,40 +145,40 @@ fn a_daemon_that_leaves_hands_over_what_is_ahead_of_a_hole() {
 fn a_message_that_comes_after_its_successor_is_reported() {
     let mut test = with_origin();
     let mut chain = Chain::new(1);
-    let mut follower = Follower::from_now(&mut test, "news");
+    let mut subscriber = Subscriber::from_now(&mut test, "news");
     let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
     test.push_numbered(LINK_A, 3, &messages[2]);
     test.run(11_000);
-    assert_eq!(follower.read(&mut test), ["ahead"]);
-    assert_eq!(follower.count(ORIGIN), None);
+    assert_eq!(subscriber.read(&mut test), ["ahead"]);
+    assert_eq!(subscriber.count(ORIGIN), None);
     test.answer(LINK_A, vec![entry(1, 12_000, &messages[0]), entry(2, 12_000, &messages[1])]);
-    assert_eq!(follower.read(&mut test), ["gap news"]);
-    assert_eq!(follower.count(ORIGIN), Some(3));
+    assert_eq!(subscriber.read(&mut test), ["gap news"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(3));
 }
 
 #[test]
 fn a_retirement_is_passed_after_its_origin_and_then_stands_for_it() {
     let mut test = Scripted::new(2);
     let author = peer(LINK_B).origin;
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     test.push_numbered(LINK_A, 1, &message(1));
     test.tell(LINK_B, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
     test.run(1_000);
-    assert_eq!(follower.read(&mut test).len(), 1);
-    assert_eq!(follower.count(author), None);
+    assert_eq!(subscriber.read(&mut test).len(), 1);
+    assert_eq!(subscriber.count(author), None);
     test.push_numbered(LINK_A, 2, &message(2));
     test.run(1_000);
-    follower.read(&mut test);
-    assert_eq!(follower.count(author), Some(1));
-    assert_eq!(follower.count(ORIGIN), Some(2), "others may not know of the retirement yet");
+    subscriber.read(&mut test);
+    assert_eq!(subscriber.count(author), Some(1));
+    assert_eq!(subscriber.count(ORIGIN), Some(2), "others may not know of the retirement yet");
     test.run(11_000);
-    follower.read(&mut test);
-    assert_eq!(follower.counts, Some(counts(&[(OWN, 0), (author, 1)])));
-    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0), (author, 1)]).read(&mut test), NOTHING);
-    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["1", "2"]);
+    subscriber.read(&mut test);
+    assert_eq!(subscriber.counts, Some(counts(&[(OWN, 0), (author, 1)])));
+    assert_eq!(Subscriber::resuming(&mut test, "*", &[(OWN, 0), (author, 1)]).read(&mut test), NOTHING);
+    assert_eq!(Subscriber::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["1", "2"]);
     test.push_numbered(LINK_A, 3, &message(3));
-    assert_eq!(follower.read(&mut test).len(), 1);
-    assert_eq!(follower.count(ORIGIN), Some(3), "more of the retired origin has turned up");
+    assert_eq!(subscriber.read(&mut test).len(), 1);
+    assert_eq!(subscriber.count(ORIGIN), Some(3), "more of the retired origin has turned up");
 }
 
 #[test]
@@ -186,7 +190,7 @@ fn a_position_before_a_forgotten_retirement_has_a_gap() {
         test.tell(LINK_B, vec![retire(n)]);
     }
     test.run(12_000);
-    let resume = |test: &mut Scripted, count| Follower::resuming(test, "*", &[(author, count)]).read(test);
+    let resume = |test: &mut Scripted, count| Subscriber::resuming(test, "*", &[(author, count)]).read(test);
     assert_eq!(resume(&mut test, 0), NOTHING);
 
     // One more retirement makes the ledger forget the first, even though that is told again.
@@ -201,8 +205,8 @@ fn an_unknown_origin_is_waited_for_and_then_reported() {
     let mut test = Scripted::new(2);
     test.run(10_000);
     // The daemon will hear of the first origin in time, and never of the second.
-    let mut known_in_time = Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]);
-    let mut never_known = Follower::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
+    let mut known_in_time = Subscriber::resuming(&mut test, "*", &[(ORIGIN, 1)]);
+    let mut never_known = Subscriber::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
     test.run(4_000);
     assert_eq!(never_known.read(&mut test), NOTHING);
     assert_eq!(never_known.cause, Some(Cause::UnknownPosition));
@@ -224,12 +228,12 @@ fn a_long_position_keeps_what_is_unknown() {
     for n in 100..200 {
         test.receive(LINK_A, numbered(Serial { origin: Incarnation(n), number: 1 }, &message(n))).unwrap();
     }
-    let mut follower = Follower::resuming(&mut test, "other", &[(Incarnation(999), 1)]);
-    follower.read(&mut test);
-    assert_eq!(follower.count(Incarnation(999)), Some(1));
-    assert_eq!(follower.count(OWN), Some(0));
-    assert!(!follower.is_exact);
-    assert_eq!(follower.counts.unwrap().len(), MAX_LISTED);
+    let mut subscriber = Subscriber::resuming(&mut test, "other", &[(Incarnation(999), 1)]);
+    subscriber.read(&mut test);
+    assert_eq!(subscriber.count(Incarnation(999)), Some(1));
+    assert_eq!(subscriber.count(OWN), Some(0));
+    assert!(!subscriber.is_exact);
+    assert_eq!(subscriber.counts.unwrap().len(), MAX_LISTED);
 }
 
 #[test]
@@ -246,28 +250,28 @@ fn what_a_lost_peer_has_left_ahead_of_a_hole_gets_a_number_here() {
         }
     }
     assert!(told.iter().any(|item| matches!(item, Item::Count(Count { origin: OWN, have: 1, heard: 1, .. }))));
-    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["ahead"]);
-    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 1)]).read(&mut test), NOTHING);
+    assert_eq!(Subscriber::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["ahead"]);
+    assert_eq!(Subscriber::resuming(&mut test, "*", &[(OWN, 1)]).read(&mut test), NOTHING);
 }
 
 #[test]
 fn what_was_heard_of_and_is_not_offered_is_reported() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     test.push_numbered(LINK_A, 1, &message(1));
     test.tell(LINK_A, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
     test.run(4_000);
-    assert_eq!(follower.read(&mut test), ["1"]);
+    assert_eq!(subscriber.read(&mut test), ["1"]);
     test.run(3_000);
-    assert_eq!(follower.read(&mut test), ["gap *"]);
-    assert_eq!(follower.count(ORIGIN), Some(3));
-    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["gap *", "1"]);
+    assert_eq!(subscriber.read(&mut test), ["gap *"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(3));
+    assert_eq!(Subscriber::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["gap *", "1"]);
 }
 
 #[test]
 fn positions_are_not_counted_beside_an_older_peer() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     for (version, cause) in [(PeerVersion::Three, Some(Cause::OlderPeer)), (PeerVersion::Counting, None)] {
         test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
         test.connect(peer(LINK_A), version);
@@ -278,9 +282,9 @@ fn positions_are_not_counted_beside_an_older_peer() {
         test.run(3_000);
         assert_eq!(test.engine.doubt().map(|doubt| doubt.cause), Some(Cause::OlderPeer), "other parts may still come");
         test.run(3_000);
-        follower.read(&mut test);
-        assert_eq!(follower.cause, cause);
-        assert_eq!(follower.counts.is_some(), cause.is_none());
+        subscriber.read(&mut test);
+        assert_eq!(subscriber.cause, cause);
+        assert_eq!(subscriber.counts.is_some(), cause.is_none());
     }
 }
 
@@ -290,18 +294,18 @@ fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
     let mut test = Scripted::starting(1, PeerVersion::Counting);
     test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
     test.engine = Engine::new(OWN, Name(1), test.engine.cx().config.clone(), &[TENANT], vec![peer(LINK_A).name], START);
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     assert!(test.engine.is_starting(START.after(4_999)));
     assert!(!test.engine.is_starting(START.after(5_000)));
     test.run(60_000);
-    assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(follower.cause, Some(Cause::Isolated));
-    assert_eq!(follower.count(OWN), None);
+    assert_eq!(subscriber.read(&mut test), NOTHING);
+    assert_eq!(subscriber.cause, Some(Cause::Isolated));
+    assert_eq!(subscriber.count(OWN), None);
     test.engine.handle_peers(Vec::new(), test.now);
     test.run(200);
-    assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(follower.cause, None);
-    assert_eq!(follower.count(OWN), Some(0));
+    assert_eq!(subscriber.read(&mut test), NOTHING);
+    assert_eq!(subscriber.cause, None);
+    assert_eq!(subscriber.count(OWN), Some(0));
 }
 
 #[test]

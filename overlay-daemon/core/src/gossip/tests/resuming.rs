@@ -1,72 +1,72 @@
-//! These tests check where a follower resumes at one engine, and what it is told although it never pings.
+//! These tests check where a subscriber resumes at one engine, and what it is told although it never pings.
 
-use super::follower::{Budget, Follower, NOTHING, OWN, counts, history};
 use super::positions::with_origin;
 use super::scripted::*;
+use super::subscriber::{Budget, NOTHING, OWN, Subscriber, counts, history};
 use super::*;
 use crate::control::{Follow, MAX_TOPICS};
 use crate::counts::Cause;
 use crate::record::{Count, Item};
 
-/// Returns what a follower gets without a ping. It reads while its cursor asks for that, but at most 100 times, because
-/// a cursor that waits never stops asking.
-fn listen(follower: &mut Follower, test: &mut Scripted) -> Vec<String> {
-    let mut seen = follower.offer_with_capacity(test, usize::MAX);
+/// Returns what a subscriber gets without a ping. It reads while its cursor asks for that, but at most 100 times,
+/// because a cursor that waits never stops asking.
+fn listen(subscriber: &mut Subscriber, test: &mut Scripted) -> Vec<String> {
+    let mut seen = subscriber.offer_with_capacity(test, usize::MAX);
     for _ in 0..100 {
-        if follower.cursor.needs_reading() {
-            seen.extend(follower.step(test, Budget { frames: usize::MAX, lookups: u32::MAX }));
+        if subscriber.cursor.needs_reading() {
+            seen.extend(subscriber.step(test, Budget { frames: usize::MAX, lookups: u32::MAX }));
         }
     }
     seen
 }
 
 #[test]
-fn a_follower_goes_on_after_the_message_that_it_names() {
+fn a_subscriber_goes_on_after_the_message_that_it_names() {
     let mut test = with_origin();
     for n in 1..=4 {
         test.push_numbered(LINK_A, n, &message(n));
     }
     let after = Some(id_of(&message(2)));
     let request = Follow { topics: vec!["*".parse().unwrap()], after, ..Follow::default() };
-    let mut follower = Follower::with(&mut test, request);
-    assert_eq!(listen(&mut follower, &mut test), ["3", "4"]);
-    assert_eq!(follower.count(ORIGIN), Some(4));
+    let mut subscriber = Subscriber::with(&mut test, request);
+    assert_eq!(listen(&mut subscriber, &mut test), ["3", "4"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(4));
 }
 
 #[test]
 fn a_doubt_and_its_end_are_told_without_a_ping() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     test.offer(LINK_A, 1);
     test.run(6_000);
-    listen(&mut follower, &mut test);
-    assert_eq!(follower.cause, Some(Cause::Behind));
+    listen(&mut subscriber, &mut test);
+    assert_eq!(subscriber.cause, Some(Cause::Behind));
     test.answer(LINK_A, vec![lost("other", 1)]);
     test.run(1_000);
-    listen(&mut follower, &mut test);
-    assert_eq!(follower.cause, None);
-    assert_eq!(follower.count(ORIGIN), Some(1));
+    listen(&mut subscriber, &mut test);
+    assert_eq!(subscriber.cause, None);
+    assert_eq!(subscriber.count(ORIGIN), Some(1));
 }
 
 #[test]
 fn an_unknown_origin_is_reported_without_a_ping() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
-    assert_eq!(listen(&mut follower, &mut test), NOTHING);
-    assert_eq!(follower.cause, Some(Cause::UnknownPosition));
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
+    assert_eq!(listen(&mut subscriber, &mut test), NOTHING);
+    assert_eq!(subscriber.cause, Some(Cause::UnknownPosition));
     test.run(20_000);
-    assert_eq!(listen(&mut follower, &mut test), ["gap *"]);
-    assert_eq!(follower.cause, None);
+    assert_eq!(listen(&mut subscriber, &mut test), ["gap *"]);
+    assert_eq!(subscriber.cause, None);
 }
 
 #[test]
-fn a_follower_is_behind_until_the_old_messages_of_a_new_origin_are_fetched() {
+fn a_subscriber_is_behind_until_the_old_messages_of_a_new_origin_are_fetched() {
     let mut test = Scripted::new(2);
     test.offer(LINK_A, 2);
-    let mut follower = Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]);
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(ORIGIN, 1)]);
     test.run(100);
-    assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(follower.cause, Some(Cause::Behind));
+    assert_eq!(subscriber.read(&mut test), NOTHING);
+    assert_eq!(subscriber.cause, Some(Cause::Behind));
 
     // A newer message is not waited for, since a busy origin always has one.
     test.offer(LINK_A, 3);
@@ -74,26 +74,26 @@ fn a_follower_is_behind_until_the_old_messages_of_a_new_origin_are_fetched() {
         test.push_numbered(LINK_A, n, &message(n));
     }
     test.run(100);
-    assert_eq!(follower.read(&mut test), ["2"]);
-    assert_eq!(follower.cause, None);
+    assert_eq!(subscriber.read(&mut test), ["2"]);
+    assert_eq!(subscriber.cause, None);
 }
 
 #[test]
 fn a_daemon_that_starts_lets_a_subscription_wait() {
     let mut test = Scripted::starting(2, PeerVersion::Counting);
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     let capacity = 1;
     let mut lookups = 1;
-    assert!(matches!(test.engine.read(&mut follower.cursor, capacity, &mut lookups, test.now), Step::Waiting));
+    assert!(matches!(test.engine.read(&mut subscriber.cursor, capacity, &mut lookups, test.now), Step::Waiting));
 }
 
 #[test]
 fn a_new_subscription_at_a_current_daemon_gets_what_is_on_its_way() {
     let mut test = with_origin();
     test.offer(LINK_A, 1);
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     test.push_numbered(LINK_A, 1, &message(1));
-    assert_eq!(listen(&mut follower, &mut test), ["1"]);
+    assert_eq!(listen(&mut subscriber, &mut test), ["1"]);
 }
 
 #[test]
@@ -101,25 +101,25 @@ fn gaps_name_their_topics_up_to_the_number_that_a_subscription_may_have() {
     for (lost_topics, expected_gaps) in [(MAX_TOPICS, MAX_TOPICS), (MAX_TOPICS + 1, 1)] {
         let mut test = with_origin();
         test.answer(LINK_A, (1..=lost_topics).map(|n| lost(&format!("t{n}"), n as u64)).collect());
-        let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
-        assert_eq!(listen(&mut follower, &mut test).len(), expected_gaps);
+        let mut subscriber = Subscriber::resuming(&mut test, "*", &[(OWN, 0)]);
+        assert_eq!(listen(&mut subscriber, &mut test).len(), expected_gaps);
     }
 }
 
 #[test]
 fn a_loss_right_after_resuming_is_reported() {
     let mut test = with_origin();
-    let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
-    listen(&mut follower, &mut test);
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(OWN, 0)]);
+    listen(&mut subscriber, &mut test);
     test.answer(LINK_A, vec![lost("a", 1)]);
-    assert_eq!(listen(&mut follower, &mut test), ["gap a"]);
+    assert_eq!(listen(&mut subscriber, &mut test), ["gap a"]);
 }
 
 #[test]
 fn the_counts_of_a_position_count_as_memory() {
     let mut test = with_origin();
-    let follower = Follower::resuming(&mut test, "*", &[(OWN, 0), (ORIGIN, 0)]);
-    assert_eq!(follower.cursor.memory(), 256 + 2 * 32);
+    let subscriber = Subscriber::resuming(&mut test, "*", &[(OWN, 0), (ORIGIN, 0)]);
+    assert_eq!(subscriber.cursor.memory(), 256 + 2 * 32);
 }
 
 #[test]
@@ -128,8 +128,8 @@ fn history_begins_with_the_millisecond_that_was_asked_for() {
     test.push_numbered(LINK_A, 1, &message(1));
     test.run(500);
     for (since_ms, expected) in [(500, &["1"][..]), (499, &[])] {
-        let mut follower = Follower::with(&mut test, history(since_ms));
-        assert_eq!(listen(&mut follower, &mut test), expected, "{since_ms}");
+        let mut subscriber = Subscriber::with(&mut test, history(since_ms));
+        assert_eq!(listen(&mut subscriber, &mut test), expected, "{since_ms}");
     }
 }
 
@@ -150,11 +150,11 @@ fn history_includes_what_a_daemon_in_doubt_still_has_to_fetch() {
     test.run(10_000);
     test.offer(LINK_A, 1);
     test.run(6_000);
-    let mut follower = Follower::with(&mut test, history(10_000));
-    assert_eq!(listen(&mut follower, &mut test), NOTHING);
-    assert_eq!(follower.counts, None);
+    let mut subscriber = Subscriber::with(&mut test, history(10_000));
+    assert_eq!(listen(&mut subscriber, &mut test), NOTHING);
+    assert_eq!(subscriber.counts, None);
     test.answer(LINK_A, vec![entry(1, 6_000, &message(1))]);
-    assert_eq!(listen(&mut follower, &mut test), ["1"]);
+    assert_eq!(listen(&mut subscriber, &mut test), ["1"]);
 }
 
 #[test]
@@ -163,16 +163,16 @@ fn a_position_does_not_wait_for_a_backlog_that_no_peer_offers() {
     test.push_numbered(LINK_A, 1, &message(1));
     test.tell(LINK_A, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
     test.run(6_000);
-    let mut follower = Follower::with(&mut test, history(1));
-    listen(&mut follower, &mut test);
-    assert_eq!(follower.cause, Some(Cause::Behind));
-    assert_eq!(follower.count(ORIGIN), Some(1));
+    let mut subscriber = Subscriber::with(&mut test, history(1));
+    listen(&mut subscriber, &mut test);
+    assert_eq!(subscriber.cause, Some(Cause::Behind));
+    assert_eq!(subscriber.count(ORIGIN), Some(1));
 }
 
 #[test]
 fn a_position_drops_the_counts_that_say_nothing() {
     let mut test = with_origin();
-    let mut follower = Follower::resuming(&mut test, "*", &[(ORIGIN, 0)]);
-    listen(&mut follower, &mut test);
-    assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(ORIGIN, 0)]);
+    listen(&mut subscriber, &mut test);
+    assert_eq!(subscriber.counts, Some(counts(&[(OWN, 0)])));
 }

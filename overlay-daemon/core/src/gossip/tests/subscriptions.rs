@@ -1,8 +1,8 @@
 //! One engine, and how a subscription reads its log: from where, how fast, and until when.
 
-use super::follower::{Budget, Follower, NOTHING, OWN, history};
 use super::positions::{retirement, with_origin};
 use super::scripted::*;
+use super::subscriber::{Budget, NOTHING, OWN, Subscriber, history};
 use super::*;
 use crate::control::Follow;
 use crate::counts::Cause;
@@ -26,11 +26,11 @@ fn history_by_time_has_a_gap_only_for_what_is_gone_of_that_time() {
     // The messages are 131, 121 and 21 seconds old, so the log has only the last one.
     let cases = [(10_000, &[][..]), (60_000, &["3"]), (128_000, &["gap old", "3"]), (200_000, &["gap *", "3"])];
     for (since_ms, expected) in cases {
-        let mut follower = Follower::with(&mut test, history(since_ms));
-        assert_eq!(follower.read(&mut test), expected, "{since_ms}");
-        let began_without_counts = follower.told[0] == Reached::Uncounted;
+        let mut subscriber = Subscriber::with(&mut test, history(since_ms));
+        assert_eq!(subscriber.read(&mut test), expected, "{since_ms}");
+        let began_without_counts = subscriber.told[0] == Reached::Uncounted;
         assert_eq!(began_without_counts, !expected.is_empty());
-        assert_eq!(follower.count(ORIGIN), Some(3));
+        assert_eq!(subscriber.count(ORIGIN), Some(3));
     }
 }
 
@@ -38,14 +38,14 @@ fn history_by_time_has_a_gap_only_for_what_is_gone_of_that_time() {
 fn a_position_stays_before_a_message_that_waits() {
     let mut test = with_origin();
     let mut chain = Chain::new(1);
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     let [_, second] = ["1", "2"].map(|payload| chain.next(payload));
     push_moved(&mut test, 1, &second);
-    assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(follower.count(ORIGIN), None);
+    assert_eq!(subscriber.read(&mut test), NOTHING);
+    assert_eq!(subscriber.count(ORIGIN), None);
     test.run(1_200);
-    assert_eq!(follower.read(&mut test).len(), 1);
-    assert_eq!(follower.count(ORIGIN), Some(1));
+    assert_eq!(subscriber.read(&mut test).len(), 1);
+    assert_eq!(subscriber.count(ORIGIN), Some(1));
 }
 
 #[test]
@@ -81,28 +81,28 @@ fn a_message_waits_for_as_long_as_old_ones_arrive() {
 #[test]
 fn a_subscription_without_room_falls_behind_and_says_so_after_five_seconds() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "news");
+    let mut subscriber = Subscriber::from_now(&mut test, "news");
     test.push_numbered(LINK_A, 1, &message(1));
-    assert_eq!(follower.offer_with_capacity(&mut test, 1), ["1"]);
-    assert_eq!(follower.cursor.behind_at(), None);
+    assert_eq!(subscriber.offer_with_capacity(&mut test, 1), ["1"]);
+    assert_eq!(subscriber.cursor.behind_at(), None);
 
     // This message takes three frames, so it does not fit into a queue with capacity for two.
     test.push_numbered(LINK_A, 2, &Chain::new(2).next(vec![7; 70_000]));
-    assert_eq!(follower.offer_with_capacity(&mut test, 2), NOTHING);
-    assert_eq!(follower.cursor.behind_at(), Some(2));
+    assert_eq!(subscriber.offer_with_capacity(&mut test, 2), NOTHING);
+    assert_eq!(subscriber.cursor.behind_at(), Some(2));
     for (ms, cause) in [(5_000, None), (1, Some(Cause::Behind))] {
         test.run(ms);
-        assert_eq!(follower.step(&test, Budget { frames: 2, lookups: 9 }), NOTHING);
-        assert_eq!(follower.cause, cause);
+        assert_eq!(subscriber.step(&test, Budget { frames: 2, lookups: 9 }), NOTHING);
+        assert_eq!(subscriber.cause, cause);
     }
 
     // To catch up, it needs both the capacity and a lookup.
-    assert_eq!(follower.step(&test, Budget { frames: 2, lookups: 9 }), NOTHING);
-    assert_eq!(follower.step(&test, Budget { frames: 3, lookups: 0 }), NOTHING);
-    assert_eq!(follower.step(&test, Budget { frames: 3, lookups: 1 }), ["2"]);
-    follower.step(&test, Budget { frames: 1, lookups: 1 });
-    assert_eq!(follower.cause, None, "it is told without a ping");
-    assert_eq!(follower.count(ORIGIN), Some(2));
+    assert_eq!(subscriber.step(&test, Budget { frames: 2, lookups: 9 }), NOTHING);
+    assert_eq!(subscriber.step(&test, Budget { frames: 3, lookups: 0 }), NOTHING);
+    assert_eq!(subscriber.step(&test, Budget { frames: 3, lookups: 1 }), ["2"]);
+    subscriber.step(&test, Budget { frames: 1, lookups: 1 });
+    assert_eq!(subscriber.cause, None, "it is told without a ping");
+    assert_eq!(subscriber.count(ORIGIN), Some(2));
 }
 
 #[test]
@@ -111,47 +111,48 @@ fn reading_skips_other_topics_and_looks_at_a_bounded_number_of_entries() {
     for n in 1..=3 {
         test.push_numbered(LINK_A, n, &message_on("other", n));
     }
-    let mut follower = Follower::resuming(&mut test, "news", &[(OWN, 0)]);
+    let mut subscriber = Subscriber::resuming(&mut test, "news", &[(OWN, 0)]);
     let capacity = 1;
     let mut lookups = 2;
-    assert!(matches!(test.engine.read(&mut follower.cursor, capacity, &mut lookups, test.now), Step::Full));
-    assert_eq!(follower.cursor.behind_at(), Some(3));
-    assert_eq!(follower.cursor.memory(), 256 + 32);
-    assert_eq!(follower.read(&mut test), NOTHING);
+    assert!(matches!(test.engine.read(&mut subscriber.cursor, capacity, &mut lookups, test.now), Step::Full));
+    assert_eq!(subscriber.cursor.behind_at(), Some(3));
+    assert_eq!(subscriber.cursor.memory(), 256 + 32);
+    assert_eq!(subscriber.read(&mut test), NOTHING);
     lookups = 2;
-    assert!(matches!(test.engine.read(&mut follower.cursor, capacity, &mut lookups, test.now), Step::Done));
+    assert!(matches!(test.engine.read(&mut subscriber.cursor, capacity, &mut lookups, test.now), Step::Done));
 }
 
 #[test]
 fn a_slow_subscription_is_told_how_many_it_has_skipped() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "news");
+    let mut subscriber = Subscriber::from_now(&mut test, "news");
     for n in 1..=3 {
         test.push_numbered(LINK_A, n, &message(n));
     }
     test.answer(LINK_A, vec![lost("news", 4)]);
-    follower.offer_with_capacity(&mut test, 0);
-    assert_eq!(follower.step(&test, Budget { frames: 1, lookups: 9 }), ["1"]);
+    subscriber.offer_with_capacity(&mut test, 0);
+    assert_eq!(subscriber.step(&test, Budget { frames: 1, lookups: 9 }), ["1"]);
     test.run(EVICTED_AFTER_MS);
-    assert_eq!(follower.read(&mut test), ["gap of 2"]);
-    assert_eq!(follower.count(ORIGIN), Some(4));
+    assert_eq!(subscriber.read(&mut test), ["gap of 2"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(4));
 }
 
 #[test]
 fn a_subscription_that_the_log_overtakes_goes_on_with_the_oldest_entry_once() {
-    // The log overtakes the follower twice. The first time is a loss only if that message is on the follower's topic.
+    // The log overtakes the subscriber twice. The first time is a loss only if that message is on the subscriber's
+    // topic.
     for (first_topic, expected_first, should_go_on) in [("other", "2", true), ("news", "gap news", false)] {
         let mut test = with_origin();
         for (number, topic) in [(1, first_topic), (2, "news"), (3, "news"), (4, "news")] {
             test.push_numbered(LINK_A, number, &message_on(topic, number));
             test.run(20_000);
         }
-        let mut follower = Follower::resuming(&mut test, "news", &[(OWN, 0)]);
-        follower.step(&test, Budget { frames: 1, lookups: 0 });
+        let mut subscriber = Subscriber::resuming(&mut test, "news", &[(OWN, 0)]);
+        subscriber.step(&test, Budget { frames: 1, lookups: 0 });
         test.run(41_000);
-        assert_eq!(follower.step(&test, Budget { frames: 1, lookups: 9 }), [expected_first]);
+        assert_eq!(subscriber.step(&test, Budget { frames: 1, lookups: 9 }), [expected_first]);
         test.run(40_000);
-        let goes_on = follower.read(&mut test).contains(&"4".to_owned());
+        let goes_on = subscriber.read(&mut test).contains(&"4".to_owned());
         assert_eq!(goes_on, should_go_on, "it skips to the end only the second time");
     }
 }
@@ -161,53 +162,53 @@ fn each_loss_is_reported_once() {
     let mut test = with_origin();
     test.push_numbered(LINK_A, 1, &message(1));
     test.answer(LINK_A, vec![lost("a", 2), lost("b", 3), lost("skipped", 9)]);
-    let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
-    assert_eq!(follower.read(&mut test), ["gap b", "gap a", "1"]);
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(OWN, 0)]);
+    assert_eq!(subscriber.read(&mut test), ["gap b", "gap a", "1"]);
     test.answer(LINK_A, vec![lost("a", 4), lost("b", 5), lost("b", 6)]);
-    assert_eq!(follower.read(&mut test), ["gap a", "gap b"]);
+    assert_eq!(subscriber.read(&mut test), ["gap a", "gap b"]);
     test.answer(LINK_A, vec![lost("b", 7)]);
-    assert_eq!(follower.read(&mut test), ["gap b"]);
-    assert_eq!(follower.count(ORIGIN), Some(7));
+    assert_eq!(subscriber.read(&mut test), ["gap b"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(7));
 }
 
 #[test]
 fn an_entry_that_is_offered_twice_is_sent_once() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     test.push_numbered(LINK_A, 1, &message(1));
     let delivery = test.engine.poll_delivery().unwrap();
     let log_end = 2;
     let capacity = 1;
-    assert!(matches!(follower.cursor.offer(&delivery, log_end, capacity), Step::Send(_)));
-    assert!(matches!(follower.cursor.offer(&delivery, log_end, capacity), Step::Done));
+    assert!(matches!(subscriber.cursor.offer(&delivery, log_end, capacity), Step::Send(_)));
+    assert!(matches!(subscriber.cursor.offer(&delivery, log_end, capacity), Step::Done));
 }
 
 #[test]
-fn a_follower_is_told_its_position_every_three_seconds_while_messages_flow() {
+fn a_subscriber_is_told_its_position_every_three_seconds_while_messages_flow() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     test.push_numbered(LINK_A, 1, &message(1));
     for (ms, positions_so_far) in [(0, 0), (2_999, 0), (1, 1), (60_000, 1)] {
         test.run(ms);
-        follower.offer_with_capacity(&mut test, 1);
-        follower.step(&test, Budget { frames: 1, lookups: 0 });
-        assert_eq!(follower.told.len(), positions_so_far, "{ms}");
+        subscriber.offer_with_capacity(&mut test, 1);
+        subscriber.step(&test, Budget { frames: 1, lookups: 0 });
+        assert_eq!(subscriber.told.len(), positions_so_far, "{ms}");
     }
 }
 
 #[test]
-fn in_a_drain_a_follower_reads_what_it_was_not_offered_before_its_last_position() {
+fn in_a_drain_a_subscriber_reads_what_it_was_not_offered_before_its_last_position() {
     let mut test = with_origin();
-    let mut follower = Follower::from_now(&mut test, "*");
+    let mut subscriber = Subscriber::from_now(&mut test, "*");
     let request = Follow { topics: vec!["*".parse().unwrap()], ..Follow::default() };
     let (mut older, _) = test.engine.subscribe(TENANT, request, SubscriptionKind::Plain, test.now).unwrap();
-    for cursor in [&mut follower.cursor, &mut older] {
+    for cursor in [&mut subscriber.cursor, &mut older] {
         cursor.handle_drain(test.engine.log_end());
     }
     test.push_numbered(LINK_A, 1, &message(1));
     test.discard_deliveries();
-    assert_eq!(follower.read(&mut test), ["1"]);
-    assert_eq!(follower.count(ORIGIN), Some(1));
+    assert_eq!(subscriber.read(&mut test), ["1"]);
+    assert_eq!(subscriber.count(ORIGIN), Some(1));
     assert!(!older.needs_reading());
 
     // That was its last position, so it gets nothing more.
@@ -215,21 +216,21 @@ fn in_a_drain_a_follower_reads_what_it_was_not_offered_before_its_last_position(
     test.discard_deliveries();
     test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
     test.run(1_000);
-    assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(follower.count(ORIGIN), Some(1));
+    assert_eq!(subscriber.read(&mut test), NOTHING);
+    assert_eq!(subscriber.count(ORIGIN), Some(1));
 }
 
 #[test]
 fn a_retirement_that_comes_after_a_position_has_passed_it_covers_its_origin() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::resuming(&mut test, "*", &[(peer(LINK_B).origin, 1)]);
-    follower.read(&mut test);
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(peer(LINK_B).origin, 1)]);
+    subscriber.read(&mut test);
     test.tell(LINK_B, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
-    follower.read(&mut test);
+    subscriber.read(&mut test);
     for n in 1..=3 {
         test.push_numbered(LINK_A, n, &message(n));
     }
-    assert_eq!(follower.read(&mut test), ["3"]);
+    assert_eq!(subscriber.read(&mut test), ["3"]);
 }
 
 #[test]
@@ -243,9 +244,9 @@ fn a_retired_origin_is_neither_repeated_nor_listed_with_numbers_that_nobody_has(
     test.tell(LINK_B, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
     test.run(12_000);
     for position in [&[(author, 1)][..], &[(author, 1), (ORIGIN, 5)]] {
-        let mut follower = Follower::resuming(&mut test, "*", position);
-        assert_eq!(follower.read(&mut test), ["1"]);
-        assert_eq!(follower.count(ORIGIN), None);
+        let mut subscriber = Subscriber::resuming(&mut test, "*", position);
+        assert_eq!(subscriber.read(&mut test), ["1"]);
+        assert_eq!(subscriber.count(ORIGIN), None);
     }
 }
 
@@ -262,15 +263,15 @@ fn an_isolated_daemon_serves_history_by_time_but_no_position() {
         test.engine.handle_link_down(link, &mut test.out);
     }
     test.run(100);
-    assert_eq!(Follower::with(&mut test, history(1_000)).read(&mut test), ["1"]);
-    let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
+    assert_eq!(Subscriber::with(&mut test, history(1_000)).read(&mut test), ["1"]);
+    let mut subscriber = Subscriber::resuming(&mut test, "*", &[(OWN, 0)]);
     test.links[LINK_A] = test.connect(peer(LINK_A), PeerVersion::Counting);
     test.run(100);
-    assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(follower.cause, Some(Cause::Isolated), "no table has come yet");
+    assert_eq!(subscriber.read(&mut test), NOTHING);
+    assert_eq!(subscriber.cause, Some(Cause::Isolated), "no table has come yet");
     test.sync(LINK_A, peer(LINK_A));
     test.run(100);
-    assert_eq!(follower.read(&mut test), ["1"]);
+    assert_eq!(subscriber.read(&mut test), ["1"]);
 }
 
 #[test]
@@ -278,8 +279,8 @@ fn a_new_subscription_begins_after_what_a_daemon_in_doubt_has_heard_of() {
     let mut test = with_origin();
     test.offer(LINK_A, 2);
     test.run(6_000);
-    let mut new = Follower::from_now(&mut test, "*");
-    let mut by_time = Follower::with(&mut test, history(3_000));
+    let mut new = Subscriber::from_now(&mut test, "*");
+    let mut by_time = Subscriber::with(&mut test, history(3_000));
     by_time.read(&mut test);
     assert_eq!(new.count(ORIGIN), Some(2));
     assert_eq!(by_time.counts, None);
@@ -288,8 +289,8 @@ fn a_new_subscription_begins_after_what_a_daemon_in_doubt_has_heard_of() {
     let log_end = 4;
     let capacity = 1;
     while let Some(delivery) = test.engine.poll_delivery() {
-        for follower in [&mut new, &mut by_time] {
-            let step = follower.cursor.offer(&delivery, log_end, capacity);
+        for subscriber in [&mut new, &mut by_time] {
+            let step = subscriber.cursor.offer(&delivery, log_end, capacity);
             assert_eq!(matches!(step, Step::Send(_)), delivery.position == 3, "only the new message is sent");
         }
     }
@@ -301,20 +302,20 @@ fn a_new_subscription_begins_after_what_a_daemon_in_doubt_has_heard_of() {
 fn only_a_client_without_counted_positions_is_told_how_many_messages_of_a_publisher_are_missing() {
     let mut test = with_origin();
     let mut chain = Chain::new(1);
-    let mut counting = Follower::from_now(&mut test, "*");
-    let mut older = Follower::from_now(&mut test, "*");
+    let mut counting = Subscriber::from_now(&mut test, "*");
+    let mut older = Subscriber::from_now(&mut test, "*");
     older.cursor.stop_following();
     let [first, _, _, fourth] = ["1", "2", "3", "4"].map(|payload| chain.next(payload));
     test.push_numbered(LINK_A, 1, &first);
     push_moved(&mut test, 2, &fourth);
     test.run(70_000);
     let deliveries: Vec<_> = std::iter::from_fn(|| test.engine.poll_delivery()).collect();
-    let offer_all = |follower: &mut Follower| {
+    let offer_all = |subscriber: &mut Subscriber| {
         let capacity = 9;
         let mut seen = Vec::new();
         for delivery in &deliveries {
-            let step = follower.cursor.offer(delivery, test.engine.log_end(), capacity);
-            seen.extend(follower.take(step));
+            let step = subscriber.cursor.offer(delivery, test.engine.log_end(), capacity);
+            seen.extend(subscriber.take(step));
         }
         seen
     };
@@ -325,8 +326,8 @@ fn only_a_client_without_counted_positions_is_told_how_many_messages_of_a_publis
 #[test]
 fn rows_that_are_not_reviewed_yet_delay_only_a_subscription_that_is_not_current() {
     let mut test = with_origin();
-    let mut current = Follower::from_now(&mut test, "*");
-    let mut resumed = Follower::with(&mut test, history(1));
+    let mut current = Subscriber::from_now(&mut test, "*");
+    let mut resumed = Subscriber::with(&mut test, history(1));
     test.tell(LINK_A, vec![Item::Row(Row { version: 9, ..Row::new(ORIGIN, Name(99)) })]);
     current.read(&mut test);
     resumed.read(&mut test);

@@ -1,4 +1,4 @@
-//! A follower and what its daemons send.
+//! A subscription and what its daemons send.
 
 use super::*;
 use crate::control::{Follow, LaterOperation, Operation, START_DELAY_MS, parse};
@@ -14,44 +14,44 @@ fn reached(pairs: &[(u64, u64)]) -> Reached {
     Reached::Counts { counts: counts(pairs), is_exact: true }
 }
 
-fn new(start: Start) -> Follower {
-    Follower::new(TenantId(0), vec!["news".parse().unwrap()], start, at(0))
+fn new(start: Start) -> SubscriptionState {
+    SubscriptionState::new(TenantId(0), vec!["news".parse().unwrap()], start, at(0))
 }
 
-/// Begins a session, in which the daemon gives this answer. Returns what the follower has asked for.
-fn connect(follower: &mut Follower, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
-    let LaterOperation::Follow(follow) = parse(&follower.request(daemon, COUNTS_SINCE, at(ms))).unwrap() else {
+/// Begins a session, in which the daemon gives this answer. Returns what the subscription has asked for.
+fn connect(subscription: &mut SubscriptionState, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
+    let LaterOperation::Follow(follow) = parse(&subscription.request(daemon, COUNTS_SINCE, at(ms))).unwrap() else {
         panic!("another operation")
     };
-    follower.handle_answer(answer.encode(), at(ms)).unwrap();
+    subscription.handle_answer(answer.encode(), at(ms)).unwrap();
     follow
 }
 
-/// A follower that is connected and current.
-fn current() -> Follower {
-    let mut follower = new(Start::Now);
-    let follow = connect(&mut follower, DAEMON, &progress(None, reached(&[(1, 0)])), 0);
+/// A subscription that is connected and current.
+fn current() -> SubscriptionState {
+    let mut subscription = new(Start::Now);
+    let follow = connect(&mut subscription, DAEMON, &progress(None, reached(&[(1, 0)])), 0);
     assert_eq!(follow.counts, None);
     assert_eq!(follow.since_ms, None);
     assert_eq!(follow.after, None);
-    follower
+    subscription
 }
 
-fn at_older_daemon(start: Start) -> Follower {
-    let mut follower = new(start);
-    let request = follower.request(DAEMON, COUNTS_SINCE - 1, at(0));
+fn at_older_daemon(start: Start) -> SubscriptionState {
+    let mut subscription = new(start);
+    let request = subscription.request(DAEMON, COUNTS_SINCE - 1, at(0));
     assert!(matches!(parse(&request), Some(Operation::Subscribe { .. })));
-    follower.handle_answer(Bytes::new(), at(0)).unwrap();
-    follower
+    subscription.handle_answer(Bytes::new(), at(0)).unwrap();
+    subscription
 }
 
-/// Sends records to a follower. Returns what it hands out: the number of each message, and `gap2` for a gap of two.
+/// Sends records to a subscription. Returns what it hands out: the number of each message, and `gap2` for a gap of two.
 /// A gap of unknown size is `gap0`.
-fn send(follower: &mut Follower, records: &[Record], ms: u64) -> String {
+fn send(subscription: &mut SubscriptionState, records: &[Record], ms: u64) -> String {
     let mut events = Vec::new();
     for record in records {
-        follower.handle_event(record.encode(), at(ms)).unwrap();
-        while let Some(event) = follower.poll_event(at(ms)) {
+        subscription.handle_event(record.encode(), at(ms)).unwrap();
+        while let Some(event) = subscription.poll_event(at(ms)) {
             events.push(match event {
                 Event::Message(message) => message.envelope.number.to_string(),
                 Event::Gap { missed, .. } => format!("gap{missed}"),
@@ -62,54 +62,54 @@ fn send(follower: &mut Follower, records: &[Record], ms: u64) -> String {
 }
 
 /// The counts of its position, and whether they are exact.
-fn counts_and_exactness(follower: &Follower) -> (Option<Counts>, bool) {
-    let position = follower.position(at(0));
+fn counts_and_exactness(subscription: &SubscriptionState) -> (Option<Counts>, bool) {
+    let position = subscription.position(at(0));
     (position.counts, position.is_exact)
 }
 
 /// Runs its timer at this time, and returns the cause of its doubt.
-fn cause_at(follower: &mut Follower, ms: u64) -> Option<Cause> {
-    follower.handle_timeout(at(ms));
-    follower.doubt().map(|doubt| doubt.cause)
+fn cause_at(subscription: &mut SubscriptionState, ms: u64) -> Option<Cause> {
+    subscription.handle_timeout(at(ms));
+    subscription.doubt().map(|doubt| doubt.cause)
 }
 
 #[test]
 fn numbered_messages_raise_the_counts_and_others_make_them_inexact() {
-    let mut follower = current();
-    assert_eq!(send(&mut follower, &[numbered(serial(2, 5), &message(1))], 0), "1");
-    assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(1, 0), (2, 5)])), true));
+    let mut subscription = current();
+    assert_eq!(send(&mut subscription, &[numbered(serial(2, 5), &message(1))], 0), "1");
+    assert_eq!(counts_and_exactness(&subscription), (Some(counts(&[(1, 0), (2, 5)])), true));
     for overtaking in [message(2), Record::Gap { missed: 1, topic: None }] {
-        send(&mut follower, &[progress(None, reached(&[(2, 6)])), overtaking], 0);
-        assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(2, 6)])), false));
+        send(&mut subscription, &[progress(None, reached(&[(2, 6)])), overtaking], 0);
+        assert_eq!(counts_and_exactness(&subscription), (Some(counts(&[(2, 6)])), false));
     }
-    assert_eq!(send(&mut follower, &[numbered(serial(2, 7), &message(2))], 0), "");
-    send(&mut follower, &[progress(None, Reached::Unchanged)], 0);
-    assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(2, 7)])), false));
-    send(&mut follower, &[progress(None, Reached::Uncounted), numbered(serial(2, 8), &message(3))], 0);
-    assert_eq!(counts_and_exactness(&follower), (None, false));
+    assert_eq!(send(&mut subscription, &[numbered(serial(2, 7), &message(2))], 0), "");
+    send(&mut subscription, &[progress(None, Reached::Unchanged)], 0);
+    assert_eq!(counts_and_exactness(&subscription), (Some(counts(&[(2, 7)])), false));
+    send(&mut subscription, &[progress(None, Reached::Uncounted), numbered(serial(2, 8), &message(3))], 0);
+    assert_eq!(counts_and_exactness(&subscription), (None, false));
 }
 
 #[test]
 fn a_full_position_lists_no_further_origin() {
-    let mut follower = current();
+    let mut subscription = current();
     let full = Vec::from_iter((0..MAX_LISTED as u64).map(|origin| (origin, 1)));
-    send(&mut follower, &[progress(None, reached(&full)), numbered(serial(0, 1), &message(1))], 0);
-    assert_eq!(counts_and_exactness(&follower), (Some(counts(&full)), true));
-    send(&mut follower, &[numbered(serial(999, 1), &message(2))], 0);
-    assert_eq!(counts_and_exactness(&follower), (Some(counts(&full)), false));
+    send(&mut subscription, &[progress(None, reached(&full)), numbered(serial(0, 1), &message(1))], 0);
+    assert_eq!(counts_and_exactness(&subscription), (Some(counts(&full)), true));
+    send(&mut subscription, &[numbered(serial(999, 1), &message(2))], 0);
+    assert_eq!(counts_and_exactness(&subscription), (Some(counts(&full)), false));
 }
 
 #[test]
 fn the_position_passes_a_message_only_when_it_is_handed_out() {
-    let mut follower = current();
-    send(&mut follower, &[message(1)], 0);
-    follower.handle_event(numbered(serial(1, 9), &message(4)).encode(), at(0)).unwrap();
-    assert_eq!(follower.poll_event(at(0)), Some(Event::Gap { missed: 2, topic: Some(news()) }));
-    let follow = connect(&mut follower, DAEMON, &progress(None, Reached::Unchanged), 0);
+    let mut subscription = current();
+    send(&mut subscription, &[message(1)], 0);
+    subscription.handle_event(numbered(serial(1, 9), &message(4)).encode(), at(0)).unwrap();
+    assert_eq!(subscription.poll_event(at(0)), Some(Event::Gap { missed: 2, topic: Some(news()) }));
+    let follow = connect(&mut subscription, DAEMON, &progress(None, Reached::Unchanged), 0);
     assert_eq!(follow.counts, Some(counts(&[(1, 0)])));
     assert_eq!(follow.after, Some(envelope(1, b"hello").id(TenantId(0))));
-    assert_eq!(send(&mut follower, &[numbered(serial(1, 9), &message(4))], 0), "4");
-    let follow = connect(&mut follower, Some(Incarnation(2)), &progress(None, Reached::Unchanged), 300);
+    assert_eq!(send(&mut subscription, &[numbered(serial(1, 9), &message(4))], 0), "4");
+    let follow = connect(&mut subscription, Some(Incarnation(2)), &progress(None, Reached::Unchanged), 300);
     assert_eq!(follow.counts, Some(counts(&[(1, 9)])));
     assert_eq!(follow.after, None);
     assert_eq!(follow.since_ms, Some(300 + START_DELAY_MS));
@@ -119,7 +119,7 @@ fn the_position_passes_a_message_only_when_it_is_handed_out() {
 fn each_message_comes_once_or_is_reported_once() {
     // The empty text is no valid topic, so `gap("")` is a gap on any topic.
     let gap = |topic: &str| Record::Gap { missed: 0, topic: topic.parse().ok() };
-    // The last column is what a follower hands out at an older daemon, if that differs.
+    // The last column is what a subscription hands out at an older daemon, if that differs.
     for (records, expected, expected_at_older) in [
         (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9", None),
         (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6", None),
@@ -147,9 +147,9 @@ fn the_least_recent_flow_is_evicted() {
 
 #[test]
 fn an_older_daemon_drops_the_counts() {
-    let mut follower = at_older_daemon(Start::After(exact_position(&[(1, 5)])));
-    assert_eq!(counts_and_exactness(&follower), (None, false));
-    assert_eq!(cause_at(&mut follower, 0), Some(Cause::OlderPeer));
+    let mut subscription = at_older_daemon(Start::After(exact_position(&[(1, 5)])));
+    assert_eq!(counts_and_exactness(&subscription), (None, false));
+    assert_eq!(cause_at(&mut subscription, 0), Some(Cause::OlderPeer));
 }
 
 #[test]
@@ -163,120 +163,120 @@ fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
         (Some(Cause::Partition), Reached::Unchanged, false),
         (Some(Cause::Behind), Reached::Unchanged, false),
     ] {
-        let mut follower = current();
+        let mut subscription = current();
         // The Progress that comes with the answer to a ping does not outdate that ping.
-        send(&mut follower, &[progress(cause, reached)], 60_001);
-        follower.handle_pong(Millis(60_000), at(60_001));
-        assert_eq!(follower.position(at(60_001)).unix_ms, EPOCH + if advances { 50_000 } else { 0 });
-        send(&mut follower, std::slice::from_ref(&late), 90_000);
+        send(&mut subscription, &[progress(cause, reached)], 60_001);
+        subscription.handle_pong(Millis(60_000), at(60_001));
+        assert_eq!(subscription.position(at(60_001)).unix_ms, EPOCH + if advances { 50_000 } else { 0 });
+        send(&mut subscription, std::slice::from_ref(&late), 90_000);
         // A ping in the millisecond of a message may have been sent before it.
         for sent in [89_000, 90_000] {
-            follower.handle_pong(Millis(sent), at(90_000));
+            subscription.handle_pong(Millis(sent), at(90_000));
         }
-        assert_eq!(follower.position(at(90_000)).unix_ms, EPOCH + if advances { 60_000 } else { 0 });
+        assert_eq!(subscription.position(at(90_000)).unix_ms, EPOCH + if advances { 60_000 } else { 0 });
     }
 }
 
 #[test]
 fn doubts_that_a_restart_causes_are_reported_late_and_others_at_once() {
     for cause in [Cause::Behind, Cause::Starting, Cause::UnknownPosition, Cause::Partition, Cause::Isolated] {
-        let mut follower = current();
+        let mut subscription = current();
         let is_urgent = matches!(cause, Cause::Partition | Cause::Isolated);
         send(
-            &mut follower,
+            &mut subscription,
             &[Record::Progress(Progress { doubt: Some((cause, 400)), reached: Reached::Unchanged })],
             1_000,
         );
-        assert_eq!(cause_at(&mut follower, 2_499), is_urgent.then_some(cause));
-        assert_eq!(follower.wants_another_daemon(), cause == Cause::Isolated);
-        assert_eq!(cause_at(&mut follower, 2_500), Some(cause));
-        assert_eq!(follower.doubt().unwrap().since_unix_ms, EPOCH + 600);
-        assert_eq!(follower.wants_another_daemon(), matches!(cause, Cause::Isolated | Cause::Starting));
+        assert_eq!(cause_at(&mut subscription, 2_499), is_urgent.then_some(cause));
+        assert_eq!(subscription.wants_another_daemon(), cause == Cause::Isolated);
+        assert_eq!(cause_at(&mut subscription, 2_500), Some(cause));
+        assert_eq!(subscription.doubt().unwrap().since_unix_ms, EPOCH + 600);
+        assert_eq!(subscription.wants_another_daemon(), matches!(cause, Cause::Isolated | Cause::Starting));
     }
 }
 
 #[test]
 fn a_quick_reconnect_says_nothing_and_a_slow_one_does() {
-    for mut follower in [current(), at_older_daemon(Start::Now)] {
-        let before = cause_at(&mut follower, 0);
-        follower.handle_disconnected(at(100));
-        connect(&mut follower, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 900);
-        assert_eq!(cause_at(&mut follower, 1_599), before);
-        assert_eq!(follower.poll_timeout(), Some(Millis(1_600)));
-        send(&mut follower, &[progress(None, Reached::Unchanged)], 1_599);
-        assert_eq!(cause_at(&mut follower, 2_000), None);
-        follower.handle_disconnected(at(3_000));
-        assert_eq!(cause_at(&mut follower, 4_500), Some(Cause::Disconnected));
-        assert_eq!(follower.doubt().unwrap().since_unix_ms, EPOCH + 1_599);
-        assert_eq!(follower.poll_timeout(), None);
+    for mut subscription in [current(), at_older_daemon(Start::Now)] {
+        let before = cause_at(&mut subscription, 0);
+        subscription.handle_disconnected(at(100));
+        connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 900);
+        assert_eq!(cause_at(&mut subscription, 1_599), before);
+        assert_eq!(subscription.poll_timeout(), Some(Millis(1_600)));
+        send(&mut subscription, &[progress(None, Reached::Unchanged)], 1_599);
+        assert_eq!(cause_at(&mut subscription, 2_000), None);
+        subscription.handle_disconnected(at(3_000));
+        assert_eq!(cause_at(&mut subscription, 4_500), Some(Cause::Disconnected));
+        assert_eq!(subscription.doubt().unwrap().since_unix_ms, EPOCH + 1_599);
+        assert_eq!(subscription.poll_timeout(), None);
     }
 }
 
 #[test]
 fn silence_lasts_until_a_new_session_or_any_frame_of_an_older_daemon() {
-    for (mut follower, after_frame) in
+    for (mut subscription, after_frame) in
         [(current(), Cause::Disconnected), (at_older_daemon(Start::Now), Cause::OlderPeer)]
     {
-        follower.handle_pong(Millis(1_000), at(1_000));
-        assert_eq!(follower.poll_timeout(), Some(Millis(8_500)));
-        assert_ne!(cause_at(&mut follower, 8_499), Some(Cause::Disconnected));
-        follower.handle_timeout(at(8_500));
-        assert_eq!(follower.doubt(), Some(Doubt { cause: Cause::Disconnected, since_unix_ms: EPOCH + 1_000 }));
-        assert!(follower.wants_another_daemon() && follower.poll_timeout().is_none());
-        follower.handle_activity(at(9_000));
-        assert_eq!(cause_at(&mut follower, 9_000), Some(after_frame));
-        let held_back = follower.handle_event(progress(None, Reached::Unchanged).encode(), at(9_000));
+        subscription.handle_pong(Millis(1_000), at(1_000));
+        assert_eq!(subscription.poll_timeout(), Some(Millis(8_500)));
+        assert_ne!(cause_at(&mut subscription, 8_499), Some(Cause::Disconnected));
+        subscription.handle_timeout(at(8_500));
+        assert_eq!(subscription.doubt(), Some(Doubt { cause: Cause::Disconnected, since_unix_ms: EPOCH + 1_000 }));
+        assert!(subscription.wants_another_daemon() && subscription.poll_timeout().is_none());
+        subscription.handle_activity(at(9_000));
+        assert_eq!(cause_at(&mut subscription, 9_000), Some(after_frame));
+        let held_back = subscription.handle_event(progress(None, Reached::Unchanged).encode(), at(9_000));
         assert_eq!(held_back.err(), (after_frame == Cause::Disconnected).then_some(InvalidEvent::Stale));
-        connect(&mut follower, DAEMON, &progress(None, Reached::Unchanged), 9_000);
-        assert!(follower.doubt().is_none() && !follower.wants_another_daemon());
+        connect(&mut subscription, DAEMON, &progress(None, Reached::Unchanged), 9_000);
+        assert!(subscription.doubt().is_none() && !subscription.wants_another_daemon());
     }
 }
 
 #[test]
 fn only_a_timely_answer_keeps_a_subscription_current() {
-    let mut follower = current();
+    let mut subscription = current();
     for ms in (1_000..12_000).step_by(1_000) {
-        send(&mut follower, &[message(ms / 1_000), progress(None, Reached::Unchanged)], ms);
-        follower.handle_timeout(at(ms + 500));
-        assert_eq!(follower.doubt().map(|doubt| doubt.cause), (ms >= 9_000).then_some(Cause::Behind), "at {ms}");
+        send(&mut subscription, &[message(ms / 1_000), progress(None, Reached::Unchanged)], ms);
+        subscription.handle_timeout(at(ms + 500));
+        assert_eq!(subscription.doubt().map(|doubt| doubt.cause), (ms >= 9_000).then_some(Cause::Behind), "at {ms}");
     }
-    assert!(!follower.wants_another_daemon());
-    follower.handle_pong(Millis(7_000), at(12_000));
-    assert_eq!(cause_at(&mut follower, 12_000), Some(Cause::Behind));
-    follower.handle_pong(Millis(12_000), at(13_000));
-    assert_eq!(cause_at(&mut follower, 13_000), None);
-    assert_eq!(follower.poll_timeout(), Some(Millis(19_500)));
+    assert!(!subscription.wants_another_daemon());
+    subscription.handle_pong(Millis(7_000), at(12_000));
+    assert_eq!(cause_at(&mut subscription, 12_000), Some(Cause::Behind));
+    subscription.handle_pong(Millis(12_000), at(13_000));
+    assert_eq!(cause_at(&mut subscription, 13_000), None);
+    assert_eq!(subscription.poll_timeout(), Some(Millis(19_500)));
 }
 
 #[test]
 fn a_late_answer_to_the_request_makes_no_subscription_current() {
-    let mut follower = new(Start::Now);
-    follower.request(DAEMON, COUNTS_SINCE, at(0));
-    follower.handle_answer(progress(None, Reached::Unchanged).encode(), at(9_000)).unwrap();
-    assert_eq!(follower.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
+    let mut subscription = new(Start::Now);
+    subscription.request(DAEMON, COUNTS_SINCE, at(0));
+    subscription.handle_answer(progress(None, Reached::Unchanged).encode(), at(9_000)).unwrap();
+    assert_eq!(subscription.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
 }
 
 #[test]
 fn a_saved_position_is_not_current_until_a_daemon_says_so() {
-    let mut follower = new(Start::After(exact_position(&[(1, 5)])));
-    assert!(follower.doubt().is_some());
-    let follow = connect(&mut follower, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 0);
+    let mut subscription = new(Start::After(exact_position(&[(1, 5)])));
+    assert!(subscription.doubt().is_some());
+    let follow = connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 0);
     assert_eq!(follow.counts, Some(counts(&[(1, 5)])));
-    assert_eq!(cause_at(&mut follower, 0), Some(Cause::Behind));
-    follower.request(DAEMON, COUNTS_SINCE, at(0));
-    assert_eq!(follower.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
+    assert_eq!(cause_at(&mut subscription, 0), Some(Cause::Behind));
+    subscription.request(DAEMON, COUNTS_SINCE, at(0));
+    assert_eq!(subscription.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
 }
 
 #[test]
 fn another_daemon_makes_an_inexact_position_exact_only_once_it_has_what_the_first_delivered() {
-    let mut follower = current();
-    send(&mut follower, &[message(1)], 0);
-    follower.handle_disconnected(at(1000));
-    connect(&mut follower, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 1000);
+    let mut subscription = current();
+    send(&mut subscription, &[message(1)], 0);
+    subscription.handle_disconnected(at(1000));
+    connect(&mut subscription, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 1000);
     for (cause, ms, is_exact) in [(None, 10_999, false), (Some(Cause::Partition), 11_000, false), (None, 11_000, true)]
     {
-        send(&mut follower, &[progress(cause, reached(&[(1, 0)]))], ms);
-        assert_eq!(follower.position(at(0)).is_exact, is_exact, "{cause:?} at {ms}");
+        send(&mut subscription, &[progress(cause, reached(&[(1, 0)]))], ms);
+        assert_eq!(subscription.position(at(0)).is_exact, is_exact, "{cause:?} at {ms}");
     }
 }
 
@@ -289,7 +289,7 @@ fn skipped_numbers_are_counted_only_while_a_publisher_stays_at_one_origin() {
 
 #[test]
 fn a_session_that_ends_at_an_exact_position_leaves_the_next_one_exact() {
-    let mut follower = current();
-    connect(&mut follower, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 100);
-    assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(1, 0)])), true));
+    let mut subscription = current();
+    connect(&mut subscription, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 100);
+    assert_eq!(counts_and_exactness(&subscription), (Some(counts(&[(1, 0)])), true));
 }

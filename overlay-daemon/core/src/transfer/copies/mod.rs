@@ -303,7 +303,7 @@ impl Copies {
         let Some(copy) = self.copies.remove(&key) else { return };
         self.store.release(copy.body);
         cx.named.suspect(key);
-        cx.links.broadcast(key.tenant, &ObjectRecord::Gone(key.name));
+        cx.peer_streams.broadcast(key.tenant, &ObjectRecord::Gone(key.name));
     }
 
     /// Drops the objects whose lifetime is over, those whose `put` was abandoned, and caches that nobody has read for

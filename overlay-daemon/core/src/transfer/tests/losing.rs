@@ -186,6 +186,6 @@ fn thousands_of_values_cost_a_few_records_after_a_fault_and_none_otherwise() {
     mesh.load_values(3, &all_names);
     mesh.until("all are reported", 5_000, |mesh| mesh.lost.len() >= missing.len());
     assert_eq!(mesh.lost, missing.into_iter().collect());
-    // Two rounds of six calls, each of which crosses the ten links at most once in each direction.
+    // Two rounds of six calls, each of which crosses the ten peer streams at most once in each direction.
     assert!((1..=2 * 6 * 20).contains(&calls.get()), "{}", calls.get());
 }

@@ -1,5 +1,5 @@
 //! Most decisions about objects involve several daemons, so the tests run whole meshes of engines in virtual time. The
-//! mesh stands in for the nodes: it opens links, carries records with a delay, and plays the clients.
+//! mesh stands in for the nodes: it opens peer streams, carries records with a delay, and plays the clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -45,7 +45,7 @@ impl Shape {
     }
 }
 
-/// A record that arrives this much later than its link would deliver it.
+/// A record that arrives this much later than its stream would deliver it.
 pub(super) struct Delayed {
     pub(super) delay_ms: u64,
     pub(super) record: ObjectRecord,
@@ -89,7 +89,7 @@ struct Process {
 }
 
 #[derive(Clone, Copy)]
-struct Link {
+struct PeerStream {
     ends: [usize; 2],
     delay_ms: u64,
 }
@@ -99,20 +99,20 @@ pub(super) struct Mesh {
     pub(super) limits: ObjectLimits,
     pub(super) disks: Vec<MemoryDisk>,
     pub(super) peers: Vec<BTreeSet<u32>>,
-    /// The node of each member, for links that are opened from now on.
+    /// The node of each member, for peer streams that are opened from now on.
     pub(super) nodes: Vec<usize>,
-    /// The members that act as version 0.3 on the links that are opened from now on.
+    /// The members that act as version 0.3 on the peer streams that are opened from now on.
     pub(super) older: BTreeSet<usize>,
     /// The members whose processes are stopped. Their events wait.
     pub(super) paused: BTreeSet<usize>,
     /// The objects that some member has reported as lost.
     pub(super) lost: BTreeSet<ObjectName>,
-    links: BTreeMap<StreamId, Link>,
+    peer_streams: BTreeMap<StreamId, PeerStream>,
     clients: BTreeMap<StreamId, Client>,
     /// The events that each member gets at each time.
     events: BTreeMap<(Millis, usize), Vec<Event>>,
     pub(super) tamper: Option<Tamper>,
-    /// The tenant of new clients. Links carry the tenants 0 and 1.
+    /// The tenant of new clients. Peer streams carry the tenants 0 and 1.
     pub(super) tenant: TenantId,
     pub(super) random: Jitter,
     pub(super) now: Millis,
@@ -146,7 +146,7 @@ impl Mesh {
             older: BTreeSet::new(),
             paused: BTreeSet::new(),
             lost: BTreeSet::new(),
-            links: BTreeMap::new(),
+            peer_streams: BTreeMap::new(),
             clients: BTreeMap::new(),
             events: BTreeMap::new(),
             tamper: None,
@@ -206,35 +206,35 @@ impl Mesh {
         }
     }
 
-    /// Opens the links between a member and those of its peers that run.
+    /// Opens the peer streams between a member and those of its peers that run.
     pub(super) fn connect(&mut self, member: usize) {
         for peer in self.peers[member].clone() {
             let peer = peer as usize;
             if self.engines.contains_key(&peer) {
-                self.open_link(member, peer, TenantId(0));
-                self.open_link(member, peer, TenantId(1));
+                self.open_peer_stream(member, peer, TenantId(0));
+                self.open_peer_stream(member, peer, TenantId(1));
             }
         }
     }
 
-    fn open_link(&mut self, member: usize, peer: usize, tenant: TenantId) {
+    fn open_peer_stream(&mut self, member: usize, peer: usize, tenant: TenantId) {
         let id = self.new_stream();
         let delay_ms = 1 + self.random.below(2);
-        self.links.insert(id, Link { ends: [member, peer], delay_ms });
+        self.peer_streams.insert(id, PeerStream { ends: [member, peer], delay_ms });
         let shares_node = self.nodes[member] == self.nodes[peer];
         let knows_leases = !self.older.contains(&member) && !self.older.contains(&peer);
         for (end, other_end) in [(member, peer), (peer, member)] {
             let daemon = self.engines[&other_end].incarnation;
-            self.tell(end, 1, Event::Opened(id, tenant, Purpose::Link { daemon, shares_node, knows_leases }));
+            self.tell(end, 1, Event::Opened(id, tenant, Purpose::PeerStream { daemon, shares_node, knows_leases }));
         }
     }
 
-    /// Closes all links of a member.
+    /// Closes all peer streams of a member.
     pub(super) fn disconnect(&mut self, member: usize) {
-        for (id, link) in self.links.clone() {
-            if link.ends.contains(&member) {
-                self.links.remove(&id);
-                for end in link.ends {
+        for (id, stream) in self.peer_streams.clone() {
+            if stream.ends.contains(&member) {
+                self.peer_streams.remove(&id);
+                for end in stream.ends {
                     self.tell(end, 1, Event::Closed(id));
                 }
             }
@@ -387,14 +387,14 @@ impl Mesh {
     }
 
     fn send_to_peer(&mut self, sender: usize, id: StreamId, payload: Bytes) {
-        let Some(&link) = self.links.get(&id) else { return };
-        let receiver = if link.ends[0] == sender { link.ends[1] } else { link.ends[0] };
+        let Some(&stream) = self.peer_streams.get(&id) else { return };
+        let receiver = if stream.ends[0] == sender { stream.ends[1] } else { stream.ends[0] };
         let Some(tamper) = &mut self.tamper else {
-            self.tell(receiver, link.delay_ms, Event::Record(id, payload));
+            self.tell(receiver, stream.delay_ms, Event::Record(id, payload));
             return;
         };
         for Delayed { delay_ms, record } in tamper(sender, ObjectRecord::decode(payload).unwrap()) {
-            self.tell(receiver, link.delay_ms + delay_ms, Event::Record(id, record.encode()));
+            self.tell(receiver, stream.delay_ms + delay_ms, Event::Record(id, record.encode()));
         }
     }
 

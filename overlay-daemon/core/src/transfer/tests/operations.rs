@@ -1,4 +1,4 @@
-//! Planned operations and single crashes lose no object, also with slow links and little capacity.
+//! Planned operations and single crashes lose no object, also with slow peers and little capacity.
 
 use super::mesh::{LIMITS, Mesh, Shape, code};
 use crate::config::ObjectLimits;
@@ -26,9 +26,9 @@ fn fill(mesh: &mut Mesh, percent: u64) -> Vec<ObjectName> {
     names
 }
 
-/// Waits until all objects of a member have two keepers, as the operator's gate does before it stops a daemon. Returns
+/// Waits until all objects of a member have two keepers, as the operator does before it stops a daemon. Returns
 /// false if that does not happen within 20 s.
-fn passes_gate(mesh: &mut Mesh, member: usize) -> bool {
+fn wait_until_paired(mesh: &mut Mesh, member: usize) -> bool {
     for _ in 0..200 {
         mesh.run(100);
         if mesh.stats(member).unpaired == 0 {
@@ -52,7 +52,7 @@ fn assert_readable_everywhere(mesh: &mut Mesh, names: &[ObjectName], case: &str)
 }
 
 #[test]
-fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
+fn restarts_that_wait_for_keepers_and_single_crashes_lose_nothing() {
     let shapes = [Shape::mesh(2), Shape::mesh(3), Shape::mesh(5), Shape::ring(8)];
     for seed in 0..16 {
         let shape = shapes[seed as usize % shapes.len()];
@@ -60,14 +60,14 @@ fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
         let mut mesh = Mesh::new(shape, seed, TIGHT);
         let case = format!("seed {seed}");
         let names = fill(&mut mesh, 55);
-        let mut unpaired_before_gate = 0;
+        let mut unpaired_before_wait = 0;
         for member in (0..members as usize).rev() {
-            unpaired_before_gate += mesh.stats(member).unpaired;
-            assert!(passes_gate(&mut mesh, member), "{case}");
+            unpaired_before_wait += mesh.stats(member).unpaired;
+            assert!(wait_until_paired(&mut mesh, member), "{case}");
             mesh.stop(member, DRAIN_MS);
             mesh.start(member);
         }
-        assert!(unpaired_before_gate > 0, "{case}: the gate was never needed");
+        assert!(unpaired_before_wait > 0, "{case}: the wait was never needed");
         assert_readable_everywhere(&mut mesh, &names, &case);
         for _ in 0..2 {
             mesh.until("all objects have two keepers", 60_000, |mesh| mesh.sum(|stats| stats.unpaired) == 0);
@@ -82,14 +82,14 @@ fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
 }
 
 #[test]
-fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
+fn scaling_down_that_waits_for_keepers_ends_where_the_capacity_does() {
     for seed in 0..4 {
         let fits_into_two_members = seed % 2 == 0;
         let percent = if fits_into_two_members { 20 } else { 70 };
         let mut mesh = Mesh::new(Shape::mesh(7), seed, TIGHT);
         let mut members = 7;
         let names = fill(&mut mesh, percent);
-        while members > 2 && passes_gate(&mut mesh, members - 1) {
+        while members > 2 && wait_until_paired(&mut mesh, members - 1) {
             members -= 1;
             mesh.stop(members, DRAIN_MS);
             mesh.shrink(members as u32);
@@ -127,9 +127,11 @@ fn a_daemon_that_stops_does_not_count_the_objects_of_a_peer_that_still_drains() 
     mesh.tell(slow, 1, Event::Drain);
     mesh.tell(fast, 1, Event::Drain);
     mesh.run(100);
-    let links = &mesh.engine(fast).state.cx.links;
-    let [link] = links.matching(|link| link.drain.peer_only_copies == 1)[..] else { panic!("it was not told") };
-    mesh.tell(fast, 1, Event::Closed(link));
+    let peer_streams = &mesh.engine(fast).state.cx.peer_streams;
+    let [stream] = peer_streams.matching(|stream| stream.drain.peer_only_copies == 1)[..] else {
+        panic!("it was not told")
+    };
+    mesh.tell(fast, 1, Event::Closed(stream));
     mesh.run(10);
     assert_eq!(mesh.stats(fast).abandoned, 0);
 }

@@ -5,18 +5,18 @@ use crate::sync::{AtomicBool, AtomicU64, Ordering};
 /// Tells a session's reader whether HELLO was answered, and until when it has to pause. The reader checks both before
 /// each frame, so they are two atomics and not a channel.
 #[derive(Debug)]
-pub struct ReadGate {
+pub struct ReadControl {
     established: AtomicBool,
     paused_until: AtomicU64,
 }
 
-impl Default for ReadGate {
+impl Default for ReadControl {
     fn default() -> Self {
         Self { established: AtomicBool::new(false), paused_until: AtomicU64::new(0) }
     }
 }
 
-impl ReadGate {
+impl ReadControl {
     /// HELLO was answered. Call this before the answer is sent: then a reader that gets the next frame sees it.
     pub fn set_established(&self) {
         self.established.store(true, Ordering::Release);
@@ -51,21 +51,21 @@ mod models {
     #[test]
     fn a_frame_after_the_answer_finds_the_session_established() {
         loom::model(|| {
-            let gate = Arc::new(ReadGate::default());
+            let read_control = Arc::new(ReadControl::default());
             let answered = Arc::new(AtomicBool::new(false));
             let hub = thread::spawn({
-                let gate = Arc::clone(&gate);
+                let read_control = Arc::clone(&read_control);
                 let answered = Arc::clone(&answered);
                 move || {
-                    gate.set_established();
-                    gate.pause_until(7);
+                    read_control.set_established();
+                    read_control.pause_until(7);
                     answered.store(true, Ordering::Release); // a write to a socket
                 }
             });
-            assert!([0, 7].contains(&gate.paused_until()));
+            assert!([0, 7].contains(&read_control.paused_until()));
             if answered.load(Ordering::Acquire) {
-                assert!(gate.is_established());
-                assert_eq!(gate.paused_until(), 7);
+                assert!(read_control.is_established());
+                assert_eq!(read_control.paused_until(), 7);
             }
             hub.join().unwrap();
         });

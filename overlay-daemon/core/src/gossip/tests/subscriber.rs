@@ -1,6 +1,6 @@
 //! A subscription at a scripted engine, and what it is told.
 //!
-//! A [`Follower`] returns each message and each gap as a short text, so that a test can compare lists of them:
+//! A [`Subscriber`] returns each message and each gap as a short text, so that a test can compare lists of them:
 //!
 //! | Text | Meaning |
 //! | --- | --- |
@@ -18,7 +18,7 @@ use crate::record::Reached;
 
 /// The process of the scripted engine itself.
 pub(super) const OWN: Incarnation = Incarnation(1);
-/// What a follower returns if it has got neither a message nor a gap.
+/// What a subscriber returns if it has got neither a message nor a gap.
 pub(super) const NOTHING: [&str; 0] = [];
 
 pub(super) fn counts(all: &[(Incarnation, u64)]) -> Counts {
@@ -38,7 +38,7 @@ pub(super) struct Budget {
     pub(super) lookups: u32,
 }
 
-pub(super) struct Follower {
+pub(super) struct Subscriber {
     pub(super) cursor: Cursor,
     /// The counts of its latest position.
     pub(super) counts: Option<Counts>,
@@ -49,13 +49,13 @@ pub(super) struct Follower {
     pub(super) told: Vec<Reached>,
 }
 
-impl Follower {
-    /// A follower that wants only new messages.
+impl Subscriber {
+    /// A subscriber that wants only new messages.
     pub(super) fn from_now(test: &mut Scripted, topic: &str) -> Self {
         Self::with(test, Follow { topics: vec![topic.parse().unwrap()], ..Follow::default() })
     }
 
-    /// A follower that resumes after a position, which is given as a number for each origin.
+    /// A subscriber that resumes after a position, which is given as a number for each origin.
     pub(super) fn resuming(test: &mut Scripted, topic: &str, position: &[(Incarnation, u64)]) -> Self {
         let topics = vec![topic.parse().unwrap()];
         Self::with(test, Follow { topics, counts: Some(counts(position)), ..Follow::default() })
@@ -64,11 +64,11 @@ impl Follower {
     pub(super) fn with(test: &mut Scripted, request: Follow) -> Self {
         test.discard_deliveries();
         let counts = request.counts.clone();
-        let (cursor, progress) = test.engine.subscribe(TENANT, request, SubscriptionKind::Follower, test.now).unwrap();
-        let mut follower = Self { cursor, counts, is_exact: true, cause: None, told: Vec::new() };
-        follower.handle(Record::Progress(progress));
-        follower.told.clear();
-        follower
+        let (cursor, progress) = test.engine.subscribe(TENANT, request, SubscriptionKind::Resumable, test.now).unwrap();
+        let mut subscriber = Self { cursor, counts, is_exact: true, cause: None, told: Vec::new() };
+        subscriber.handle(Record::Progress(progress));
+        subscriber.told.clear();
+        subscriber
     }
 
     /// Handles a record. Returns its text if it is a message or a gap.

@@ -55,7 +55,7 @@ impl Start {
     }
 }
 
-/// What a [`Follower`] delivers.
+/// What a [`SubscriptionState`] delivers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A message.
@@ -102,7 +102,7 @@ struct Stream {
 /// Call [`Self::handle_timeout`] when [`Self::poll_timeout`] says so, also between sessions. Any call may change
 /// [`Self::position`] and [`Self::doubt`].
 #[derive(Debug)]
-pub struct Follower {
+pub struct SubscriptionState {
     tenant: TenantId,
     topics: Vec<TopicFilter>,
     /// Where it begins. None once a daemon has accepted it.
@@ -121,7 +121,7 @@ pub struct Follower {
     pending: VecDeque<Received>,
 }
 
-impl Follower {
+impl SubscriptionState {
     /// A subscription without a session. It is not current until a daemon says so.
     #[must_use]
     pub fn new(tenant: TenantId, topics: Vec<TopicFilter>, start: Start, time: Time) -> Self {
@@ -253,8 +253,8 @@ impl Follower {
         }
     }
 
-    /// A ping was sent at `sent`. If the process was busy, that is later than it was due. The daemon then still gets its
-    /// time to answer before it counts as silent.
+    /// A ping was sent at `sent`. If the process was busy, that is later than it was due. The daemon then still gets
+    /// its time to answer before it counts as silent.
     pub fn handle_ping(&mut self, sent: Millis) {
         if let Some(stream) = &mut self.stream {
             stream.asked_at = stream.asked_at.max(sent);

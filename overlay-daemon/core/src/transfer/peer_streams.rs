@@ -4,12 +4,13 @@
 //! state machine, not a Kubernetes node. A *record* is one message of the protocol for objects.
 //!
 //! The node owns all sessions, so the engine can neither see nor write to a connection. The engine knows a peer only by
-//! its *links*: one stream for each tenant, which the node opens and closes. To send a record, the engine queues a
-//! [`Command`] here.
+//! its *peer streams*: one stream for each tenant, which the node opens and closes. To send a record, the engine queues
+//! a [`Command`] here.
 //!
-//! An open link is not enough to rely on a peer. For example, let a daemon have links to both of its peers, and let one
-//! peer drain before a restart. A copy of an object at that peer would soon be gone. So the peer announces that it is
-//! *leaving*, and only the links to *staying* peers count when the engine asks which peers it can reach.
+//! An open peer stream is not enough to rely on a peer. For example, let a daemon have peer streams to both of its
+//! peers, and let one peer drain before a restart. A copy of an object at that peer would soon be gone. So the peer
+//! announces that it is *leaving*, and only the peer streams to *staying* peers count when the engine asks which peers
+//! it can reach.
 //!
 //! An *only copy* is an object that may be lost if its daemon stops now. A draining daemon reports the number of its
 //! only copies to its peers, which outlive the daemon and can report the loss.
@@ -25,9 +26,9 @@ use crate::object::ObjectRecord;
 /// How many banned daemons are remembered. Beyond this, the oldest ban is evicted.
 const MAX_BANNED: usize = 4 * MAX_PEERS;
 
-/// The peer at the other end of a link.
+/// The peer at the other end of a peer stream.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Link {
+pub(super) struct PeerStream {
     pub(super) tenant: TenantId,
     /// The peer's process. A restarted peer has another incarnation.
     pub(super) daemon: Incarnation,
@@ -40,43 +41,43 @@ pub(super) struct Link {
     pub(super) drain: DrainReports,
 }
 
-/// The reports about draining that have crossed a link, in both directions.
+/// The reports about draining that have crossed a peer stream, in both directions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DrainReports {
     /// The peer accepts no new work, because it drains or has banned this daemon. A ban is announced like a drain, so
     /// that the banned daemon stops relying on the peer's copies.
     is_leaving: bool,
-    /// The number of only copies in the peer's last report. If the link closes, these objects may be lost.
+    /// The number of only copies in the peer's last report. If the peer stream closes, these objects may be lost.
     pub(super) peer_only_copies: u32,
     /// The number of only copies in this daemon's last report to the peer.
     sent_only_copies: u32,
 }
 
-impl Link {
+impl PeerStream {
     /// Whether the peer has announced that it accepts no new work.
     pub(super) fn is_leaving(&self) -> bool {
         self.drain.is_leaving
     }
 }
 
-/// The open links of all tenants, and the commands that wait for the node.
+/// The open peer streams of all tenants, and the commands that wait for the node.
 #[derive(Debug, Default)]
-pub(super) struct Links {
+pub(super) struct PeerStreams {
     /// What the node says about the configured peers: their number, whether any has no session, and whether the second
     /// copy of an object must be on another Kubernetes node.
     configured: Peers,
-    by_stream: BTreeMap<StreamId, Link>,
+    by_stream: BTreeMap<StreamId, PeerStream>,
     /// The daemons that have sent a piece of an object with a wrong hash, newest first.
     banned: VecDeque<Incarnation>,
     commands: Vec<Command>,
 }
 
-impl Links {
+impl PeerStreams {
     pub(super) fn new(peers: Peers) -> Self {
         Self { configured: peers, ..Self::default() }
     }
 
-    /// Stores the node's latest description of the configured peers. Open links are not affected.
+    /// Stores the node's latest description of the configured peers. Open peer streams are not affected.
     pub(super) fn set_peers(&mut self, peers: Peers) {
         self.configured = peers;
     }
@@ -92,9 +93,9 @@ impl Links {
         self.configured.excludes_own_node
     }
 
-    /// A tenant's links to the peers that are not leaving.
+    /// A tenant's peer streams to the peers that are not leaving.
     pub(super) fn staying(&self, tenant: TenantId) -> Vec<StreamId> {
-        self.matching(|link| link.tenant == tenant && !link.is_leaving())
+        self.matching(|stream| stream.tenant == tenant && !stream.is_leaving())
     }
 
     /// Whether peers are configured, but every peer is disconnected or leaving. A search for an object at other daemons
@@ -103,81 +104,83 @@ impl Links {
         self.has_peers() && self.staying(tenant).is_empty()
     }
 
-    /// Whether a tenant has at least as many staying links as there are configured peers.
+    /// Whether a tenant has at least as many staying peer streams as there are configured peers.
     ///
     /// Only then can asking all daemons prove that an object does not exist: a missing peer might have it.
     pub(super) fn reaches_all_peers(&self, tenant: TenantId) -> bool {
         self.staying(tenant).len() >= self.configured.count
     }
 
-    /// Whether a tenant's links lead to exactly the configured peers, and every peer stays and answers roll calls.
+    /// Whether a tenant's peer streams lead to exactly the configured peers, and every peer stays and answers roll
+    /// calls.
     ///
     /// A *roll call* asks all daemons which of some objects they have, to find the values whose object is lost. A roll
-    /// call can show a loss only if the links are settled.
+    /// call can show a loss only if the peer streams are settled.
     ///
-    /// This check is stricter than [`Self::reaches_all_peers`], where the open link of a former peer can hide that a
-    /// configured peer is missing.
+    /// This check is stricter than [`Self::reaches_all_peers`], where the open peer stream of a former peer can hide
+    /// that a configured peer is missing.
     pub(super) fn are_settled(&self, tenant: TenantId) -> bool {
-        let tenant_links = || self.by_stream.values().filter(|link| link.tenant == tenant);
-        let daemons: BTreeSet<Incarnation> = tenant_links().map(|link| link.daemon).collect();
-        // With the peers A and B configured, links to A and to the former peer C have the right count too. Only the
-        // node knows that B has no session, and says so in `is_any_missing`.
+        let tenant_streams = || self.by_stream.values().filter(|stream| stream.tenant == tenant);
+        let daemons: BTreeSet<Incarnation> = tenant_streams().map(|stream| stream.daemon).collect();
+        // With the peers A and B configured, peer streams to A and to the former peer C have the right count too. Only
+        // the node knows that B has no session, and says so in `is_any_missing`.
         let matches_configuration = !self.configured.is_any_missing && daemons.len() == self.configured.count;
-        matches_configuration && tenant_links().all(|link| link.knows_leases && !link.is_leaving())
+        matches_configuration && tenant_streams().all(|stream| stream.knows_leases && !stream.is_leaving())
     }
 
-    /// Adds a link, unless its daemon is banned. Returns false if the daemon is banned or the stream was a link
-    /// already. The engine then tells the peer that this daemon is leaving, so that the peer does not rely on the link.
-    pub(super) fn insert(&mut self, id: StreamId, link: Link) -> bool {
-        if self.banned.contains(&link.daemon) {
+    /// Adds a peer stream, unless its daemon is banned. Returns false if the daemon is banned or the stream was a peer
+    /// stream already. The engine then tells the peer that this daemon is leaving, so that the peer does not rely on
+    /// the peer stream.
+    pub(super) fn insert(&mut self, id: StreamId, stream: PeerStream) -> bool {
+        if self.banned.contains(&stream.daemon) {
             return false;
         }
-        let replaced = self.by_stream.insert(id, link);
+        let replaced = self.by_stream.insert(id, stream);
         replaced.is_none()
     }
 
-    pub(super) fn remove(&mut self, id: StreamId) -> Option<Link> {
+    pub(super) fn remove(&mut self, id: StreamId) -> Option<PeerStream> {
         self.by_stream.remove(&id)
     }
 
-    /// The link on a stream. None if the stream is not a link.
-    pub(super) fn get(&self, id: StreamId) -> Option<Link> {
+    /// The peer stream on a stream. None if the stream is not a peer stream.
+    pub(super) fn get(&self, id: StreamId) -> Option<PeerStream> {
         self.by_stream.get(&id).copied()
     }
 
-    /// The streams of the links that `matches` accepts.
-    pub(super) fn matching(&self, matches: impl Fn(&Link) -> bool) -> Vec<StreamId> {
-        self.by_stream.iter().filter(|(_, link)| matches(link)).map(|(id, _)| *id).collect()
+    /// The streams of the peer streams that `matches` accepts.
+    pub(super) fn matching(&self, matches: impl Fn(&PeerStream) -> bool) -> Vec<StreamId> {
+        self.by_stream.iter().filter(|(_, stream)| matches(stream)).map(|(id, _)| *id).collect()
     }
 
     /// Records a peer's announcement that it is leaving.
     pub(super) fn set_leaving(&mut self, id: StreamId) {
-        if let Some(link) = self.by_stream.get_mut(&id) {
-            link.drain.is_leaving = true;
+        if let Some(stream) = self.by_stream.get_mut(&id) {
+            stream.drain.is_leaving = true;
         }
     }
 
     /// Records a peer's report of how many only copies it has.
     pub(super) fn set_peer_only_copies(&mut self, id: StreamId, count: u32) {
-        if let Some(link) = self.by_stream.get_mut(&id) {
-            link.drain.peer_only_copies = count;
+        if let Some(stream) = self.by_stream.get_mut(&id) {
+            stream.drain.peer_only_copies = count;
         }
     }
 
-    /// Sends each peer the number of this daemon's only copies in the link's tenant, if the number has changed.
+    /// Sends each peer the number of this daemon's only copies in the peer stream's tenant, if the number has changed.
     pub(super) fn report_only_copies(&mut self, only_copies: &[ObjectKey]) {
-        for (id, link) in &mut self.by_stream {
-            let count = only_copies.iter().filter(|key| key.tenant == link.tenant).count();
+        for (id, stream) in &mut self.by_stream {
+            let count = only_copies.iter().filter(|key| key.tenant == stream.tenant).count();
             let count = u32::try_from(count).unwrap_or(u32::MAX);
-            if link.drain.sent_only_copies != count {
-                link.drain.sent_only_copies = count;
+            if stream.drain.sent_only_copies != count {
+                stream.drain.sent_only_copies = count;
                 self.commands.push(Command::Send(*id, ObjectRecord::OnlyCopies(count).encode()));
             }
         }
     }
 
-    /// Refuses new links to a daemon that has sent a piece with a wrong hash, until that daemon restarts. The caller
-    /// removes the existing links.
+    /// Refuses new peer streams to a daemon that has sent a piece with a wrong hash, until that daemon restarts. The
+    /// caller removes the existing peer streams.
     pub(super) fn ban(&mut self, daemon: Incarnation) {
         self.banned.push_front(daemon);
         self.banned.truncate(MAX_BANNED);
@@ -186,7 +189,7 @@ impl Links {
     /// Sends a record to a peer or a client. Clients, and peers before version 0.4, get the encoding without a lease.
     /// They see the lease as part of the object's ordinary lifetime.
     pub(super) fn send(&mut self, id: StreamId, record: &ObjectRecord) {
-        let knows_leases = self.get(id).is_some_and(|link| link.knows_leases);
+        let knows_leases = self.get(id).is_some_and(|stream| stream.knows_leases);
         let payload = if knows_leases { record.encode() } else { record.encode_without_lease() };
         self.commands.push(Command::Send(id, payload));
     }
@@ -196,9 +199,10 @@ impl Links {
         self.broadcast_except(tenant, None, record);
     }
 
-    /// Sends a record on all links of a tenant but `except`, the link on which a forwarded record has arrived.
+    /// Sends a record on all peer streams of a tenant but `except`, the peer stream on which a forwarded record has
+    /// arrived.
     pub(super) fn broadcast_except(&mut self, tenant: TenantId, except: Option<StreamId>, record: &ObjectRecord) {
-        for id in self.matching(|link| link.tenant == tenant) {
+        for id in self.matching(|stream| stream.tenant == tenant) {
             if Some(id) != except {
                 self.send(id, record);
             }

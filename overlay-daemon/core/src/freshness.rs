@@ -1,21 +1,21 @@
-//! A frame may have waited in a queue for any time, so its arrival says nothing about the present. Only an answer proves
-//! that a link is *fresh*, and only as of the time when its question was sent: everything that the other side had sent
-//! before that time has arrived.
+//! A frame may have waited in a queue for any time, so its arrival says nothing about the present. Only an answer
+//! proves that a session is *fresh*, and only as of the time when its question was sent: everything that the other side
+//! had sent before that time has arrived.
 //!
 //! The question is the request that opens a session or stream, and then a ping. Clients and daemons both follow one
 //! schedule, with one ping at a time:
 //!
 //! | Since the last question | The next ping is sent |
 //! | --- | --- |
-//! | [`EARLY_PING_MS`] | as soon as any frame arrives, since the process is awake then, and the link may be busy |
+//! | [`EARLY_PING_MS`] | as soon as any frame arrives, since the process is awake then, and the session may be busy |
 //! | [`PING_MS`] | in any case |
 //!
-//! So an answer may take 2.5 s on a quiet link, and 3.75 s on a busy one, before the link stops being fresh.
+//! So an answer may take 2.5 s on a quiet session, and 3.75 s on a busy one, before the session stops being fresh.
 
 use crate::time::Millis;
 use crate::transport::Transport;
 
-/// A link is fresh for this long after a question that it has answered.
+/// A session is fresh for this long after a question that it has answered.
 pub const FRESH_MS: u64 = 7_500;
 /// The longest time from one question to the next, if the first has its answer.
 pub const PING_MS: u64 = ping_interval_ms(FRESH_MS);
@@ -38,7 +38,7 @@ pub(crate) const fn ping_interval_ms(fresh_ms: u64) -> u64 {
     fresh_ms / 3 * 2
 }
 
-/// What the answers on one link have proved.
+/// What the answers on one session have proved.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Freshness {
     /// When the last question was sent that was answered in time.
@@ -53,20 +53,20 @@ impl Default for Freshness {
 }
 
 impl Freshness {
-    /// A link whose first question is sent `now`. The caller relies on nothing before that has its answer.
+    /// A session whose first question is sent `now`. The caller relies on nothing before that has its answer.
     pub(crate) fn new(fresh_ms: u64, now: Millis) -> Self {
         Self { asked_at: now, fresh_ms }
     }
 
     /// Handles the answer to a ping. One that took more than half of the time is ignored: the next would come too late,
-    /// and the link would be fresh and stale in turns.
+    /// and the session would be fresh and stale in turns.
     pub(crate) fn handle_answer(&mut self, asked_at: Millis, now: Millis) {
         if now.since(asked_at) <= self.fresh_ms / 2 {
             self.asked_at = self.asked_at.max(asked_at);
         }
     }
 
-    /// When the link stops being fresh, unless another answer comes.
+    /// When the session stops being fresh, unless another answer comes.
     pub(crate) fn stale_at(&self) -> Millis {
         self.asked_at.after(self.fresh_ms)
     }
@@ -75,8 +75,8 @@ impl Freshness {
         now < self.stale_at()
     }
 
-    /// When a link whose last frame came at `heard_at` counts as silent, and not only as slow. If nothing has come since
-    /// the unanswered ping was due, that is as soon as it is stale.
+    /// When a session whose last frame came at `heard_at` counts as silent, and not only as slow. If nothing has come
+    /// since the unanswered ping was due, that is as soon as it is stale.
     pub(crate) fn silent_at(&self, heard_at: Millis) -> Millis {
         let ping_due_at = self.asked_at.after(ping_interval_ms(self.fresh_ms));
         if heard_at <= ping_due_at { self.stale_at() } else { heard_at.after(self.fresh_ms) }

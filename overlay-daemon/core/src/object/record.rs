@@ -71,7 +71,7 @@ pub struct Holding {
     pub is_on_disk: bool,
 }
 
-/// One record on a client's stream, or on a peer stream between daemons.
+/// One record on a client's stream, or on a peer stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObjectRecord {
     /// The sender can get an object.

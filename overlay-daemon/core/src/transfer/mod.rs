@@ -7,7 +7,8 @@
 //!
 //! The [`Engine`] stands beside the [`Node`](crate::node::Node), and the shell runs it on a thread of its own, so that
 //! no message waits for a hash or a disk. The node owns sessions and tokens. It passes on what happens on the streams
-//! of objects as [`Event`]s, and carries out the engine's [`Command`]s.
+//! of objects as [`Event`]s, and carries out the engine's [`Command`]s. The engine knows a peer only by its *peer
+//! streams*: one for each tenant, which the node opens and closes.
 //!
 //! | Question | Modules |
 //! | --- | --- |

@@ -1,16 +1,11 @@
 //! The object engine's view of its peers, and its queue of commands for the node.
 //!
-//! The *engine* stores objects and exchanges them with peers, on a thread of its own. The *node* is the daemon's main
-//! state machine, not a Kubernetes node. A *record* is one message of the protocol for objects.
+//! The node owns all sessions, so the engine can neither see nor write to a connection. To send a record, the engine
+//! queues a [`Command`] here.
 //!
-//! The node owns all sessions, so the engine can neither see nor write to a connection. The engine knows a peer only by
-//! its *peer streams*: one stream for each tenant, which the node opens and closes. To send a record, the engine queues
-//! a [`Command`] here.
-//!
-//! An open peer stream is not enough to rely on a peer. For example, let a daemon have peer streams to both of its
-//! peers, and let one peer drain before a restart. A copy of an object at that peer would soon be gone. So the peer
-//! announces that it is *leaving*, and only the peer streams to *staying* peers count when the engine asks which peers
-//! it can reach.
+//! An open stream is not enough to rely on a peer. For example, let one of a daemon's two peers drain before a restart.
+//! A copy of an object at that peer would soon be gone. So the peer announces that it is *leaving*, and only *staying*
+//! peers count when the engine asks which peers it can reach.
 //!
 //! An *only copy* is an object that may be lost if its daemon stops now. A draining daemon reports the number of its
 //! only copies to its peers, which outlive the daemon and can report the loss.
@@ -30,13 +25,12 @@ const MAX_BANNED: usize = 4 * MAX_PEERS;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerStream {
     pub(super) tenant: TenantId,
-    /// The peer's process. A restarted peer has another incarnation.
+    /// The peer's process.
     pub(super) daemon: Incarnation,
     /// Whether the peer runs on this daemon's Kubernetes node. Two copies on one node are lost together, so other peers
     /// are preferred for an object's second copy.
     pub(super) shares_node: bool,
-    /// Whether the peer has version 0.4 or later. That version added both roll calls (see `are_settled`) and *leases*,
-    /// the part of an object's lifetime that is only for a value that refers to the object.
+    /// Whether the peer has version 0.4 or later. That version added both roll calls and leases.
     pub(super) knows_leases: bool,
     pub(super) drain: DrainReports,
 }
@@ -93,7 +87,7 @@ impl PeerStreams {
         self.configured.excludes_own_node
     }
 
-    /// A tenant's peer streams to the peers that are not leaving.
+    /// A tenant's streams to the peers that are not leaving.
     pub(super) fn staying(&self, tenant: TenantId) -> Vec<StreamId> {
         self.matching(|stream| stream.tenant == tenant && !stream.is_leaving())
     }
@@ -104,7 +98,7 @@ impl PeerStreams {
         self.has_peers() && self.staying(tenant).is_empty()
     }
 
-    /// Whether a tenant has at least as many staying peer streams as there are configured peers.
+    /// Whether a tenant has at least as many streams to staying peers as there are configured peers.
     ///
     /// Only then can asking all daemons prove that an object does not exist: a missing peer might have it.
     pub(super) fn reaches_all_peers(&self, tenant: TenantId) -> bool {
@@ -114,23 +108,22 @@ impl PeerStreams {
     /// Whether a tenant's peer streams lead to exactly the configured peers, and every peer stays and answers roll
     /// calls.
     ///
-    /// A *roll call* asks all daemons which of some objects they have, to find the values whose object is lost. A roll
-    /// call can show a loss only if the peer streams are settled.
+    /// A roll call can show a loss only if the peer streams are settled.
     ///
-    /// This check is stricter than [`Self::reaches_all_peers`], where the open peer stream of a former peer can hide
-    /// that a configured peer is missing.
+    /// This check is stricter than [`Self::reaches_all_peers`], where the open stream of a former peer can hide that a
+    /// configured peer is missing.
     pub(super) fn are_settled(&self, tenant: TenantId) -> bool {
         let tenant_streams = || self.by_stream.values().filter(|stream| stream.tenant == tenant);
         let daemons: BTreeSet<Incarnation> = tenant_streams().map(|stream| stream.daemon).collect();
-        // With the peers A and B configured, peer streams to A and to the former peer C have the right count too. Only
-        // the node knows that B has no session, and says so in `is_any_missing`.
+        // With the peers A and B configured, streams to A and to the former peer C have the right count too. Only the
+        // node knows that B has no session, and says so in `is_any_missing`.
         let matches_configuration = !self.configured.is_any_missing && daemons.len() == self.configured.count;
         matches_configuration && tenant_streams().all(|stream| stream.knows_leases && !stream.is_leaving())
     }
 
-    /// Adds a peer stream, unless its daemon is banned. Returns false if the daemon is banned or the stream was a peer
-    /// stream already. The engine then tells the peer that this daemon is leaving, so that the peer does not rely on
-    /// the peer stream.
+    /// Adds a peer stream, unless its daemon is banned. Returns false if the daemon is banned or the stream is known
+    /// already. The engine then tells the peer that this daemon is leaving, so that the peer does not rely on the
+    /// stream.
     pub(super) fn insert(&mut self, id: StreamId, stream: PeerStream) -> bool {
         if self.banned.contains(&stream.daemon) {
             return false;
@@ -143,12 +136,11 @@ impl PeerStreams {
         self.by_stream.remove(&id)
     }
 
-    /// The peer stream on a stream. None if the stream is not a peer stream.
+    /// None if the stream is not a peer stream.
     pub(super) fn get(&self, id: StreamId) -> Option<PeerStream> {
         self.by_stream.get(&id).copied()
     }
 
-    /// The streams of the peer streams that `matches` accepts.
     pub(super) fn matching(&self, matches: impl Fn(&PeerStream) -> bool) -> Vec<StreamId> {
         self.by_stream.iter().filter(|(_, stream)| matches(stream)).map(|(id, _)| *id).collect()
     }
@@ -167,7 +159,7 @@ impl PeerStreams {
         }
     }
 
-    /// Sends each peer the number of this daemon's only copies in the peer stream's tenant, if the number has changed.
+    /// Sends each peer the number of this daemon's only copies in the stream's tenant, if the number has changed.
     pub(super) fn report_only_copies(&mut self, only_copies: &[ObjectKey]) {
         for (id, stream) in &mut self.by_stream {
             let count = only_copies.iter().filter(|key| key.tenant == stream.tenant).count();
@@ -180,7 +172,7 @@ impl PeerStreams {
     }
 
     /// Refuses new peer streams to a daemon that has sent a piece with a wrong hash, until that daemon restarts. The
-    /// caller removes the existing peer streams.
+    /// caller removes the existing ones.
     pub(super) fn ban(&mut self, daemon: Incarnation) {
         self.banned.push_front(daemon);
         self.banned.truncate(MAX_BANNED);
@@ -199,8 +191,7 @@ impl PeerStreams {
         self.broadcast_except(tenant, None, record);
     }
 
-    /// Sends a record on all peer streams of a tenant but `except`, the peer stream on which a forwarded record has
-    /// arrived.
+    /// Sends a record on all peer streams of a tenant but `except`, on which a forwarded record has arrived.
     pub(super) fn broadcast_except(&mut self, tenant: TenantId, except: Option<StreamId>, record: &ObjectRecord) {
         for id in self.matching(|stream| stream.tenant == tenant) {
             if Some(id) != except {

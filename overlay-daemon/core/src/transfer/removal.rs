@@ -1,5 +1,5 @@
 //! A daemon that was away while an object was removed would bring it back. So each daemon remembers removals as
-//! tombstones, and tells them to every new peer stream.
+//! tombstones, and tells them on every new peer stream.
 //!
 //! A removal has a time, and voids only the puts until then. The same bytes can be put again afterwards.
 

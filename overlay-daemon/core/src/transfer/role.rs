@@ -34,7 +34,7 @@ pub(super) enum Role {
     UnauditedCache,
     /// This daemon keeps the object, and looks for a partner.
     LoneKeeper(PartnerSearch),
-    /// This daemon keeps the object together with the peer at this peer stream.
+    /// This daemon keeps the object together with the peer on this stream.
     PairedKeeper(StreamId),
 }
 

@@ -1,16 +1,9 @@
-//! Decides which keys and prefixes a mirror holds. These are its *interests*.
+//! Decides which keys and prefixes a mirror holds.
 //!
 //! A pod should pay only for the values that it uses, so the interests are what its application has asked for lately.
-//! An interest is *watched* while a reader has it open. Any other interest was only read, and is evicted when it is no
-//! longer used or its room is needed.
+//! An unwatched interest is evicted when it is no longer used or its memory is needed.
 //!
-//! A *mirror* is a client's copy of some values, which one stream from a daemon keeps current. A *reader* is an open
-//! watch of the application on that copy. A *filter* is a key, or a prefix such as `flags/*`. Its *stem* is its text
-//! without the `*`.
-//!
-//! The mirror's store numbers its changes with *positions*, and each reader has read up to one position. A deletion is
-//! stored as a tombstone, which is later *purged*. A reader is *woken* when it has something new to read: this module
-//! only collects such readers, and the mirror's owner takes them with `take_woken`.
+//! A reader is *woken* when it has something new to read. The mirror's owner collects such readers with `take_woken`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,11 +70,9 @@ impl Interest {
 #[derive(Debug, Default)]
 pub(crate) struct Interests {
     by_filter: FilterMap<Interest>,
-    /// How many interests are watched.
     watched_count: usize,
     /// Each open reader, and the reason if it has to end.
     readers: BTreeMap<ReaderId, Option<ReadError>>,
-    /// The readers that have news.
     woken: BTreeSet<ReaderId>,
     /// The prefixes that were evicted for lack of memory, and when. `popular_prefix` avoids these for `IDLE_MS`.
     oversized: BTreeMap<TopicFilter, Millis>,
@@ -150,7 +141,7 @@ impl Interests {
         }
     }
 
-    /// Removes an interest without telling its readers. To tell them, call `end_readers` first.
+    /// Removes an interest. To tell its readers, call `end_readers` first.
     pub(crate) fn remove(&mut self, filter: &TopicFilter) {
         let Some(interest) = self.by_filter.remove(filter) else { return };
         if interest.is_watched() {
@@ -181,7 +172,6 @@ impl Interests {
         }
     }
 
-    /// Adds a reader to interests that exist.
     pub(crate) fn open(&mut self, reader: ReaderId, filters: &[TopicFilter]) {
         self.readers.insert(reader, None);
         for filter in filters {
@@ -221,8 +211,7 @@ impl Interests {
         has_missed_deletion.then_some(ReadError::TooSlow)
     }
 
-    /// Records that the tombstone of `key` at this position was purged. A reader that has not reached the position has
-    /// missed the deletion, and gets `TooSlow`.
+    /// A reader that has not reached the purged tombstone has missed the deletion, and gets `TooSlow`.
     pub(crate) fn handle_purge(&mut self, key: &str, position: u64) {
         let filters: Vec<TopicFilter> = self.by_filter.matching(key).map(|(filter, _)| filter.clone()).collect();
         for filter in &filters {
@@ -236,7 +225,6 @@ impl Interests {
         self.by_filter.matching(key).any(|(_, interest)| interest.is_watched())
     }
 
-    /// Wakes the readers of a key.
     pub(crate) fn wake(&mut self, key: &str) {
         let are_all_woken = self.woken.len() >= self.readers.len();
         if are_all_woken {
@@ -280,7 +268,6 @@ impl Interests {
     /// that the token lets the client read.
     ///
     /// Most lookups in a list of revoked keys are misses, each for another key. Only the whole list can answer those.
-    /// So after a miss, the mirror adds the returned prefix as an interest.
     ///
     /// `readable` has the filters that the token grants. Returns None if the token grants no prefix of `key`, if too
     /// few keys were read, or if the prefix has lately not fitted.

@@ -1,12 +1,7 @@
-//! A client's copy of the values that it reads and watches. It lets the client answer at once, also while no daemon can
-//! be reached. So it outlasts sessions and daemons, and any number of readers follow it.
+//! The mirror, which outlasts sessions and daemons.
 //!
 //! The *shell* is the code in `overlay-client` that does the I/O. It calls [`Mirror::handle_start`] for each session,
 //! passes on its updates and the answers to its pings, and does what [`Mirror::poll_step`] says.
-//!
-//! The keys and prefixes that a mirror holds are its *interests*. One is *loaded* once a daemon has sent all its
-//! entries. A daemon's *standing* says how far it can be trusted. A *question* is a ping, or the request that opens the
-//! stream.
 //!
 //! A session has one of two modes:
 //!
@@ -16,13 +11,10 @@
 //!   keys never change, if the daemon is older than version 0.4, or if the daemon has no room for the names of all
 //!   keys.
 //!
-//! An update is *drained* if the daemon has nothing more to send for now. A *doubt* is the reason why answers may be
-//! stale: either the daemon's, from its standing, or the mirror's own. Each mirror is filled with one token.
-//!
 //! A mirror is *up to date* when its daemon knows all loaded interests, and has nothing more to send. Only then is it
 //! as current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new
-//! session is still loading. That moment is dated by the last question that the daemon had answered, since an update may
-//! have been on its way for any time: see [`crate::freshness`].
+//! session is still loading. That moment is dated by the last question that the daemon had answered, since an update
+//! may have been on its way for any time: see [`crate::freshness`].
 
 use std::collections::BTreeSet;
 
@@ -53,12 +45,9 @@ pub const MOVE_MS: u64 = 2_500;
 #[error("the daemon was silent for too long")]
 pub struct StaleSession;
 
-/// What the present session has brought.
 #[derive(Debug, Default)]
 struct MirrorSession {
-    /// Identifies the daemon's process, if that is known.
     daemon: Option<Incarnation>,
-    /// Tracks which interests the daemon has been told, and which are *outstanding*: not yet sent in full.
     selection: Selection,
     /// None until the daemon has accepted the token.
     standing: Option<Standing>,
@@ -95,7 +84,7 @@ pub struct Mirror {
     doubt_at: Millis,
     /// The doubt that it has once that time has passed: it is behind, or disconnected.
     own_doubt: Option<Doubt>,
-    /// When the mirror was last used. `View` evicts from the least recently used mirror first.
+    /// `View` evicts from the least recently used mirror first.
     used_at: Millis,
     /// When the mirror of a newer token inherited its values. None if it has been used since. `evict_idle` drops the
     /// unwatched interests of such a mirror early.
@@ -122,7 +111,6 @@ impl Mirror {
         self.entries.store()
     }
 
-    /// Whether an interest covers the entry's key.
     pub(crate) fn wants(&self, entry: &Entry) -> bool {
         self.interests.all().matches(entry.key())
     }
@@ -205,7 +193,6 @@ impl Mirror {
         self.session = MirrorSession { daemon, selection, heard_at: now, freshness, ..MirrorSession::default() };
         match mode {
             Mode::Fixed => Request::Watch { keys: self.keys_to_watch() },
-            // This request names no keys. They follow through `poll_step`.
             Mode::Changing => Request::Copy,
         }
     }
@@ -225,7 +212,6 @@ impl Mirror {
 
     /// The keys for a fixed session. If the interests are too many for one, it asks for the token's prefixes instead.
     fn keys_to_watch(&self) -> Vec<TopicFilter> {
-        // `distinct` leaves out the filters that another one covers.
         let keys = distinct(self.interests.all().filters());
         if keys.len() <= MAX_TOPICS {
             return keys;
@@ -263,7 +249,6 @@ impl Mirror {
 
     /// What to do so that the daemon knows all interests: send a change of keys, or restart a fixed session.
     pub fn poll_step(&mut self) -> Option<Step> {
-        // The daemon's first update says that it has accepted the token. Nothing is sent before that.
         self.session.standing.as_ref()?;
         self.session.selection.poll_step()
     }
@@ -277,7 +262,6 @@ impl Mirror {
         }
     }
 
-    /// Whether the daemon has sent all loaded interests, and had nothing more to send with its last update.
     pub(crate) fn is_up_to_date(&self) -> bool {
         self.session.is_up_to_date
     }
@@ -291,12 +275,11 @@ impl Mirror {
         Ok(())
     }
 
-    /// The interests whose entries begin with this update. The caller collects `known` for them: see `handle_update`.
+    /// The interests whose entries begin with this update.
     pub(crate) fn interests_begun_by(&self, update: &Update) -> &[TopicFilter] {
         self.session.selection.change_begun_by(update).map_or(&[], |change| &change.added)
     }
 
-    /// The last standing that the daemon of this session has sent.
     pub(crate) fn session_standing(&self) -> Option<&Standing> {
         self.session.standing.as_ref()
     }
@@ -310,7 +293,7 @@ impl Mirror {
         }
         self.begin_loading(&update);
         for entry in &update.entries {
-            // In an update, an entry whose key is a prefix is a cutoff: the older keys under that prefix are deleted.
+            // A prefix in an update is a cutoff.
             if entry.is_mark() {
                 self.entries.handle_cutoff(entry, &mut self.interests);
             } else {
@@ -374,7 +357,6 @@ impl Mirror {
             self.handle_timeout(time);
             return;
         };
-        // These are the interests that the daemon has sent in full since the last review.
         for filter in self.session.selection.take_listed() {
             self.interests.advance(&filter, LoadState::Loaded);
             self.entries.review_soon();
@@ -414,8 +396,8 @@ impl Mirror {
         if gets_changes { session.freshness.silent_at(session.heard_at) } else { self.doubt_at }
     }
 
-    /// Puts the mirror in doubt if no daemon has shown for too long that it is up to date, or if no session has followed
-    /// the last one.
+    /// Puts the mirror in doubt if no daemon has shown for too long that it is up to date, or if no session has
+    /// followed the last one.
     pub fn handle_timeout(&mut self, time: Time) {
         let mut own_doubt = None;
         if self.doubt_at <= time.now {

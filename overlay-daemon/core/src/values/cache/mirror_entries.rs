@@ -5,22 +5,11 @@
 //! case is a deletion, and the daemon's standing tells the three apart. A lost value stays for the open watches
 //! that have it, and is *hidden* from everybody else.
 //!
-//! A *mirror* is a client's copy of some keys and prefixes, its *interests*. The *standing* comes with a daemon's
-//! updates, and says whether it is current and how far back it remembers. To *purge* a tombstone is to remove it for
-//! good. A *lost content* is the object of a large value that no daemon has any more.
-//!
 //! Absence is found in three steps:
 //!
 //! 1. When the daemon begins to send all keys of an interest, `begin_listing` counts the mirror's entries as absent.
 //! 2. `handle_entry` takes each key that the daemon sends out of the absent ones.
 //! 3. When the daemon has nothing more to send, `review` decides about the rest.
-//!
-//! A tombstone is of one of three kinds: `Deleted`, `Expired`, or `Forgotten`. The last says that the mesh has lost the
-//! value, although no writer has deleted it. Watchers get no event for that, and keep their last value. So
-//! `Entry::may_have_value` is true for values and for `Forgotten` tombstones.
-//!
-//! An entry has two times. `version().unix_ms()` is when it was written. `stamp().at_ms` is when a value expires, or
-//! when a tombstone began.
 
 use super::interests::Interests;
 use crate::identity::TopicFilter;
@@ -43,7 +32,7 @@ pub(crate) struct MirrorEntries {
     /// How often a daemon has sent a hidden value after all. A reader that has skipped hidden values looks at them
     /// again when this number changes.
     revivals: u64,
-    /// The tombstones of large values whose object is lost. Readers see these keys as *unknown*, and not as absent,
+    /// The tombstones of large values whose object is lost. Readers see these keys as unknown, and not as absent,
     /// until the value would have expired.
     lost: Store,
     /// [`Self::review`] has nothing to do before this time, unless the standing changes.
@@ -76,7 +65,6 @@ impl MirrorEntries {
         self.hidden.contains(entry)
     }
 
-    /// Whether an entry is a tombstone that this mirror no longer keeps.
     fn is_purged(&self, entry: &Entry) -> bool {
         !entry.may_have_value() && entry.stamp().at_ms <= self.purged_ms
     }
@@ -128,7 +116,6 @@ impl MirrorEntries {
         }
     }
 
-    /// Takes an entry that the daemon has sent.
     pub(crate) fn handle_entry(&mut self, entry: &Entry, interests: &mut Interests) {
         let key = entry.key_bytes();
         self.absent_at_daemon.remove(key);
@@ -153,8 +140,7 @@ impl MirrorEntries {
         }
     }
 
-    /// Deletes the keys that a replace has left out. A *replace* writes all keys of a prefix, and its *cutoff* says
-    /// that older keys under that prefix are deleted. Only the keys that the daemon lacks are deleted here, since it
+    /// Deletes the keys that a replace has left out. Only the keys that the daemon lacks are deleted here, since it
     /// sends tombstones for the keys that it has.
     pub(crate) fn handle_cutoff(&mut self, cutoff: &Entry, interests: &mut Interests) {
         let tombstones: Vec<Entry> =
@@ -243,10 +229,8 @@ impl MirrorEntries {
         of_values.chain(of_lost_contents).min().unwrap_or(NEVER)
     }
 
-    /// Removes the tombstones up to `purged_ms`.
     fn purge(&mut self, interests: &mut Interests) {
-        // A *position* numbers the store's changes. The interests record it, so that a reader that had not reached the
-        // tombstone learns that it has missed a deletion.
+        // A reader that had not reached a tombstone must learn that it has missed a deletion.
         let purged = self.store.after(0).filter(|(_, entry)| self.is_purged(entry));
         let purged: Vec<(u64, Entry)> = purged.map(|(position, entry)| (position, entry.clone())).collect();
         for (position, tombstone) in purged {
@@ -269,10 +253,8 @@ impl MirrorEntries {
         }
     }
 
-    /// Decides about one entry that the daemon lacks.
     fn review_absent(&mut self, entry: &Entry, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         let key = entry.key_bytes();
-        // The mirror no longer has this version of the key, so there is nothing to decide.
         if !self.store.contains(entry) {
             self.absent_at_daemon.remove(key);
             return;
@@ -307,7 +289,6 @@ impl MirrorEntries {
         if standing.proves_deletion(entry) {
             return Absence::Deleted;
         }
-        // A daemon in doubt is not current, and may lack any entry.
         if standing.doubt.is_some() || standing.may_be_on_its_way(entry) {
             return Absence::MayStillCome;
         }

@@ -2,8 +2,11 @@
 //!
 //! The client answers its application's reads and watches from the mirror, at once, and also while no daemon can be
 //! reached. The keys and prefixes that the application has asked for lately are the mirror's *interests*. The client
-//! names them to a daemon. The daemon sends their *entries*, which are values or the tombstones of deleted keys, and
-//! then every later change. An interest is *loaded* once a daemon has sent all its entries.
+//! names them to a daemon. The daemon sends their entries, and then every later change. An interest is *loaded* once a
+//! daemon has sent all its entries.
+//!
+//! A *reader* is an open watch, or a list in progress. An interest is *watched* while a reader has it open. A mirror
+//! serves one token, and the mirror of a renewed token *inherits* the values of the earlier one.
 //!
 //! Daemons keep values only in memory. So after a reconnect, the new daemon may lack an entry that the mirror has. The
 //! key may have been deleted, the mesh may have lost it, or it may not have reached that daemon yet.

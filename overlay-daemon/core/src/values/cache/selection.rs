@@ -1,8 +1,5 @@
 //! Keeps a daemon informed of a mirror's interests, and tracks which of them it has sent in full.
 //!
-//! A *mirror* is a client's copy of the values that it uses. An *interest* is a key or prefix that the mirror wants.
-//! The daemon sends the entries in *updates*. It numbers its changes, and such a number is a *position*.
-//!
 //! Updates don't say which keys they answer, so the client sends one [`KeyChange`] at a time. The daemon flags the
 //! first update after it (`follows_change`), and from then on sends the added keys. The next update that has nothing
 //! more to send (`is_drained`) ends the change. An interest thus goes from `unsent` through `pending` to `listed`.
@@ -31,7 +28,6 @@ pub enum Step {
     Restart,
 }
 
-/// The change that is under way.
 #[derive(Debug)]
 pub(crate) struct PendingChange {
     pub(crate) added: Vec<TopicFilter>,
@@ -87,7 +83,6 @@ impl Selection {
         }
     }
 
-    /// Whether the interest is queued, and the daemon has not been asked for it yet.
     pub(crate) fn is_unsent(&self, filter: &TopicFilter) -> bool {
         self.unsent.contains_key(filter)
     }
@@ -158,7 +153,6 @@ impl Selection {
         }
     }
 
-    /// Takes the interests that have arrived in full. The mirror then marks them as loaded.
     pub(crate) fn take_listed(&mut self) -> Vec<TopicFilter> {
         std::mem::take(&mut self.listed)
     }

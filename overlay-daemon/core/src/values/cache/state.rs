@@ -1,16 +1,10 @@
 //! What a client tells its application: the values, and a state that says how far they can be trusted.
 //!
-//! The state answers two independent questions about a *reader*, which reads or watches some keys:
+//! The state answers two independent questions about a reader:
 //!
-//! - The reader is *current* if it has every write that the mesh accepted more than 10 s ago. A *doubt* says why it may
-//!   not be, for example because its daemon is cut off.
-//! - The reader is *complete* if a key without a value is really absent. Daemons keep values in memory, so even a
-//!   current daemon may lack keys that the mesh has lost.
-//!
-//! A *source* is a program that has the authoritative data of a prefix, and *fills* the prefix by writing all its keys.
-//! The prefix is *unknown* before the first fill, and from a possible loss until the next fill.
-//!
-//! Most of the state comes from the daemon's `Standing`, the part of its answers that says how far to trust them.
+//! - Is it current?
+//! - Is it *complete*, so that a key without a value is really absent? Daemons keep values in memory, so even a current
+//!   daemon may lack keys that the mesh has lost.
 
 use crate::subscriber::Doubt;
 use crate::values::model::entry::Entry;
@@ -57,7 +51,6 @@ impl State {
 
 impl From<&Standing> for State {
     fn from(standing: &Standing) -> Self {
-        // The *horizon* says how far back the daemon's values go.
         let remembers_since_ms = Some(standing.horizon.remembers_since_ms());
         Self {
             doubt: standing.doubt,

@@ -4,9 +4,7 @@
 //! Asking a daemon for a clock takes a round trip. A client saves that while a recent and quick answer has told it the
 //! time of the mesh. It then proposes a clock itself, which the daemon checks.
 //!
-//! A *clock* is the timestamp in a version: milliseconds since 1970 in the high bits, and a counter in the low bits. Of
-//! two writes of a key, the higher clock wins. The *time of the mesh* is a daemon's median of its own wall clock and
-//! those of its peers. A daemon states that time when it offers a clock or accepts a write.
+//! A daemon states the time of the mesh when it offers a clock or accepts a write.
 //!
 //! There is one exception to the order. A clock is *far ahead* if it exceeds the time of the mesh by more than
 //! `MAX_SKEW_MS`. Such a clock raises only the clocks of later writes of the same key.
@@ -35,7 +33,6 @@ struct Reading {
 
 #[derive(Debug, Default)]
 pub(crate) struct ClientClock {
-    /// The time in the latest answer. None before the first answer.
     reading: Option<Reading>,
     /// The highest clock that the client has used for a write, apart from those in `ahead`.
     used: u64,

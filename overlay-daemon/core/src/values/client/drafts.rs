@@ -1,9 +1,7 @@
-//! A *draft* is an entry that a client is about to write. One write can have millions of tiny drafts, and an [`Entry`]
-//! for each would take several times their size. So they are packed into one buffer, and become entries only while they
-//! are sent.
+//! Packs the drafts of a write. One write can have millions of tiny drafts, and an [`Entry`] for each would take
+//! several times their size. So they are packed into one buffer, and become entries only while they are sent.
 //!
-//! An *entry* is a key with its value, or with a tombstone that deletes it. Its `Kind` says which. A draft has no
-//! version yet. A packed draft has these parts, and exists only in the client's memory:
+//! A packed draft has these parts, and exists only in the client's memory:
 //!
 //! | Part | Encoding |
 //! | --- | --- |
@@ -93,7 +91,6 @@ impl Drafts {
                 }
                 drafts.next();
             }
-            // The argument of `encode` is a header, which these frames don't have.
             (!batch.is_empty()).then(|| batch.encode(&[]))
         })
     }

@@ -3,13 +3,6 @@
 //! A client may change to a daemon that lags behind the previous one. Its application must still see its own writes,
 //! and never an older version after a newer one. So all reads and writes pass through the client's `view`.
 //!
-//! An *entry* is one version of one key: a value, or the tombstone of a deleted key. A *clock* is the timestamp in a
-//! version, and the higher clock wins. A *draft* is an entry that has no version yet.
-//!
-//! To write, a client sends its drafts and then a *commit*, which names the clock. A write without an answer is
-//! repeated. Once a daemon may have stored it, every attempt carries the same clock, so that a late attempt can't undo
-//! a later write. `../writes/` has the daemon's side.
-//!
 //! | Module | Subject |
 //! | --- | --- |
 //! | `recent` | The entries last read or written, which override a daemon's older answers |

@@ -1,11 +1,5 @@
 //! The entries that a client has last read or written. A daemon that is behind may answer with older ones, and the
 //! client then shows these instead.
-//!
-//! An *entry* is one version of one key: a value, or the tombstone of a deleted key. The client's `View` records
-//! entries here, and checks each entry from a daemon with `newer_than`.
-//!
-//! A *replace* sets all keys of a prefix, and its *cutoff* says that all older keys under the prefix are deleted. The
-//! cutoff has the form of an entry: a tombstone whose key is the prefix, such as `flags/*`.
 
 use std::collections::VecDeque;
 
@@ -34,7 +28,6 @@ impl RecentEntries {
         &self.store
     }
 
-    /// Remembers an entry, unless its key has that version or a later one.
     pub(crate) fn add_read(&mut self, entry: &Entry) {
         let is_new = self.store.merge(entry);
         if is_new {

@@ -1,19 +1,7 @@
 //! Everything that one client knows of a tenant's values.
 //!
-//! A client's sessions may be with daemons that differ, for a moment or for the length of a partition. Its application
-//! must still see its own writes, and never an older version after a newer one. So all reads, writes and updates pass
-//! through the view, which replaces each entry with the newest one that it knows.
-//!
-//! The view knows entries from two places:
-//!
-//! - The *recent entries* are a bounded cache of what the client has last read or written.
-//! - A *mirror* is a copy of some keys and prefixes, its *interests*, which one stream keeps current. A daemon first
-//!   *lists* the entries of a new interest, and then sends their changes. Both come in *updates*. A mirror serves one
-//!   token, so a renewed token gets a new mirror. A *reader* follows the changes of a mirror for one watch.
-//!
-//! A *replace* sets all keys of a prefix. Its *cutoff* deletes the older ones, and has the form of an entry whose key
-//! is the prefix, for which `is_mark` is true. A daemon's *standing* says whether it is current, and how far back it
-//! remembers. A *clock* is the timestamp in a version, and the higher clock wins.
+//! All reads, writes and updates pass through the view, which replaces each entry with the newest one that it knows,
+//! from its recent entries or from any of its mirrors.
 
 use std::collections::BTreeMap;
 
@@ -38,10 +26,8 @@ pub struct MirrorId(u64);
 #[derive(Debug, Default)]
 pub struct View {
     recent: RecentEntries,
-    /// Chooses the clocks of the client's writes, above all clocks that the client has used or seen.
     pub(crate) clock: ClientClock,
     mirrors: BTreeMap<MirrorId, Mirror>,
-    /// The id that was last given to a mirror. `last_reader` is the same for readers.
     last_mirror: MirrorId,
     last_reader: ReaderId,
 }
@@ -91,7 +77,7 @@ impl View {
     /// daemon then need not send them again. Call it right after the new mirror's first update, which shows that the
     /// daemon has accepted the new token.
     pub fn inherit(&mut self, id: MirrorId, earlier_id: MirrorId, now: Millis) {
-        // One mirror leaves the map for a moment, so that both can be borrowed. `keep_watched` does the same.
+        // One mirror leaves the map for a moment, so that both can be borrowed.
         let Some(mut earlier) = self.mirrors.remove(&earlier_id) else { return };
         if let Some(mirror) = self.mirrors.get_mut(&id) {
             mirror.inherit(&mut earlier, now);
@@ -110,8 +96,6 @@ impl View {
     }
 
     /// Whether a watch of these keys may use a mirror. Otherwise the watch gets a mirror and a session of its own.
-    ///
-    /// A session with a daemon before version 0.4 is *fixed*: it names its keys once, and can't add any.
     #[must_use]
     pub fn takes_watch(&self, id: MirrorId, keys: &[TopicFilter]) -> bool {
         self.mirrors.get(&id).is_some_and(|mirror| mirror.takes_watch(keys))
@@ -143,18 +127,15 @@ impl View {
         }
     }
 
-    /// By how many bytes the mirrors exceed a limit, if they do.
     fn bytes_above(&self, max_bytes: u64) -> Option<u64> {
         let bytes = self.mirrored_bytes();
         (bytes > max_bytes).then(|| bytes - max_bytes)
     }
 
-    /// Everything that the client knows: the recent entries, and each mirror.
     fn stores(&self) -> impl Iterator<Item = &Store> {
         std::iter::once(self.recent.store()).chain(self.mirrors.values().map(Mirror::store))
     }
 
-    /// The newest entry of a key that the client knows.
     fn newest(&self, key: &str) -> Option<&Entry> {
         let known = self.stores().filter_map(|store| store.get(key.as_bytes()));
         known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest })
@@ -174,8 +155,7 @@ impl View {
 
     /// Records the entries that the client has written, and returns the first one. A replace also has a `cutoff`.
     pub(crate) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cutoff: Option<Entry>) -> Option<Entry> {
-        // The cutoff goes in first, so that the recent entries evict it before the values of its replace. Without those
-        // values, the cutoff would turn a daemon's older entries of the same keys into tombstones.
+        // The cutoff goes in first, so that the recent entries evict it before the values of its replace.
         if let Some(cutoff) = &cutoff {
             self.recent.add_cutoff(cutoff);
         }

@@ -1,29 +1,15 @@
 //! A client's side of one write, through all its attempts.
 //!
-//! An attempt without an answer may still be stored later. So once a daemon may have stored the write with some clock,
-//! every further attempt carries that same clock. A late attempt is then just an older write, and can't undo a later
-//! one. `writes::versioning` has the daemon's side.
+//! `records::write_record` explains the exchange, and why every attempt carries the same clock. `writes::versioning`
+//! has the daemon's side.
 //!
 //! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
 //! answers, or call [`Write::handle_no_answer`].
 //!
-//! 1. The START frame opens a stream, and the batches carry the *drafts*: entries that have no version yet.
-//! 2. The *commit* names a *clock*, the timestamp for the version, and an intent. `Ask` stores nothing and requests a
-//!    clock. `Propose` stores the write if the clock is recent and high enough. `Insist` stores the write even if it
-//!    then loses to a later one.
-//! 3. The daemon may answer with an *offer* of another clock, and has then stored nothing. The client commits again,
-//!    and insists on that clock.
-//! 4. The last answer is `Accepted`, from which the client computes the stored entries.
+//! A daemon of version 0.3 knows no commit. It chooses the clocks itself, and answers with a stamp for each draft.
 //!
-//! A daemon of version 0.3 knows no commit. It chooses the clocks itself, and answers with a *stamp* for each draft:
-//! its version and its time of expiry.
-//!
-//! A version consists of a clock and a *tag*, a hash that breaks ties. The *view* is everything that the client knows
-//! of the values. Each write updates the view, so that the application reads its own writes.
-//!
-//! A *source* is a program that writes all keys of a prefix. With a *fill* (`Scope::Complete`), it marks the prefix as
-//! complete. With a *replace*, it also deletes all older keys that it doesn't list. For a replace, the source gets the
-//! version with `begin` before it reads its data, so that writes made during the reading win.
+//! For a replace, the source gets the version with `begin` before it reads its data, so that writes made during the
+//! reading win.
 
 use std::borrow::Borrow;
 
@@ -44,7 +30,7 @@ pub enum WriteId {
     /// Only this client repeats it.
     Random(u64),
     /// The application may repeat it too, also through another client, which doesn't know the clock. So daemons keep a
-    /// *receipt* of the write, by which they recognize a repetition.
+    /// receipt of the write, by which they recognize a repetition.
     Idempotent(u64),
 }
 
@@ -79,10 +65,8 @@ enum Attempt {
 #[derive(Debug)]
 pub struct Write<D> {
     id: WriteId,
-    /// What the write does to the keys that it does not list.
     scope: Scope,
     drafts: D,
-    /// The lifetime of the values, if the writer has chosen one.
     ttl_ms: Option<u64>,
     /// The clock that every further attempt must carry. None until an attempt may have been stored with a known clock.
     /// A replace has its clock from the start.
@@ -180,7 +164,7 @@ impl<D: Borrow<Drafts>> Write<D> {
         // A write that may have been sent before has to ask, since only a daemon can tell whether it has a clock
         // already.
         let is_new = matches!(self.id, WriteId::Random(_)) && !self.is_unconfirmed;
-        // `now` is the present clock of the mesh, if a recent answer has told it. Proposing it saves a round trip.
+        // Proposing a clock saves a round trip.
         let commit = match view.clock.now(time) {
             Some(now) if is_new => Commit { intent: Intent::Propose, clock: now.max(lowest) },
             Some(_) | None => Commit { intent: Intent::Ask, clock: lowest },
@@ -269,25 +253,22 @@ impl<D: Borrow<Drafts>> Write<D> {
 
     /// Tells the view what a committed write has changed. Returns the first entry.
     fn learn_accepted(&self, accepted: Accepted, view: &mut View) -> Option<Entry> {
-        // `stamping` is the daemon's rule for turning drafts into entries. `first` is the version of the first entry.
         let mut stamping = accepted.stamping;
         if let (Scope::Replace(_), Some(clock)) = (&self.scope, self.clock) {
-            // The daemon may have *lifted* the replace: stored its entries with a later clock, because writes with the
+            // The daemon may have lifted the replace: stored its entries with a later clock, because writes with the
             // original clock are no longer accepted. The view gets the original clock, because the replace still loses
             // to everything that was written since then.
             stamping.first.clock = clock;
         }
         let drafts = self.drafts.borrow().iter(self.ttl_ms);
-        // A replace of a wider prefix accepts drafts under `.overlay/targets/`, the operator's keys, but stores none.
+        // A replace of a wider prefix accepts targets, but stores none.
         let stored = drafts.enumerate().filter(|(_, draft)| !self.scope.ignores(draft));
         let mut entries = stored.map(|(index, draft)| stamping.entry(index, &draft));
-        // `winners` is present if a replace or a removal of tombstones has overtaken the write. The write's entries may
-        // then have lost without a trace, so the view gets what the daemon has for these keys instead.
+        // The write was overtaken, and its entries may have lost without a trace.
         if let Some(winners) = accepted.winners {
             view.learn_write(winners.into_iter(), None);
             return entries.next();
         }
-        // After the replace or deletion of a prefix, the *cutoff* deletes the view's older entries under that prefix.
         let cutoff = self.scope.replaced_prefix().and_then(|prefix| Entry::of_cutoff(prefix, stamping.first.clock));
         view.learn_write(entries, cutoff)
     }

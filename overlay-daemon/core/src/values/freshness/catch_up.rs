@@ -11,10 +11,7 @@
 //! 2. B passes those on to A, followed by its count 1. A then counts 2, and has the entries of C too.
 //!
 //! The round is *complete* when the count covers the longest possible path in the mesh. Until then, the daemon is not
-//! *current*: it marks its answers to readers as possibly stale.
-//!
-//! `Replica` owns this state. It sends `round` and `hops` to its peers in a `ReplicaStatus`, whose `echo` is the last
-//! round that the sender has heard from the receiver.
+//! current.
 
 use crate::values::records::hop_countdown::max_hops;
 use crate::values::records::peer_record::ReplicaStatus;
@@ -22,10 +19,8 @@ use crate::values::records::peer_record::ReplicaStatus;
 /// The count of a daemon that has caught up with the whole mesh.
 pub(crate) const ALL_HOPS: u8 = u8::MAX;
 
-/// How far a daemon has caught up.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUpRound {
-    /// The number of the present round, which peers echo.
     round: u32,
     /// The daemon has the entries of all daemons within this many hops.
     hops: u8,
@@ -52,8 +47,7 @@ impl CatchUpRound {
     ///
     /// - A part of the mesh may be out of reach.
     /// - The daemon fetches entries again that it has dropped for lack of memory.
-    /// - A peer that has not caught up has sent a new *mark*, an entry which says that a prefix is complete. That mark
-    ///   may be outdated.
+    /// - A peer that has not caught up has sent a new mark, which may be outdated.
     pub(crate) fn restart(&mut self) {
         self.hops = 0;
         self.has_round_begun = false;
@@ -61,13 +55,13 @@ impl CatchUpRound {
 
     /// Updates the count. `daemons` is the size of the mesh.
     ///
-    /// `peers` has the last *progress* of each connected peer: the status that it sends whenever it has sent all its
-    /// entries, or None if it has sent none yet. Peers that have dropped entries for lack of memory are left out.
+    /// `peers` has the last progress of each connected peer, if it has sent one. Peers that have dropped entries for
+    /// lack of memory are left out.
     ///
     /// Without any peers there is nothing to wait for, so the round is complete at once. That can't make an isolated
     /// daemon current: the caller restarts the round instead of advancing it while gossip suspects that a part of the
-    /// mesh is out of reach. `peers` is also empty if all peers have dropped entries. The module `currency`, which
-    /// decides whether the daemon is current, has its own check for that case.
+    /// mesh is out of reach. `peers` is also empty if all peers have dropped entries. `currency` has its own check for
+    /// that case.
     pub(crate) fn advance(&mut self, peers: impl Iterator<Item = Option<ReplicaStatus>>, daemons: usize) {
         // Only `restart` undoes a complete round. A new peer, for example, does not.
         if self.is_complete() {
@@ -80,7 +74,6 @@ impl CatchUpRound {
         let through_slowest_peer = peers.map(|progress| self.hops_through(progress)).min().unwrap_or(ALL_HOPS);
         // The count never falls within a round: a peer that connects or starts over takes no entries away.
         self.hops = self.hops.max(through_slowest_peer);
-        // No two daemons are more than `max_hops` apart, which is the size of the mesh, but at most 32.
         if self.hops >= max_hops(daemons) {
             self.hops = ALL_HOPS;
         }

@@ -1,4 +1,4 @@
-//! Finds the *time of the mesh*, from which versions and lifetimes are made. One daemon with a wrong clock must neither
+//! Finds the time of the mesh, from which versions and lifetimes are made. One daemon with a wrong clock must neither
 //! win all writes nor expire everybody's values, so each daemon uses the median of its own clock and those of its
 //! peers.
 //!
@@ -6,7 +6,7 @@
 //! example, a daemon that was paused for 5 s reads records that look 5 s slow. Only the answer to a request also shows
 //! what that clock is *at most*, as in NTP.
 //!
-//! A *record* is a message of the replication protocol between peers. `replication/replica.rs` drives this module:
+//! `replication/replica.rs` drives this module:
 //!
 //! 1. It passes the sender's time in an arriving record to `PeerClock::handle_record`.
 //! 2. If that record answers a request to compare entries, it also calls `handle_answer`, and then `MeshClock::update`.
@@ -43,7 +43,6 @@ impl Offset {
     }
 }
 
-/// What is known of a peer's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerClock {
     /// The clock is at least this.

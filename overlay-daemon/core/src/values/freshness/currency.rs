@@ -1,21 +1,8 @@
-//! Decides whether a daemon's values are *current*: whether it has every write that was accepted more than 10 s ago.
+//! Decides whether a daemon's values are current.
 //!
-//! A daemon can't see the writes that it lacks, so it has to rule out each way of lacking one. [`Evidence`] has the
-//! findings, and [`doubt`] is the only place that combines them. `promise` adds up their timers.
+//! [`Evidence`] has the findings, and [`doubt`] is the only place that combines them. `promise` adds up their timers.
 //!
-//! Two protocols run between daemons. *Replication* passes *entries*, the written versions of keys, from peer to peer.
-//! *Gossip* spreads pub/sub messages, knows which daemons are within reach, and *announces* the number of each write.
-//! An announcement can overtake the entries, and so shows that a write is missing.
-//!
-//! A `Doubt` says that the daemon is not current, since when, and for which `Cause`. Readers get the doubt with their
-//! answers. Gossip and values use the same causes, of which these matter here:
-//!
-//! | Cause | Meaning |
-//! | --- | --- |
-//! | `Starting` | The daemon still fetches the data from before its start. |
-//! | `Isolated`, `Partition` | The daemon reaches none of its peers, or only a part of the mesh. |
-//! | `OlderPeer` | A daemon is too old to count its messages, so gossip can't tell what is missing. |
-//! | `Behind` | The mesh is within reach, but data is late: messages for gossip, and writes for values. |
+//! Gossip and values use the same causes of doubt. `Behind` means late messages for gossip, and late writes for values.
 
 use crate::counts::Cause;
 use crate::subscriber::Doubt;
@@ -28,8 +15,7 @@ pub(crate) struct Evidence {
     pub(crate) gossip_cause: Option<Cause>,
     /// The daemon has got the entries of its peers since it started.
     pub(crate) is_loaded: bool,
-    /// The entries of the whole mesh have arrived since the last partition or start. When a partition ends, the
-    /// entries from the other side may still be several hops away. `catch_up` counts those hops.
+    /// The entries of the whole mesh have arrived since the last partition or start.
     pub(crate) has_caught_up: bool,
     /// The daemon has the writes that gossip had announced 5 s ago. See `write_counts`.
     ///
@@ -67,7 +53,6 @@ pub(crate) fn doubt(evidence: Evidence, previous: Option<Doubt>, unix_ms: u64) -
         // Readers keep seeing the original cause, such as a partition, until the daemon has recovered from it.
         previous.map_or(Cause::Behind, |doubt| doubt.cause)
     } else if !evidence.has_announced_writes || evidence.has_lagging_link || evidence.has_only_full_peers {
-        // The whole mesh is within reach, but writes are late.
         Cause::Behind
     } else {
         return None;

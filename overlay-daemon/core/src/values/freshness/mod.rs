@@ -1,14 +1,11 @@
 //! The time of the mesh, and whether a daemon is current.
 //!
-//! Versions and lifetimes of values are made from the *time of the mesh*. Each daemon takes it as the median of its own
-//! wall clock and those of its peers.
-//!
 //! Readers get a *promise*: a reader either has every write that was accepted more than 10 s ago, or says that it is
 //! not current. A daemon can't see the writes that it lacks, so it has to rule out each way of lacking one. `catch_up`
 //! and `write_counts` each rule out one way, and `currency` combines all findings.
 //!
-//! An *entry* is one written version of a key. Entries travel from peer to peer. Each daemon also numbers its writes
-//! and announces the numbers by gossip, so a daemon can hear of a write before the entry arrives.
+//! Entries travel from peer to peer. Each daemon also numbers its writes and announces the numbers by gossip, so a
+//! daemon can hear of a write before the entry arrives.
 //!
 //! | Module | Subject |
 //! | --- | --- |
@@ -16,7 +13,7 @@
 //! | `clock` | The time of the mesh, which tolerates a daemon with a wrong clock |
 //! | `catch_up` | Detects that a daemon has all entries again, after a start or a partition |
 //! | `write_counts` | Detects writes that a daemon has heard of, but not received |
-//! | `currency` | Decides whether a daemon is *current*: it has every write older than 10 s |
+//! | `currency` | Decides whether a daemon is current |
 
 pub(super) mod promise;
 pub(super) mod clock;

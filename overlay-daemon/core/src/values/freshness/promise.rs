@@ -5,15 +5,11 @@
 //! build fails if a sum leaves less than [`TRANSIT_MS`] of the 10 s. The sums hold for one fault at a time, and no
 //! setting lengthens them. A second fault can hold back the news of the first, and then the 10 s count from the second.
 //!
-//! A *link* is a session between two daemons, or between a client and its daemon. Two protocols run between daemons.
-//! Replication sends *entries*, the written versions of keys. Gossip *announces* the number of each write, and the news
-//! that daemons are out of reach. An announcement without its entries shows a daemon that it is behind.
-//!
 //! The sums use these timers of other modules:
 //!
 //! | Timer | Length | Meaning |
 //! | --- | --- | --- |
-//! | `FRESH_MS` | 7.5 s | A link is *fresh*, and so trusted, for this long after sending a ping that was answered. |
+//! | `FRESH_MS` | 7.5 s | A session is fresh, and so trusted, for this long after sending a ping that was answered. |
 //! | `MAX_ANNOUNCE_MS` | 0.6 s | Gossip collects changes for at most this long before it announces them. |
 //! | `MAX_LAG_MS` | 5 s | A daemon may lack an announced write for this long, and still be current. |
 //! | `GRACE_MS` | 1.5 s | A client waits this long before it reports trouble that may be only a daemon's restart. |
@@ -46,7 +42,7 @@ const CUT_BETWEEN_DAEMONS_MS: u64 = FRESH_MS + MAX_ANNOUNCE_MS;
 /// announcement may have been delayed too, and is only known to be newer than the last ping that was answered before
 /// it. So the daemon stops being current `FRESH_MS` after that ping.
 const LATE_ANNOUNCEMENT_MS: u64 = MAX_ANNOUNCE_MS + FRESH_MS;
-/// The link to the client is cut or congested. The link stops being fresh, and a subscription reports congestion only
+/// The session with the client is cut or congested. It stops being fresh, and a subscription reports congestion only
 /// after the grace period.
 const STALE_CLIENT_MS: u64 = FRESH_MS + GRACE_MS;
 /// The client's session ends just before its daemon would have noticed a cut, and the client finds no other daemon.

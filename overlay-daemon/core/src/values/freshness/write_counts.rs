@@ -1,8 +1,7 @@
 //! Detects writes that a daemon has heard of and has not received.
 //!
-//! Two protocols run between daemons. Replication sends the *entries*, the written versions of keys, from peer to peer.
-//! Gossip spreads news about the daemons, and can overtake those entries. It may say that a daemon has shut down while
-//! that daemon's writes are still on their way, or were lost with their last holder.
+//! Gossip's news about the daemons can overtake the entries. It may say that a daemon has shut down while that daemon's
+//! writes are still on their way, or were lost with their last holder.
 //!
 //! So each *origin*, which is a daemon process, numbers its writes. A `Serial` is an origin with such a number. The
 //! number travels twice: gossip *announces* it at once, and replication sends it after the entries on each link. The
@@ -11,8 +10,7 @@
 //! If gossip has announced write 7 of an origin, and the entries have only brought the number 5, the daemon lacks two
 //! writes. It waits for them while they may still come, and otherwise gives them up as lost.
 //!
-//! A count that is dropped here comes back with the next *comparison*. In that exchange, two peers compare digests of
-//! their entries, and then send the entries that differ and all counts. It runs when a session starts, and on a timer.
+//! A count that is dropped here comes back with the next comparison (see `replication`).
 
 use std::collections::BTreeMap;
 
@@ -37,12 +35,11 @@ struct MissingWrites {
 
 /// For each origin, the number up to which the daemon has its writes or has given them up.
 ///
-/// Each change of a count gets the next *position*, and the count gives up its old position. So no queue is needed for
+/// Each change of a count gets the next position, and the count gives up its old position. So no queue is needed for
 /// a peer: the daemon only remembers the position up to which it has sent the counts.
 #[derive(Debug, Default)]
 pub(crate) struct WriteCounts {
     by_position: BTreeMap<u64, Serial>,
-    /// The position of each origin's count.
     positions: BTreeMap<Incarnation, u64>,
     /// The position of the last change.
     head: u64,
@@ -57,7 +54,6 @@ pub(crate) struct WriteCounts {
 }
 
 impl WriteCounts {
-    /// The position of the last change.
     pub(crate) fn head(&self) -> u64 {
         self.head
     }
@@ -84,8 +80,7 @@ impl WriteCounts {
         write
     }
 
-    /// Records that the daemon has an origin's writes up to this one, or has given them up. The replica calls this for
-    /// each count from a peer.
+    /// Records that the daemon has an origin's writes up to this one, or has given them up.
     pub(crate) fn raise(&mut self, write: Serial) {
         let has_room = self.positions.len() < MAX_COUNTED_ORIGINS || self.positions.contains_key(&write.origin);
         if !has_room || write.number <= self.count_of(write.origin) {
@@ -131,8 +126,7 @@ impl WriteCounts {
 
     /// Measures the lag again. Returns whether the daemon has the writes that had been announced 5 s ago.
     ///
-    /// The replica needs this to decide whether its values are current. It can't ask whether nothing is missing,
-    /// because a busy mesh always has writes on their way.
+    /// It is no use to ask whether nothing is missing, because a busy mesh always has writes on their way.
     pub(crate) fn update_lag(&mut self, now: Millis) -> bool {
         let missing =
             self.missing.iter().map(|(origin, missing)| Serial { origin: *origin, number: missing.announced });

@@ -4,11 +4,9 @@
 //! changes, in the order of their arrival. An entry that changes during the listing is left out there, and comes as a
 //! change.
 //!
-//! The store numbers its arrivals, and such a number is a *position*. It also holds *marks*: entries whose key is a
-//! prefix, such as `flags/*`, and which say that the prefix is complete. They are no values, so a cursor skips them.
+//! Marks are no values, so a cursor skips them.
 //!
-//! A daemon has a cursor for each client's watch. A client uses cursors to read its own copy of the values. A *filter*
-//! is a key or a prefix that the watcher wants.
+//! A daemon has a cursor for each client's watch. A client uses cursors to read its own copy of the values.
 
 use std::collections::VecDeque;
 
@@ -20,7 +18,6 @@ use crate::identity::TopicFilter;
 /// How far one watcher has read a store.
 #[derive(Debug)]
 pub(crate) struct StoreCursor {
-    /// The keys and prefixes that the watcher wants.
     filters: FilterMap<()>,
     /// The filters whose entries are still to be listed.
     unlisted: VecDeque<TopicFilter>,
@@ -32,8 +29,8 @@ pub(crate) struct StoreCursor {
 }
 
 impl StoreCursor {
-    /// A cursor that lists the present entries of `filters`. `store.head()` is the position of the latest arrival.
-    /// `distinct` drops each filter that another one covers, so that no entry is listed twice.
+    /// A cursor that lists the present entries of `filters`. `distinct` drops each filter that another one covers, so
+    /// that no entry is listed twice.
     pub(crate) fn new(filters: &[TopicFilter], store: &Store) -> Self {
         let mut cursor = Self {
             filters: FilterMap::default(),
@@ -49,7 +46,6 @@ impl StoreCursor {
         &self.filters
     }
 
-    /// The position up to which the cursor has read all changes.
     pub(crate) fn position(&self) -> u64 {
         self.position
     }

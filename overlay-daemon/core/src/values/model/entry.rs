@@ -7,16 +7,8 @@
 //! | --- | --- | --- | --- | --- | --- | --- |
 //! | 24 bytes | 1 | 1 | 1 | | | the rest |
 //!
-//! | Term | Meaning |
-//! | --- | --- |
-//! | tombstone | an entry which says that the key has no value. It keeps older values from coming back |
-//! | stamp | an entry's version, and the time at which it expires or became a tombstone |
-//! | draft | an entry as a writer sends it. It has no version yet, and its stamp has only its lifetime |
-//! | object | a blob that the mesh stores outside the table. The entry of a *large value* only names its object |
-//! | source | a program that has the authoritative data of a prefix, and writes it again after the mesh has lost it |
-//! | mark | an entry whose key is a prefix with its `*`. It says that the source has written all keys of that prefix |
-//! | replace | a write that sets all keys under a prefix, and deletes the rest |
-//! | cutoff | the clock of a replace. Older entries under the prefix count as deleted, whenever they arrive |
+//! The *stamp* is the entry's version, and the time at which it expires or became a tombstone. A draft's stamp has only
+//! its lifetime.
 
 use std::fmt;
 use std::str::FromStr;
@@ -257,7 +249,6 @@ impl Entry {
         self.forgotten(at_ms, &format!("{LOST_REMARK}{}", self.stamp().at_ms))
     }
 
-    /// Whether it is the tombstone of a large value whose object is lost.
     pub(crate) fn is_lost_content(&self) -> bool {
         self.lost_until_ms().is_some()
     }
@@ -291,8 +282,7 @@ impl Entry {
 
     /// Like [`Self::cut_off`], for a client, which has cutoffs in the form of [`Self::of_cutoff`].
     ///
-    /// None if this entry is outside the cutoff's prefix, or is spared. A replace of a wider prefix spares *targets*:
-    /// the keys under `.overlay/targets/`, in which the operator tells pods which files to have.
+    /// None if this entry is outside the cutoff's prefix, or is a target that the cutoff spares.
     pub(crate) fn cut_off_by(&self, cutoff: &Self) -> Option<Self> {
         let prefix = cutoff.key_bytes().strip_suffix(b"*")?;
         if !self.key_bytes().starts_with(prefix) || is_spared(self.key_bytes(), cutoff.key()) {
@@ -343,7 +333,6 @@ impl Entry {
         !matches!(self.kind(), Kind::Bytes | Kind::Object)
     }
 
-    /// Whether it is a value whose lifetime is over.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         !self.is_tombstone() && self.stamp().at_ms <= now_ms
     }

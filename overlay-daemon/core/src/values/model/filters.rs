@@ -1,8 +1,8 @@
-//! Finds the filters that ask for a key. A filter is a key, or a prefix that ends with `*`. A client may watch
-//! thousands of them, so they are searched in a sorted map instead of being tried one by one.
+//! Finds the filters that ask for a key. A client may watch thousands of them, so they are searched in a sorted map
+//! instead of being tried one by one.
 //!
-//! The type is `TopicFilter`, which subscriptions use too. Its `prefix()` is the text before the `*`, or None for a
-//! single key. A filter *covers* another if it asks for all keys of the other: `a/*` covers `a/b`, `a/b*` and itself.
+//! The type is `TopicFilter`, which subscriptions use too. A filter *covers* another if it asks for all keys of the
+//! other: `a/*` covers `a/b`, `a/b*` and itself.
 //!
 //! There are two searches. Wider filters have stems with which a text begins, and `longest_prefix` finds them. Narrower
 //! filters begin with a given stem, so they are one range of the sorted map.
@@ -25,7 +25,7 @@ pub(crate) fn overlap(one: &TopicFilter, other: &TopicFilter) -> bool {
 /// The values of all stems that `text` begins with, the longest stem first.
 ///
 /// For `a/bc`, these may be the values of `a/b`, `a/` and the empty stem. The stems are bytes, because the search cuts
-/// them at any byte. `storage/notes.rs` uses this function for a map of its own.
+/// them at any byte.
 pub(crate) fn prefixes_of_text<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, text: &[u8]) -> impl Iterator<Item = &'a V> {
     let longest = longest_prefix(stems, text);
     // Every further match is a shorter prefix of the previous one. The empty stem ends the search.
@@ -62,7 +62,6 @@ pub(crate) fn distinct<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -
 /// A map whose keys are filters. It has no size limit of its own, so its owner must enforce one.
 #[derive(Debug)]
 pub(crate) struct FilterMap<V> {
-    /// All filters, both keys and prefixes, sorted by their text.
     by_filter: BTreeMap<TopicFilter, V>,
     /// An index of the prefixes among them, by their stems. `longest_prefix` needs the order without the `*`.
     prefixes: BTreeMap<Box<[u8]>, TopicFilter>,
@@ -143,7 +142,6 @@ impl<V> FilterMap<V> {
         self.by_filter.get_key_value(key).into_iter().chain(self.prefixes_of(key))
     }
 
-    /// Whether any filter asks for a key.
     pub(crate) fn matches(&self, key: &str) -> bool {
         longest_prefix(&self.prefixes, key.as_bytes()).is_some() || self.by_filter.contains_key(key)
     }

@@ -3,14 +3,6 @@
 //! This is the lowest layer of `values`. Daemons use it for their tables, and clients for their local copies. Start
 //! with `entry` and `store`.
 //!
-//! - An *entry* is one version of one key: a value, or a *tombstone*, which says that the key has no value.
-//! - A *filter* selects one key, or all keys with a prefix, such as `flags/*`. A *watcher* reads the entries that match
-//!   its filters, and then their changes.
-//! - A *replace* is a write that sets all keys under a prefix, and deletes the rest.
-//! - A *follower* is a client that writes the value of a key to files. The operator tells followers in a *target* which
-//!   version to have, and each follower says in a *report* which version it has applied. Both are values under
-//!   reserved prefixes.
-//!
 //! | Module | Subject |
 //! | --- | --- |
 //! | `targets` | Keeps a replace or deletion of a wide prefix, such as `*`, from deleting targets |

@@ -1,7 +1,6 @@
-//! *Reports* are the values in which the followers of files say what they have applied.
+//! Recognises reports, and limits their size.
 //!
-//! A *follower* runs in an application's pod, and writes the value of a key to files. The operator reads the reports to
-//! count the pods that have a version.
+//! The operator reads the reports to count the pods that have a version.
 //!
 //! Every such pod may write reports, and they must not crowd out other values. So there are three limits:
 //!
@@ -28,8 +27,7 @@ pub(crate) const ONE_AT_A_TIME: Rejection =
 
 /// Whether an entry is a report, or the tombstone that a deleted report leaves.
 ///
-/// A *mark* is neither, even under the reports' prefix. Its key is itself a prefix, such as `flags/*`, and it only says
-/// that all keys of that prefix have been written.
+/// A mark is neither, even under the reports' prefix.
 pub(crate) fn is_report(entry: &Entry) -> bool {
     entry.key_bytes().starts_with(REPORT_PREFIX.as_bytes()) && !entry.is_mark()
 }
@@ -43,20 +41,18 @@ pub(crate) struct WrittenKeys {
 }
 
 impl WrittenKeys {
-    /// Counts one written key.
     pub(crate) fn count(&mut self, entry: &Entry) {
         self.all += 1;
         self.reports += u64::from(is_report(entry));
     }
 
-    /// Adds the counts of one request to the totals, when the request's entries are stored.
     pub(crate) fn add(&mut self, other: Self) {
         self.all += other.all;
         self.reports += other.reports;
     }
 }
 
-/// Refuses a report that is too large. Every `draft`, an entry as a client sends it, is checked, and other keys pass.
+/// Refuses a report that is too large. Other keys pass.
 ///
 /// An entry of `Kind::Object` only names a blob in the object store, so its own length says nothing about the value's
 /// size. Such a report is always refused.

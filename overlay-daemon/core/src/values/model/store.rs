@@ -3,10 +3,6 @@
 //! A queue of changes for each reader would grow without bound behind a slow one. So each arrival gets the next
 //! *position*, and a reader only remembers the position up to which it has read. An entry that is replaced gives up its
 //! old position. A slow reader therefore skips versions, and costs no memory.
-//!
-//! An *entry* is one version of a key: a value, or a *tombstone* for a deleted key. A `TopicFilter` is a key, or a
-//! prefix such as `flags/*`. A *mark* is an entry whose key is such a prefix, and which says that all keys of the
-//! prefix have been written. Marks are stored like other entries, but no filter matches them.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -52,7 +48,6 @@ impl PartialEq for Keyed {
 
 impl Eq for Keyed {}
 
-/// A place in the order of arrival.
 #[derive(Debug)]
 struct Slot {
     position: u64,
@@ -173,11 +168,7 @@ impl Store {
         self.matching_after(filter, None).map(|(_, entry)| entry)
     }
 
-    /// The entries that a write to a whole prefix may delete: a fill, a replace or a deletion. A fill and a replace
-    /// write all keys of the prefix.
-    ///
-    /// *Targets*, the values in which the operator tells pods which files to have, are *spared* by a wider prefix such
-    /// as `*`.
+    /// The entries that a fill, a replace or a deletion of a prefix may delete. A wider prefix spares targets.
     pub(crate) fn replaceable<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = &'a Entry> {
         self.matching(prefix).filter(|entry| !is_spared(entry.key_bytes(), prefix.as_str()))
     }
@@ -189,7 +180,7 @@ impl Store {
         filter: &'a TopicFilter,
         last_key: Option<&[u8]>,
     ) -> impl Iterator<Item = (u64, &'a Entry)> + use<'a> {
-        // The *stem* is the filter without its `*`. All matching keys are adjacent, and begin at the stem.
+        // All matching keys are adjacent, and begin at the stem.
         let stem = stem(filter).as_bytes();
         let start = last_key.map_or(Bound::Included(stem), Bound::Excluded);
         let is_within = move |key: &[u8]| if filter.prefix().is_some() { key.starts_with(stem) } else { key == stem };

@@ -1,7 +1,4 @@
 //! Encodings that several records of values share: batches of entries, filters and flags. Numbers are big-endian.
-//!
-//! A *record* is the payload of one frame. An *entry* is one version of one key: a value, or a tombstone. A *filter*
-//! selects one key, or all keys with a prefix.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -32,7 +29,6 @@ impl Batch {
         self.0.is_empty()
     }
 
-    /// The size of the encoded entries, with their lengths.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
     }
@@ -63,8 +59,7 @@ fn take_entry(batch: &mut &[u8]) -> Option<Entry> {
 /// while memory is short, and reports are exempt from the limits on requests in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchContents {
-    /// All of them set or delete *reports*: the keys under `.overlay/reports/`, in which followers of files say which
-    /// version they have applied.
+    /// All of them set or delete reports.
     Reports,
     /// All of them delete keys, and not all of those keys are reports.
     Deletions,

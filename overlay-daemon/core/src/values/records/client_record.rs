@@ -1,15 +1,5 @@
 //! The requests of clients about values, and the updates with which a daemon answers readers. The answers to writers
 //! are in `write_record`. `docs/client-protocol.md` has the bytes.
-//!
-//! A client opens a stream with a START frame, which holds a `Request`. A reader then gets `Update`s. A writer sends
-//! batches of entries and then a *commit*, the frame that has the clock for all of them.
-//!
-//! A write's *clock* is the timestamp in its version. A daemon's *standing* tells a reader how far it can trust that
-//! daemon. A *position* numbers the changes of a daemon's table in the order of their arrival.
-//!
-//! A *source* is a program that has the authoritative data of a prefix, and writes all its keys at once. The prefix is
-//! then *complete*. Before that, and after the mesh has lost writes, the prefix is *unknown*: a key without a value may
-//! still exist at the source.
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
@@ -35,7 +25,7 @@ pub enum Request {
         keys: Vec<TopicFilter>,
     },
     /// Watch keys that later [`KeyChange`]s add and remove. The answers are [`Update`]s. A client uses this to keep a
-    /// *copy* of the values that it reads in its memory.
+    /// copy of the values that it reads in its memory.
     Copy,
     /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the
     /// [`Stamp`](crate::values::Stamp)s of the entries.
@@ -53,7 +43,7 @@ pub enum Request {
         /// What the write does to the keys that it does not list.
         #[serde(default, skip_serializing_if = "Scope::is_keys")]
         scope: Scope,
-        /// Whether daemons keep a *receipt*, by which they recognise a repetition of this request and store nothing.
+        /// Whether daemons keep a receipt, by which they recognise a repetition of this request and store nothing.
         /// That is needed if the request may be repeated by somebody who does not know its clock, such as an
         /// application that retries with an `Idempotency-Key`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -142,10 +132,9 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Whether a draft, which is an entry that a client has sent, is accepted but not stored.
+    /// Whether a draft is accepted but not stored.
     ///
-    /// That applies to *targets*: the keys under `.overlay/targets/`, in which the operator tells pods which files to
-    /// have. A replace of a wider prefix leaves targets alone. A backup of all keys (`*`) contains targets, and
+    /// That applies to targets in a replace of a wider prefix. A backup of all keys (`*`) contains targets, and
     /// restoring that backup must not fail because of them.
     pub(crate) fn ignores(&self, draft: &Entry) -> bool {
         matches!(self, Self::Replace(prefix) if is_spared(draft.key_bytes(), prefix.as_str()))
@@ -155,8 +144,7 @@ impl Scope {
         *self == Self::Keys
     }
 
-    /// The prefix for which the write leaves a *cutoff*: a record that deletes all older entries under the prefix, even
-    /// those that arrive later.
+    /// The prefix for which the write leaves a cutoff.
     pub(crate) fn replaced_prefix(&self) -> Option<&TopicFilter> {
         match self {
             Self::Keys | Self::Complete(_) => None,

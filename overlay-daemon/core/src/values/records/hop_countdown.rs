@@ -8,8 +8,8 @@
 //!
 //! - `backlog`: written values are queued at some link between daemons. No daemon then gives up a missing write as
 //!   lost, since the write may be in that queue.
-//! - `older_daemon`: the mesh has a daemon of version 0.3. That version takes no part in a *purge*, the early removal
-//!   of tombstones, on which all daemons must agree.
+//! - `older_daemon`: the mesh has a daemon of version 0.3. That version takes no part in a purge, on which all daemons
+//!   must agree.
 
 /// No two daemons are more hops apart than this. The planned topology has about ten hops with a thousand daemons.
 const MAX_HOPS: u8 = 32;

@@ -1,12 +1,11 @@
-//! The records that daemons and clients exchange about values, the mesh's key-value store.
+//! The records that daemons and clients exchange about values.
 //!
 //! A *record* is the binary payload of a frame. There are three exchanges:
 //!
 //! - Two daemons compare digests of their tables, send each other the entries that differ, and then every change.
-//! - A reader sends a request, and gets *updates*. Besides values, these carry the daemon's *standing*: whether the
-//!   daemon has all but the most recent writes, and whether it may have lost data.
-//! - A writer sends its keys and values, and then a *clock*, the timestamp that orders the writes of a key. The daemon
-//!   accepts that clock or offers another. A retry repeats the clock, so a late attempt can't undo a newer write.
+//! - A reader sends a request, and gets *updates*, which carry values and the daemon's standing.
+//! - A writer sends its drafts, and then a *commit*, which names their clock. The daemon accepts that clock or offers
+//!   another. A retry repeats the clock, so a late attempt can't undo a newer write.
 //!
 //! | Module | Subject |
 //! | --- | --- |

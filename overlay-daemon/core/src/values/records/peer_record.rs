@@ -3,9 +3,7 @@
 //! Each side sends `Hello` when its stream opens, and `Compare` with digests of its table. The other side answers with
 //! numbered `Entries`: first those in which the tables differ, and then every change. `Ack` acknowledges them.
 //!
-//! An *entry* is one version of one key. A table divides its entries into *buckets*, and a *digest* is a checksum of
-//! one bucket. The field `unix_ms` of a record is its sender's wall clock, from which the receiver estimates that
-//! clock.
+//! The field `unix_ms` of a record is its sender's wall clock, from which the receiver estimates that clock.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -74,14 +72,11 @@ pub(crate) struct Entries {
     pub(crate) wants_ack: bool,
     /// Present if the sender has no more entries and notes to send.
     pub(crate) progress: Option<ReplicaStatus>,
-    /// The sender's write counts that have changed. They are sent only with a progress. Each daemon process numbers its
-    /// writes, and a *write count* says up to which number the sender has the writes of one process, or has given them
-    /// up as lost.
+    /// The sender's write counts that have changed. They are sent only with a progress. See `freshness::write_counts`.
     pub(crate) write_counts: Vec<Serial>,
     /// None if the sender or the receiver is of version 0.3.
     pub(crate) extension: Option<Extension>,
-    /// A *note* records an effect of a write request that its entries don't show: that the request was stored, or that
-    /// it has replaced all keys under a prefix. The receiver applies the notes after the entries.
+    /// The receiver applies the notes after the entries.
     pub(crate) notes: Vec<Note>,
     pub(crate) entries: Vec<Entry>,
 }
@@ -91,8 +86,7 @@ pub(crate) struct Entries {
 /// The protocol calls this part of a record the *progress*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaStatus {
-    /// The sender's round of catching up. After a start or a partition, a daemon begins a new *round*, and counts
-    /// `hops` from 0 until it has the entries of the whole mesh. See `catch_up`.
+    /// The sender's round of catching up: see `freshness::catch_up`.
     pub(crate) round: u32,
     /// The last round of the receiver that the sender has heard of. The receiver uses `hops` only if this is its
     /// present round, which proves that the status is not from before that round.
@@ -100,19 +94,13 @@ pub(crate) struct ReplicaStatus {
     /// The sender has the entries of all daemons within this many hops. 255 means the whole mesh.
     pub(crate) hops: u8,
     /// On while entries are queued at some link of the mesh. No daemon then gives up a missing write as lost, since it
-    /// may be among them. A `HopCountdown` is a flag for the whole mesh: a number that falls by one with each hop, and
-    /// is on while it is above 0.
+    /// may be among them.
     pub(crate) backlog: HopCountdown,
-    /// How far back the mesh's values can be trusted. With it, a reader can tell a deleted key from a lost one.
     pub(crate) horizon: Horizon,
     pub(crate) availability: Availability,
 }
 
-/// What daemons from version 0.4 on add to each `Entries` record, for *purges*.
-///
-/// In a purge, the daemons remove tombstones early to make room. They first agree on a *fence*, a time up to which they
-/// accept no more writes. Once all daemons have every write up to the fence, the fence is *released*, and the
-/// tombstones up to it are removed.
+/// What daemons from version 0.4 on add to each `Entries` record, for purges.
 ///
 /// The receiver uses the extension only if the record has a progress too. The exception is the released fence, which
 /// may make room for the entries of the same record.
@@ -141,7 +129,6 @@ impl Availability {
 }
 
 impl PeerRecord {
-    /// Decodes a peer's record. Returns None if the payload is not well-formed.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
         let (&[RECORD_KIND, kind], rest) = payload.split_first_chunk()? else { return None };
         match kind {

@@ -2,16 +2,12 @@
 //! daemon's *standing*: whether it is current, how far back it remembers, and which prefixes with a source are
 //! complete.
 //!
-//! A *source* is a program that has the authoritative data of a prefix. When it has written all keys of the prefix, it
-//! has *filled* it. The prefix is then *complete* until the mesh may have lost one of these keys, and *unknown* from
-//! then until the next fill. A key's *content is lost* if its value names an object that no daemon has any more.
-//!
 //! A client also uses the standing to judge an entry that it has and the daemon lacks. The entry was deleted, or the
-//! mesh has lost it, or it has not reached this daemon yet. Two times of the daemon's *horizon* tell these cases apart:
+//! mesh has lost it, or it has not reached this daemon yet. Two times of the daemon's horizon tell these cases apart:
 //!
 //! - Since `remembers_since_ms`, the mesh has lost no write. Values are only in memory, so older ones may be lost.
-//! - Up to `purged_ms`, tombstones may have been *purged*: removed, so that a deletion leaves no trace. The deletion of
-//!   a newer entry would still have its tombstone.
+//! - Up to `purged_ms`, tombstones may have been purged, so that a deletion leaves no trace. The deletion of a newer
+//!   entry would still have its tombstone.
 
 use bytes::{Buf, BufMut};
 
@@ -28,8 +24,8 @@ use crate::values::storage::marks::{FillState, Unfilled};
 /// What a client understands of a daemon's updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientVersion {
-    /// Version 0.3, from before writes had a commit record. It is sent neither the causes of unknown prefixes
-    /// nor *cutoffs*, the records that delete all older keys under a prefix.
+    /// Version 0.3, from before writes had a commit record. It is sent neither the causes of unknown prefixes nor
+    /// cutoffs.
     BeforeCommits,
     /// It understands everything.
     Current,
@@ -154,8 +150,7 @@ impl Standing {
         Self { sources, ..*self }
     }
 
-    /// Whether an entry that the client has, and the daemon lacks, must have been deleted. The other explanations are
-    /// that the mesh has lost it, or that it has not reached this daemon yet.
+    /// Whether an entry that the client has, and the daemon lacks, must have been deleted.
     pub(crate) fn proves_deletion(&self, entry: &Entry) -> bool {
         // Such a daemon may lack any entry.
         if self.doubt.is_some() || self.is_full {
@@ -167,8 +162,6 @@ impl Standing {
         };
         // While the prefix is unknown, the source may still write the key again.
         let Some(filled_ms) = source.filled_ms else { return false };
-        // `Forgotten` is a tombstone which says that the mesh no longer knows the key, although the source may still
-        // have it. Its `at_ms` is the time at which the key was forgotten.
         if entry.kind() == Kind::Forgotten {
             // The source has filled the prefix since the key was forgotten, and has left the key out.
             return entry.stamp().at_ms < filled_ms;

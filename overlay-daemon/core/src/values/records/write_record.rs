@@ -1,20 +1,12 @@
 //! The frames in which a client and a daemon agree on the clock of a write. `docs/client-protocol.md` has the bytes.
 //!
-//! Of two writes to a key, the one with the higher version wins. A version consists of a *clock*, which is a timestamp
-//! with a counter, and a *tag*, which breaks ties.
-//!
 //! The daemon can't simply choose the clock when it stores a write. Suppose that a client sets `a`, gets no answer, and
 //! repeats the request, and that somebody else then changes `a`. If the first attempt arrived only now and got a new
 //! clock, it would undo that change. So the client knows the clock before any daemon stores the write, and sends the
 //! same clock in every further attempt. A late attempt is then just an older write, and loses.
 //!
-//! The client first sends batches of *drafts*, which are entries without a version, and then a [`Commit`] with a clock.
-//! The daemon either stores the write and answers with [`Accepted`], or sends an [`Offer`] of another clock, with which
-//! the client commits again. A draft becomes an entry by getting its *stamp*: its version, and the time at which it
-//! expires.
-//!
-//! The *time of the mesh* is the median of the wall clocks of a daemon and its peers. A *replace* is a write that sets
-//! all keys of a prefix, and deletes the older keys that it leaves out.
+//! The client first sends batches of drafts, and then a [`Commit`] with a clock. The daemon either stores the write and
+//! answers with [`Accepted`], or sends an [`Offer`] of another clock, with which the client commits again.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -110,7 +102,6 @@ pub(crate) struct Stamping {
 }
 
 impl Stamping {
-    /// The version of the draft at `index` in the write.
     pub(crate) fn version(&self, index: usize) -> Version {
         Version { tag: self.first.tag.wrapping_add(index as u64), ..self.first }
     }

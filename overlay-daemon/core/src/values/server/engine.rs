@@ -3,22 +3,8 @@
 //! The `handle_*` methods only change state. [`Engine::flush`] then works out what peers and clients have to be sent,
 //! so that a burst of changes costs one pass.
 //!
-//! A client's stream has either a *writer* or a *watcher*. A watcher whose keys can change is a *copy*. A *large value*
-//! only names an object, which has its content. A *purge* is an agreement among all daemons to remove tombstones early.
-//!
-//! A *tenant* is a separate set of keys. Its *replica* has the table of its entries, and exchanges *records* with the
-//! peers over *links*, the sessions of gossip. A daemon is *current* if it has all writes that were accepted more than
-//! 10 s ago. A *report* is a value in which a pod says which version of a file it has applied.
-//!
-//! A write goes through these steps:
-//!
-//! - The client opens a stream with a START frame (`handle_start`).
-//! - It sends its entries and then a commit (`handle_request`). The writer *stages* the entries until the commit, and
-//!   then stores them all. If room is lacking, it first waits for a purge.
-//! - `flush` sends the entries to the peers, and answers the client once a peer has confirmed them.
-//!
-//! Objects belong to another state machine, the *object engine* in `transfer`. The node passes it the `Event`s of the
-//! `poll_*` methods, so that it keeps the objects that values name.
+//! Objects belong to the object engine in `transfer`. The node passes it the `Event`s of the `poll_*` methods, so that
+//! it keeps the objects that values name.
 
 use super::objects::NamedObjects;
 use super::report_eviction;
@@ -85,8 +71,8 @@ impl Engine {
         }
     }
 
-    /// Schedules a flush, and sets a tenant's clock. Returns that tenant, and the context for changing its table: the
-    /// limits, what the other tenants use of them, and the time of the mesh. None if there is no such tenant.
+    /// Schedules a flush, and sets a tenant's clock. Returns that tenant, and the context for changing its table. None
+    /// if there is no such tenant.
     fn prepare_change(&mut self, id: TenantId, time: Time) -> Option<(&mut Tenant, TableContext<'_>)> {
         self.has_news = true;
         self.tenants.by_id.get_mut(&id)?.replica.handle_time(time);
@@ -225,12 +211,11 @@ impl Engine {
     /// Does for a writer what needs the commands or all tenants. After an error, the caller ends the writer's stream.
     fn carry_out(&mut self, stream: StreamId, id: TenantId, effect: WriterEffect, now: Millis) -> Result<(), Refusal> {
         match effect {
-            // An answer that is not the last, such as the offer of another clock.
             WriterEffect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
             WriterEffect::Stored { stamps } => {
                 // A write that replaces a whole prefix may leave more tombstones than the limits allow.
                 self.tenants.purge_excess(now);
-                // Only a client of version 0.3 gets *stamps*: the versions and expiry times of its stored entries.
+                // Only a client of version 0.3 gets stamps.
                 if let Some(stamps) = stamps {
                     self.commands.push(Command::Send(stream, stamps));
                 }
@@ -277,8 +262,7 @@ impl Engine {
         }
     }
 
-    /// Expires entries, and starts the *comparisons* that are due, in which two peers look for entries that differ.
-    /// Call it about once a second.
+    /// Expires entries, and starts the comparisons that are due. Call it about once a second.
     pub fn tick(&mut self, time: Time) {
         for id in self.tenants.ids() {
             if let Some((tenant, cx)) = self.prepare_change(id, time) {
@@ -314,15 +298,10 @@ impl Engine {
     }
 
     /// Exchanges a tenant's news with gossip. Then decides whether its replica is current, and advances its purge.
-    ///
-    /// Each daemon numbers the writes that it accepts, and is their *origin*. Gossip spreads these numbers, so a
-    /// replica can learn of writes that it lacks.
     fn review_tenant(&mut self, id: TenantId, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) {
         let Some((tenant, cx)) = self.tenants.with_context(id, now) else { return };
         tenant.report_writes(gossip, now);
         tenant.take_announcements(gossip);
-        // The *situation* is gossip's view of the mesh, such as which links work. `reaches` says whether there is a
-        // path to an origin. Without the *overdue* writes, the replica is not current.
         let situation = gossip.situation(id, out);
         tenant.replica.review(situation, |origin| gossip.reaches(id, origin), gossip.overdue_writes(id), now);
         purging::advance(&mut tenant.replica, cx);
@@ -335,7 +314,6 @@ impl Engine {
             let has_served_peers = tenant.replica.flush(*id, now, out);
             has_sent_all &= has_served_peers;
             if !tenant.watchers.is_empty() {
-                // The *standing* tells clients how far they can trust the values, for example whether they are current.
                 let standing = tenant.replica.standing(&self.tenants.limits);
                 let has_served_watchers =
                     tenant.watchers.flush(&tenant.replica.table, standing, &mut self.commands, out);

@@ -1,15 +1,8 @@
 //! The daemon's side of watches, and the engine that the rest of the daemon calls.
 //!
-//! A client opens a stream for each request about values. `engine` passes the request to the client's *tenant*, a
-//! separate set of keys. A write gets a *writer*, from the layer `writes`. A *watch*, which follows the changes of some
-//! keys, gets a *watcher*. The watcher sends the client *updates*: first the present values, and then their changes.
-//!
-//! Two kinds of value need extra work:
-//!
-//! - A *report* is a value in which a pod says which version of a file it has applied. All applications compete for one
-//!   capacity for reports.
-//! - A *large value* only names an *object*, a blob that the daemons store outside the key-value table. The object must
-//!   stay for as long as a value names it.
+//! A client opens a stream for each request about values. `engine` passes the request to the client's tenant. A write
+//! gets a *writer*, from the layer `writes`. A *watch*, which follows the changes of some keys, gets a *watcher*. A
+//! *copy* is a watch that adds and removes keys while it runs, and feeds a client's mirror.
 //!
 //! | Module | Subject |
 //! | --- | --- |

@@ -23,7 +23,6 @@ pub(crate) struct NamedObjects {
     pub(crate) seen_changes: u64,
     /// The large values of each tenant, the earliest arrival first.
     values: BTreeMap<TenantId, Vec<Entry>>,
-    /// The objects that at least one of `values` names.
     objects: BTreeMap<(TenantId, ObjectName), NamedObject>,
     /// How many large values have arrived. This count gives each arrival its number.
     arrivals: u64,

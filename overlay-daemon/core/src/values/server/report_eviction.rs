@@ -1,15 +1,11 @@
 //! Admits a follower's report when the capacity for reports is used up, and removing tombstones can't free enough.
 //!
-//! A *follower* is a process that writes a key's value to files. Its *report* is a value that says which version it has
-//! applied. The report's key names the follower's application, the report's *owner*. Reports have a capacity of their
-//! own, which all *tenants*, the separate sets of keys, share.
-//!
 //! If new reports were simply refused, one application could use all that capacity, and keep the others from reporting.
 //! So an application that uses more than the writer gives way: some of its reports are evicted. `report_shares` chooses
-//! that application, the *victim*.
+//! that application, the victim.
 //!
-//! An evicted report leaves a tombstone, which takes capacity until all daemons have agreed to *purge* it. The new
-//! report does not wait for that, and may exceed the limit meanwhile.
+//! An evicted report leaves a tombstone, which takes capacity until it is purged. The new report does not wait for
+//! that, and may exceed the limit meanwhile.
 
 use std::cmp::Reverse;
 
@@ -38,9 +34,7 @@ pub(crate) fn admit(
     shortfall: Usage,
     now: Millis,
 ) -> Option<Result<WriterEffect, Refusal>> {
-    // A *writer* holds a write in progress. `competing_report` is the report that it wants to store.
     let report = tenants.by_id.get(&id)?.writers.get(&stream)?.competing_report()?;
-    // A *replica* has one tenant's table. Its shares are the bytes that each application's reports take there.
     let shares = tenants.replicas().map(|replica| replica.table.report_shares());
     let victim = choose_victim(shares, report)?.to_owned();
 
@@ -53,7 +47,6 @@ pub(crate) fn admit(
         evict(tenants, &victim, bytes, now);
     }
 
-    // `cx` has what a change of a table needs: the limits, the other tenants' usage, and the time of the mesh.
     let (Tenant { replica, writers, .. }, cx) = tenants.with_context(id, now)?;
     Some(writers.get_mut(&stream)?.resume_above_limit(replica, cx, now))
 }

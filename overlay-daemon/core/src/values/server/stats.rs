@@ -1,8 +1,6 @@
 //! The figures that metrics and `status` show about values, summed over all tenants.
 //!
-//! A *tenant* is a separate set of keys, and its `Replica` is this daemon's copy of them. A *source* is a program that
-//! writes the keys of a prefix again after the mesh has lost them. A *follower* writes a value to a file, and says in a
-//! *report*, itself a value, which version it has applied. Reports are not part of `values`, `tombstones` or `bytes`.
+//! Reports are not part of `values`, `tombstones` or `bytes`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,20 +1,7 @@
 //! The values of one tenant, with the streams of its clients. It checks each request against the client's token, and
 //! hands it to a writer or to the watchers.
 //!
-//! A client opens a stream with one of these requests:
-//!
-//! - `Read` gets one key, in a single answer.
-//! - `Watch` gets the values of fixed keys or prefixes, and then their changes.
-//! - `Copy` is a watch whose keys the client adds and removes later, to keep a copy of those values in its memory.
-//! - `Commit` opens a write. The client sends its entries, and then the *clock*, the timestamp of their version. The
-//!   last answer waits until a peer has *confirmed* that it has the entries too.
-//! - `Write` is the write of version 0.3, in which the daemon chooses the clock.
-//! - `Begin` gets the clock for a *replace*, a write that sets all keys of a prefix and deletes the rest.
-//!
-//! This file also connects values to gossip. Each *origin*, a daemon process, numbers its writes, and a `Serial` is an
-//! origin with such a number. The number travels twice: gossip *announces* it at once, and replication sends it behind
-//! the entries. The number that has come with the entries is the origin's *write count*. If an announcement is ahead of
-//! the count, the daemon knows that it lacks writes.
+//! This file also passes the numbers of writes between gossip and `freshness::write_counts`.
 
 use std::collections::BTreeMap;
 
@@ -53,15 +40,12 @@ pub struct Caller<'a> {
     pub version: ClientVersion,
 }
 
-/// The state of one tenant. In its methods, `cx` has the limits, the usage of the other tenants, and the mesh's time.
 #[derive(Debug)]
 pub(crate) struct Tenant {
     id: TenantId,
-    /// The tenant's table of values, and the state that keeps the table equal to those of the peers.
     pub(crate) replica: Replica,
     /// The writes that await their last answer, one for each stream.
     pub(crate) writers: BTreeMap<StreamId, Writer>,
-    /// The streams of watches and copies.
     pub(crate) watchers: Watchers,
     /// The changes of the write counts are numbered. `report_writes` has handled those up to this position.
     reported_position: u64,
@@ -88,14 +72,10 @@ impl Tenant {
             Request::Watch { keys } => self.open_watch(&keys, caller)?,
             Request::Copy => self.open_copy(caller)?,
             Request::Write { id, complete } => {
-                // A write's *scope* says what happens to the keys that it does not list. `Keys` leaves them alone.
-                // `Complete` says that the write has all keys of a prefix.
                 let scope = complete.map_or(Scope::Keys, Scope::Complete);
                 self.open_writer(WriteStart { id, scope, protocol: WriteProtocol::Legacy }, caller, cx, now)?;
             }
             Request::Commit { id, scope, receipt } => {
-                // `id` stays the same if the client repeats the request. With a *receipt*, daemons recognise a
-                // repetition even if its sender does not know the clock of the first attempt.
                 let protocol = WriteProtocol::Commit { needs_receipt: receipt };
                 self.open_writer(WriteStart { id, scope, protocol }, caller, cx, now)?;
             }
@@ -118,8 +98,7 @@ impl Tenant {
         Ok(())
     }
 
-    /// Checks that the token allows an action. The operator grants no rights for values while a daemon of version 0.1
-    /// runs. In that case, the rejection names the old daemon as the reason.
+    /// Checks that the token allows an action. See `explain_missing_right` for the rejection.
     fn permit(&self, action: Action<'_>, caller: Caller<'_>) -> Result<(), Rejection> {
         let permission = caller.grant.permit(action, self.id);
         permission.map_err(|rejection| admission::explain_missing_right(&self.replica, rejection))
@@ -128,7 +107,7 @@ impl Tenant {
     /// Checks the scope of a write. A scope with a prefix needs the right to write the whole prefix. Otherwise the keys
     /// are not known yet, so the right to write any key (`WriteSome`) is enough for now.
     fn permit_write(&self, scope: &Scope, caller: Caller<'_>) -> Result<(), Rejection> {
-        // A scope that replaces or deletes a prefix must name a real prefix. `prefix()` is None for a single key.
+        // A scope that replaces or deletes a prefix must name a real prefix.
         if let Some(prefix) = scope.replaced_prefix()
             && (prefix.prefix().is_none() || prefix.as_str().len() > MAX_TOPIC_BYTES)
         {
@@ -147,12 +126,8 @@ impl Tenant {
         if let Some(entry) = table.store().get(key.as_str().as_bytes()) {
             batch.push(entry);
         }
-        // The *standing* says how far the answer can be trusted, for example whether a missing key is really absent.
-        // The client gets the part that concerns its key. `lost` has the large values whose object no daemon has.
         let standing = self.replica.standing(cx.limits);
         let standing = standing.for_client(std::slice::from_ref(key), table.lost(), caller.version);
-        // The answer has the format of a watch's update. `is_drained` says that nothing more is waiting to be sent, and
-        // `progress` matters only to copies.
         let head = UpdateHead { is_drained: true, standing: Some(&standing), progress: CopyProgress::default() };
         Ok(Command::Finish(caller.stream, head.encode(batch)))
     }
@@ -206,8 +181,8 @@ impl Tenant {
         self.permit_write(&scope, caller)?;
         admission::admit_write(&self.replica, &scope)?;
         let begun = Versioning { table: &self.replica.table, cx }.begin_replace(&prefix, at_least);
-        // The *note* records that a replace has begun, so that later tombstones under the prefix are not removed early.
-        // Without those tombstones, the replace would bring deleted keys back.
+        // The note keeps later tombstones under the prefix from being purged. Without those tombstones, the replace
+        // would bring deleted keys back.
         if let Some(note) = begun.note {
             self.replica.table.add_note(note, cx);
         }
@@ -227,8 +202,6 @@ impl Tenant {
         self.reported_position = write_counts.head();
         for write in of_others {
             let is_origin_known = gossip.vouch_for_write(self.id, write, now);
-            // Stop passing on the count of an origin that gossip has forgotten, or has not heard of yet. Otherwise
-            // peers would send that count back and forth for ever.
             if !is_origin_known {
                 write_counts.handle_unknown_origin(write.origin);
             }

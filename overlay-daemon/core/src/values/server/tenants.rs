@@ -1,12 +1,5 @@
 //! All tenants of a daemon share its limits for values. This module adds up what they use, and purges the tombstones of
 //! any tenant when one of them needs room.
-//!
-//! A *purge* removes tombstones before their time. All daemons have to agree on it first, so the room is not free at
-//! once.
-//!
-//! A *tenant* is a separate set of keys. Its `Replica` has the table of its entries, and exchanges them with the peers.
-//! Its *writers* are the clients' writes in progress. A *tombstone* is the entry of a deleted or expired key, and
-//! counts against the limits too. `Usage` counts keys and bytes.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +14,6 @@ use crate::values::storage::capacity::{self, Usage};
 use crate::values::storage::table::TableContext;
 use crate::values::writes::writer::Writer;
 
-/// The values of all tenants at one daemon, and the limits that they share.
 #[derive(Debug)]
 pub(crate) struct Tenants {
     pub(crate) limits: ValueLimits,
@@ -55,14 +47,12 @@ impl Tenants {
         self.by_id.values().flat_map(|tenant| tenant.writers.values()).map(Writer::staged_bytes).sum()
     }
 
-    /// The bytes for the names of the keys that clients copy. A client such as a sidecar keeps a copy of the keys that
-    /// it uses, and the daemon remembers their names to send it their changes.
+    /// The bytes for the names of the keys that clients copy.
     pub(crate) fn copied_name_bytes(&self) -> u64 {
         self.by_id.values().map(|tenant| tenant.watchers.name_bytes()).sum()
     }
 
-    /// A tenant, and the context that is needed to change its table: the limits, how much of them the other tenants
-    /// use, and the time of the mesh. That time is the median of the clocks of this daemon and its peers.
+    /// A tenant, and the context that is needed to change its table.
     pub(crate) fn with_context(&mut self, id: TenantId, now: Millis) -> Option<(&mut Tenant, TableContext<'_>)> {
         let usage_of_all = self.usage();
         let tenant = self.by_id.get_mut(&id)?;
@@ -90,13 +80,10 @@ impl Tenants {
         if self.is_any_purging() {
             return Ok(());
         }
-        // A tenant can purge only while all its daemons can take part: they are connected, have all entries, and are of
-        // version 0.4 or later.
         let mut purgeable = Vec::new();
         for replica in self.replicas().filter(|replica| purging::is_possible(replica)) {
             purgeable.extend(replica.table.purgeable_tombstones(replica.clock().mesh_ms(now)));
         }
-        // The *watermark* is a pair of times that selects the oldest tombstones, across all tenants.
         let Some(watermark) = capacity::choose_tombstones(purgeable, shortfall, &self.limits) else {
             // There are enough tombstones, but some have to stay, and the remark tells the client why. Either a daemon
             // can't take part, or an unfinished replace (see `purge_excess`) would bring their keys back.
@@ -116,9 +103,8 @@ impl Tenants {
 
     /// Purges the tombstones that a replace has left above the limits. Called after each stored write of a client.
     ///
-    /// A *replace* writes all keys of a prefix, and leaves tombstones for the keys that it doesn't list. These count
-    /// only against the *hard cap*, which is twice the limits. At the hard cap, a daemon drops the entries of its
-    /// peers, so the purge keeps room for the writes of other daemons.
+    /// The tombstones for the keys that a replace leaves out count only against the hard cap. At the hard cap, a daemon
+    /// drops the entries of its peers, so the purge keeps room for the writes of other daemons.
     pub(crate) fn purge_excess(&mut self, now: Millis) {
         let excess = self.usage().saturating_sub(Usage::limit(&self.limits));
         let purgeable = excess.min_of_each(self.tombstone_usage());

@@ -1,14 +1,6 @@
 //! Finds the watchers that a changed key may concern, without asking each of them.
 //!
-//! A *watcher* is the daemon's side of a stream on which a client receives values. Its `StreamId` identifies it. There
-//! are two kinds:
-//!
-//! - A *watch* names its filters once, and `Watcher::fixed_keys` returns them. A *filter* is a key, or a prefix such as
-//!   `flags/*`.
-//! - A *copy* feeds a client's local cache, and adds and removes keys while it runs. Its `fixed_keys` is None.
-//!
-//! `watchers.rs` owns the watchers and this index. After keys have changed, it calls `concerned_by` to learn which
-//! watchers to poll. Each watcher selects its own entries, so the index may name too many watchers, but never too few.
+//! Each watcher selects its own entries, so the index may name too many watchers, but never too few.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +20,6 @@ pub(crate) struct WatchIndex {
 }
 
 impl WatchIndex {
-    /// Adds a watch under each of its filters, or a copy to `copies`.
     pub(crate) fn insert(&mut self, stream: StreamId, watcher: &Watcher) {
         let Some(keys) = watcher.fixed_keys() else {
             self.copies.insert(stream);

@@ -1,14 +1,7 @@
 //! The daemon's side of one stream that follows values. It builds the next update from the table whenever the client's
 //! session has room, so a slow client skips versions instead of filling a queue.
 //!
-//! The stream is a *watch*, which names its keys once, or a *copy*, which adds and removes keys while it runs.
-//!
-//! Besides entries, an update can carry two things. The daemon's *standing* says how far the client can trust it. A
-//! *cutoff* says that a prefix was replaced, so that all older keys under it are deleted. The table keeps cutoffs in
-//! its *notes*, which have positions of their own.
-//!
-//! The table numbers its entries in the order of their arrival, and such a number is a *position*. The watcher's
-//! `cursor` first *lists* the existing entries of its keys, and then follows later positions. A copy works like this:
+//! A copy works like this:
 //!
 //! - The stream begins without keys. The first update has the standing.
 //! - The client sends a `KeyChange`, which adds and removes keys.
@@ -16,7 +9,7 @@
 //! - An update with `is_drained` says that nothing is left to send. The client may then send its next change. That
 //!   update also has the position, from which a later stream at this daemon can resume.
 //!
-//! `watchers` owns all watchers of a tenant, and polls them in its *flush*.
+//! `watchers` owns all watchers of a tenant, and polls them in its flush.
 
 use bytes::Bytes;
 
@@ -209,11 +202,9 @@ impl Watcher {
     /// The part of the daemon's standing that concerns this stream's keys.
     fn own_part(&self, standing: &Standing, table: &ValueTable) -> Standing {
         match &self.kind {
-            // A large value only names an object with its content. `table.lost()` has the keys whose object no daemon
-            // has any more, and a watch learns of those in its standing.
             WatcherKind::Watch { keys, client } => standing.for_client(keys, table.lost(), *client),
-            // The client of a copy finds such keys among its entries. It needs only the state of its *sources*: whether
-            // the prefixes that overlap with its keys have been written in full.
+            // The client of a copy finds the keys with lost content among its entries. It needs only the state of its
+            // sources.
             WatcherKind::Copy { .. } => standing.with_sources(|prefix| self.cursor.filters().overlaps(prefix)),
         }
     }

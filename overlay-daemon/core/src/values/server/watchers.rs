@@ -1,9 +1,6 @@
 //! All watchers of one tenant, and the *flush* that sends them their updates.
 //!
-//! A *watcher* is the daemon's side of a client's stream of values. The stream is a *watch*, which names its keys once,
-//! or a *copy*, which adds and removes keys while it runs. A watcher has no queue. It has a position in the table's
-//! entries, and one in the table's *notes*. A note can have a *cutoff*, which deletes all older keys under a prefix.
-//! The table's *heads* are the positions of its latest entry and its latest note.
+//! A watcher has no queue. It has a position in the table's entries, and one in the table's notes.
 //!
 //! Most changes concern few watchers. For example, a thousand pods that follow a file write a thousand reports, and
 //! only those who compute the file's status watch them. So a flush asks only the watchers that are *due*, which means
@@ -40,17 +37,15 @@ pub trait Outboxes: LinkOutboxes {
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     by_stream: BTreeMap<StreamId, Watcher>,
-    /// Finds the watchers that a changed key may concern.
     index: WatchIndex,
     /// The watchers that may lack something. All others have everything that concerns them up to `flushed`.
     due: BTreeSet<StreamId>,
     /// The table's heads at the last flush.
     flushed: Heads,
-    /// The daemon's *standing* at the last flush, which tells readers how far they can trust it. None before the first.
+    /// The daemon's standing at the last flush.
     standing: Option<Standing>,
-    /// The table's count of changes to the keys whose object is lost, at the last flush. A large value is stored as an
-    /// object, which the mesh can lose while the key remains. A watch learns of such keys through its standing, so a
-    /// change of this count is treated as a new standing.
+    /// The table's count of changes to the keys whose object is lost, at the last flush. A watch learns of such keys
+    /// through its standing, so a change of this count is treated as a new standing.
     lost_changes: u64,
     /// It grows whenever `standing` or `lost_changes` changes, so that a watcher can skip comparing its standing.
     generation: u64,
@@ -71,7 +66,6 @@ impl Watchers {
         self.name_bytes
     }
 
-    /// Adds a watch of `keys`. `client` says which parts of an update the client's version understands.
     pub(crate) fn add_watch(
         &mut self,
         stream: StreamId,
@@ -82,8 +76,6 @@ impl Watchers {
         self.add(stream, Watcher::watch(keys, client, table));
     }
 
-    /// Adds a copy without keys. `grant` has the permissions of its token, against which keys are checked when the
-    /// client adds them.
     pub(crate) fn add_copy(&mut self, stream: StreamId, grant: Grant, table: &ValueTable) {
         self.add(stream, Watcher::copy(grant, table));
     }
@@ -99,8 +91,7 @@ impl Watchers {
         self.by_stream.get(&stream)?.grant_of_copy()
     }
 
-    /// Whether the client was told that it has everything, while the last flush had no room to send it more. The daemon
-    /// then delays its answer to the client's ping, which the client would take as proof that it is current.
+    /// Whether the client was told that it has everything, while the last flush had no room to send it more.
     pub(crate) fn may_withhold_update(&self, stream: StreamId) -> bool {
         self.by_stream.get(&stream).is_some_and(Watcher::may_withhold_update)
     }

@@ -1,15 +1,5 @@
 //! Everything that can be derived from the entries of a table: digests, totals, and indexes of large values. It is
 //! updated with each entry that comes or goes, because a walk through millions of entries would take too long.
-//!
-//! Two daemons compare their digests to find the entries in which they differ. A *mark* is an entry that holds no
-//! value, and only says that a prefix is complete. A *source* is a program that can write all keys of its prefix again.
-//!
-//! - A *table* has the entries of one tenant at one daemon. An *entry* is a key's value or its tombstone.
-//! - An entry's *version* has a *clock*, which is a timestamp with a counter, and a *tag*, which is a hash.
-//! - A *large value* only names an object, which has the content. If no daemon has that object any more, the object is
-//!   *lost*. The value then becomes a tombstone for which readers see the key as unknown, and not as absent.
-//! - A *report* is a value in which a follower of files says which version it has applied. Reports have a capacity of
-//!   their own, so that they can't crowd out other values.
 
 use super::marks::has_source;
 use super::report_shares::ReportShares;
@@ -43,8 +33,7 @@ pub(crate) struct TableStats {
     pub(crate) values: u64,
     /// The values that no source would write again. The operator reads this number before it stops a daemon.
     pub(crate) without_source: u64,
-    /// The *targets* among `without_source`: values in which the operator tells followers which files to have. The
-    /// operator writes them again, so it doesn't count them as a risk.
+    /// The targets among `without_source`. The operator writes them again, so it doesn't count them as a risk.
     pub(crate) targets: u64,
     pub(crate) tombstones: u64,
     pub(crate) tombstone_bytes: u64,
@@ -58,8 +47,8 @@ pub(crate) struct TableStats {
     pub(crate) object_changes: u64,
     /// How often the tombstone of a value whose object is lost has come or gone. Watches are updated when this changes.
     pub(crate) lost_changes: u64,
-    /// How many keys have come from a peer although they are older than a *purged* tombstone, one that was removed
-    /// early. Each may be a deleted key that has returned. The table counts this itself.
+    /// How many keys have come from a peer although they are older than a purged tombstone. Each may be a deleted key
+    /// that has returned. The table counts this itself.
     pub(crate) returned: u64,
 }
 
@@ -70,7 +59,7 @@ pub(crate) struct Accounting {
     pub(crate) stats: TableStats,
     /// The bytes that each application's reports use. They decide whose reports are evicted when capacity runs out.
     pub(crate) report_shares: ReportShares,
-    /// The large values. A `Store` is a set of entries, ordered by key.
+    /// The large values.
     pub(crate) objects: Store,
     /// The tombstones of the values whose object is lost.
     pub(crate) lost: Store,

@@ -1,20 +1,12 @@
 //! Decides whether a write fits into the limits of a daemon, and which tombstones can be evicted if it does not.
 //!
 //! A cache would evict old values for new ones. That would make their keys absent, so here the new write is refused
-//! instead. Only two kinds of entry are removed for room:
-//!
-//! - A *tombstone* is left by a deleted or expired key, and keeps an older value from coming back.
-//! - A *report* is a value in which a follower of files says which version it has applied. Reports have a limit of
-//!   their own, and an application that uses more than the writer may lose some: see `report_shares`.
-//!
-//! Removing tombstones early is a *purge*, on which all daemons have to agree (`purge`). A *fill* or *replace* is a
-//! write of all keys of a prefix, which leaves tombstones for keys that it doesn't list.
+//! instead. Only tombstones (see `purge`) and reports (see `report_shares`) are removed for room.
 //!
 //! `Growth` adds up what a write would change, and yields its *shortfall*: the amount that must be freed first. The
 //! caller in `server/tenants.rs` then starts a purge with `choose_tombstones`, or refuses the write with `no_room`.
 //!
-//! The *limits* are the settings `values.maxKeys` and `values.memory`, and bind the writes of clients. Entries from
-//! peers are accepted already, so only the *hard cap* of twice the limits binds them.
+//! The limits are the settings `values.maxKeys` and `values.memory`.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign};
@@ -25,7 +17,7 @@ use crate::status::{Refusal, Rejection, Status};
 use crate::values::model::entry::Entry;
 use crate::values::model::reports::is_report;
 
-/// The *hard cap* is this multiple of the limits. It applies to what peers send, since the two sides of a partition can
+/// The hard cap is this multiple of the limits. It applies to what peers send, since the two sides of a partition can
 /// each fill the limits.
 const HARD_CAP_FACTOR: u64 = 2;
 /// A purge frees an eighth of the limits more than is needed, so that the next writes don't wait for another one.
@@ -79,7 +71,6 @@ impl Usage {
         Self { report_bytes: 0, ..self }
     }
 
-    /// Combines each field with the same field of `other`.
     fn combine(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             keys: combine(self.keys, other.keys),
@@ -181,14 +172,11 @@ impl Growth {
 /// Whether a daemon that has dropped entries of peers is down to three quarters of the hard cap, and so can fetch them
 /// again.
 pub(crate) fn has_recovered(used: Usage, limits: &ValueLimits) -> bool {
-    // Reports are left out: only the keys and bytes of other entries decide.
     let threshold = Usage::limit(limits).scaled(3 * HARD_CAP_FACTOR, 4);
     used.without_reports().fits_into(threshold)
 }
 
 /// Chooses the oldest tombstones that free `shortfall` and a reserve. None if all of them don't free `shortfall`.
-///
-/// The result is a `Watermark`: a pair of times that selects the chosen tombstones at every daemon.
 pub(crate) fn choose_tombstones(
     mut tombstones: Vec<&Entry>,
     shortfall: Usage,
@@ -216,7 +204,6 @@ pub(crate) fn no_room(shortfall: Usage, limits: &ValueLimits, remark: &str) -> R
     let detail = if shortfall.keys > 0 {
         format!(" within its limit of {} keys: raise values.maxKeys{remark}", limits.max_keys)
     } else if shortfall.bytes == 0 {
-        // Neither keys nor bytes are short, so the shortfall is in the bytes for reports.
         let kib = Usage::limit(limits).report_bytes >> 10;
         format!(" within the {kib} KiB for the reports of followers: raise values.memory{remark}")
     } else {

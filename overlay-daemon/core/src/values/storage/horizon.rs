@@ -5,9 +5,8 @@
 //! compares the time of its value with the daemon's horizon:
 //!
 //! - A value from before `remembers_since_ms` may have been lost with the daemons that had it.
-//! - A later value was not lost. A deletion leaves a *tombstone*, an entry that marks the key as deleted, but
-//!   tombstones are eventually *purged* (removed). So a value from up to `purged_ms` may have been deleted without a
-//!   trace.
+//! - A later value was not lost. A deletion leaves a tombstone, but tombstones are eventually purged. So a value from
+//!   up to `purged_ms` may have been deleted without a trace.
 //! - The deletion of a still newer value would have left a tombstone. Such a value may still be on its way.
 
 use bytes::{Buf, BufMut};

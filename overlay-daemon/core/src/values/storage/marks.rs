@@ -1,10 +1,9 @@
 //! Decides whether a prefix with a source is complete, so that a key without a value there is really absent.
 //!
-//! A *source* is a program that has the authoritative data of a prefix in `values.sources`. The source writes all keys
-//! of that prefix in one request, a *fill* or a *replace*. Such a write leaves a *mark*: an entry whose key is the
-//! prefix with its `*`, such as `revoked/*`.
+//! The prefixes with a source are those in `values.sources`. The key of a mark is the prefix with its `*`, such as
+//! `revoked/*`.
 //!
-//! The prefix is *unknown*, and waits for its source, in three cases:
+//! The prefix is unknown, and waits for its source, in three cases:
 //!
 //! - The prefix has no mark.
 //! - The mark is not later than `horizon.lost_ms`, the time at which a daemon last found that writes may be lost.
@@ -34,7 +33,6 @@ pub enum Unfilled {
 }
 
 impl Unfilled {
-    /// All causes, for decoding their numbers.
     pub(crate) const ALL: [Self; 5] =
         [Self::NeverFilled, Self::LostWrites, Self::Lifetime, Self::ReturnedKey, Self::LostContent];
 

@@ -1,15 +1,14 @@
 //! A daemon's table: which entry wins, how much fits, and when entries expire.
 //!
-//! A *table* holds the values of one *tenant*, a separate set of keys, in memory. An *entry* is one version of a key: a
-//! value, or a *tombstone* for a deleted or expired key. The higher version wins, so a tombstone keeps an older value
+//! A *table* holds the values of one tenant in memory. The higher version wins, so a tombstone keeps an older value
 //! from coming back. `table` is the entry point, and the other modules are its parts. They use these terms:
 //!
-//! - A *receipt* records that a write request was stored, so that a retry is recognized.
-//! - A *cutoff* is left by a write that replaces all keys of a prefix. It deletes older entries that arrive later.
-//! - A *source* is a program that has the authoritative data of a prefix. Once the source has written all its keys, the
-//!   prefix is *complete*: a key without a value is really absent. A *mark* is the entry that says so.
-//! - A *report* is a value in which a pod says which version of a file it has applied. Reports have their own capacity.
-//! - A *digest* is a checksum of a part of the table. Two daemons compare digests to find the entries that differ.
+//! - A *note* records an effect of a write request that its entries don't show. Cutoffs are notes, and so are
+//!   *receipts*, by which a retry is recognized.
+//! - The *limits* bind the writes of clients. Entries from peers are accepted already, so only the *hard cap* of twice
+//!   the limits binds them.
+//! - A *digest* is a checksum of one *bucket*, a part of the table. Two daemons compare digests to find the entries
+//!   that differ.
 //!
 //! | Module | Subject |
 //! | --- | --- |

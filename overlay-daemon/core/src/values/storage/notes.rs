@@ -3,14 +3,11 @@
 //! A *receipt* says that a request was stored. For example, a client sets `a`, the answer is lost, and another client
 //! overwrites `a`. No entry is left of the first request, but the daemon still recognises a retry by the receipt.
 //!
-//! A *prefix note* records the replaces of a prefix. A *replace* sets all keys under a prefix and deletes the rest. For
-//! example, a client replaces `flags/*` at clock 100, while `flags/old` with clock 90 is still on its way from a peer.
-//! The daemon can't write a tombstone for a key that it has not seen. So the note has the *cutoff* 100: any older entry
-//! under the prefix counts as deleted, whenever it arrives.
+//! A *prefix note* records the replaces of a prefix. For example, a client replaces `flags/*` at clock 100, while
+//! `flags/old` with clock 90 is still on its way from a peer. The daemon can't write a tombstone for a key that it has
+//! not seen. So the note has the *cutoff* 100: any older entry under the prefix counts as deleted, whenever it arrives.
 //!
-//! A *clock* is the timestamp in a version: milliseconds since 1970, and a counter. Fields that end in `_ms` are plain
-//! milliseconds instead. The examples use the same numbers for both. A *tag* is the hash of a request and its content,
-//! so a retry has the same tag. A *table* holds the values of one tenant at one daemon.
+//! Fields that end in `_ms` are plain milliseconds, and not clocks. The examples use the same numbers for both.
 //!
 //! Daemons replicate notes after entries, so a daemon that has a note also has the entries of the same request. Daemons
 //! of version 0.3 get no notes.
@@ -37,12 +34,9 @@ const PREFIX: u8 = 1;
 
 /// The content of a prefix note. Each field only grows, so merging two notes takes the maximum of each field.
 ///
-/// When the daemons need room, they *purge* tombstones early. An older write could then bring a deleted key back. So a
-/// purge first raises the *fence*, the time up to which no write is accepted under any prefix.
-///
-/// The fence can overtake a replace, because its client, the *source*, gets the clock first and only then reads its
-/// input, such as a folder. That order lets writes made during the reading win over the replace. Suppose that a replace
-/// of `flags/*` has the clock 100, and the fence rises to 130 before the source writes:
+/// The fence of a purge can overtake a replace, because its source gets the clock first and only then reads its input,
+/// such as a folder. That order lets writes made during the reading win over the replace. Suppose that a replace of
+/// `flags/*` has the clock 100, and the fence rises to 130 before the source writes:
 ///
 /// - If a later tombstone under this prefix was purged, say that of `flags/a` from 120, the replace is *refused*. It
 ///   could bring `flags/a` back.
@@ -93,7 +87,6 @@ impl PrefixClocks {
     }
 }
 
-/// A receipt or a prefix note.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     /// The request that `tag` identifies was stored with `clock`. A retry of the request gets the same clock.
@@ -122,7 +115,6 @@ impl Note {
         }
     }
 
-    /// Reads one note and advances `from`. Returns `None` if the bytes are malformed.
     pub(crate) fn decode(from: &mut &[u8]) -> Option<Self> {
         match from.try_get_u8().ok()? {
             RECEIPT => {
@@ -177,7 +169,6 @@ fn stem(prefix: &TopicFilter) -> &[u8] {
 }
 
 impl Notes {
-    /// The last position that was assigned, or 0 before the first note.
     pub(crate) fn head(&self) -> u64 {
         self.head
     }
@@ -261,11 +252,8 @@ impl Notes {
 
     /// The notes on the prefixes whose replace affects `key`, the longest prefix first.
     ///
-    /// One kind of key is *spared* although it begins with the prefix: the operator's keys under `.overlay/targets/`,
-    /// which decide which files pods get. The right to write `*` does not include them, so a replace of `*` must not
-    /// delete them. Only a prefix that itself begins with `.overlay/targets/` affects them.
+    /// A wider prefix does not affect targets: see `model::targets`.
     pub(crate) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
-        // `prefixes_of_text` yields the positions of the stems with which `key` begins.
         let prefixes = prefixes_of_text(&self.prefix_positions, key).filter_map(|position| self.prefix_at(*position));
         prefixes.filter(move |(prefix, _)| !is_spared(key, prefix.as_str()))
     }

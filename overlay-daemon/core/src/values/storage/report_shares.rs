@@ -1,7 +1,6 @@
 //! Shares the capacity for reports among applications, so that one application can't keep the others from reporting.
 //!
-//! A *follower* is a process that writes a key's value to files. Its *report* is a value that says which version it has
-//! applied. The report's key is `.overlay/reports/APPLICATION/FOLLOWER/SUFFIX`.
+//! A report's key is `.overlay/reports/APPLICATION/FOLLOWER/SUFFIX`.
 //!
 //! An application may use all capacity that is free. When a new report does not fit, `server/report_eviction.rs` calls
 //! `choose_victim`, and evicts reports of the *victim*, an application that uses more than the writer. That is max-min

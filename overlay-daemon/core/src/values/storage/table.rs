@@ -3,22 +3,6 @@
 //! Entries reach the daemons in different orders, and all tables must still end the same. So the entry with the higher
 //! version always wins, and a deleted key leaves a tombstone that beats its older values. This module also applies the
 //! cutoffs of replaces, expires values, and removes the tombstones that are no longer needed.
-//!
-//! - A *replace* sets all keys of a prefix and deletes the rest. Its *cutoff* is its clock, the timestamp in its
-//!   version: older entries under the prefix are deleted, whenever they arrive. Cutoffs are kept in *notes* (`notes`).
-//! - A *source* is a program that has the authoritative data of a prefix. When it *fills* the prefix with all its keys,
-//!   it leaves a *mark*: an entry which says that the prefix is complete (`marks`).
-//! - A tombstone that says *forgotten* is no deletion: the mesh has lost the value, which may still exist at its
-//!   source.
-//! - A *purge* removes tombstones early, once all daemons have them. It first raises a *fence*, the time up to which
-//!   writes are refused, and *releases* that fence when the daemons have agreed (`purge`).
-//! - A *large value* only names an *object*, a blob that is stored outside the table. If no daemon has that object any
-//!   more, the value's *content is lost*, and the value becomes a forgotten tombstone.
-//! - A *report* is a value in which a follower, a process that writes a key to files, says which version it has
-//!   applied. Reports have a capacity of their own.
-//! - A *tag* is the hash in a version, which identifies the write request. A *receipt* is a note that a request was
-//!   stored.
-//! - An entry's `stamp().at_ms` is the time at which a value expires, or at which a tombstone began.
 
 use std::num::NonZeroUsize;
 
@@ -69,7 +53,7 @@ pub(crate) enum Merged {
     /// Merging has created a tombstone that the peer may lack. The caller must send the changes back to that peer too,
     /// which it otherwise skips.
     CreatedTombstone,
-    /// It was dropped, because it would exceed the hard cap, which is twice the limits for values.
+    /// It was dropped, because it would exceed the hard cap.
     NoCapacity,
 }
 
@@ -81,7 +65,6 @@ pub(crate) struct ValueTable {
     notes: Notes,
     /// The clock of each version that has lost to a later one, by its tag.
     superseded: LruCache<u64, u64>,
-    /// How far back the mesh remembers. Its `purged_ms` is the time of the newest version whose tombstone was removed.
     pub(crate) horizon: Horizon,
     purge: PurgeAgreement,
     /// No value expires and no tombstone is removed before this time. With 0, [`Self::expire`] looks at all entries.
@@ -127,8 +110,7 @@ impl ValueTable {
         self.purge
     }
 
-    /// One digest for each bucket of entries, or none if the table is empty. Two daemons compare their digests to find
-    /// the entries in which they differ.
+    /// One digest for each bucket of entries, or none if the table is empty.
     pub(crate) fn digests(&self) -> &[u64] {
         if self.is_empty() { &[] } else { &self.accounting.digests }
     }
@@ -137,7 +119,7 @@ impl ValueTable {
         self.accounting.stats
     }
 
-    /// The bytes that each application's reports take. They decide whose reports are evicted.
+    /// The bytes that each application's reports take.
     pub(crate) fn report_shares(&self) -> &ReportShares {
         &self.accounting.report_shares
     }
@@ -163,7 +145,7 @@ impl ValueTable {
         self.purge.fence_ms().max(self.horizon.purged_ms)
     }
 
-    /// Whether a later replace deletes this *draft*, an entry without a version, if it is written with this clock.
+    /// Whether a later replace deletes this draft, if it is written with this clock.
     pub(crate) fn is_cut_off(&self, draft: &Entry, clock: u64) -> bool {
         clock < self.notes.cutoff(draft.key_bytes())
     }
@@ -239,8 +221,7 @@ impl ValueTable {
         }
     }
 
-    /// Merges the note on a prefix, and applies its cutoff if that has risen. `outdated_ms` in a note is the time of
-    /// the latest tombstone under the prefix that may have been purged. A replace that began up to then is refused.
+    /// Merges the note on a prefix, and applies its cutoff if that has risen.
     fn add_prefix_note(&mut self, prefix: &TopicFilter, mut clocks: PrefixClocks, cx: TableContext<'_>) {
         let known = self.notes.prefix(prefix);
         if known.is_none() {
@@ -302,7 +283,6 @@ impl ValueTable {
     /// from after `until_ms` stays.
     fn end_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, cx: TableContext<'_>) {
         for source in cx.limits.sources.iter().filter(|source| entry.matches(source)) {
-            // The key of a mark is the prefix itself, with its `*`. Its tombstone records `cause` as a remark.
             let Some(mark) = self.store.get(source.as_str().as_bytes()) else { continue };
             if !mark.is_tombstone() && mark.version().unix_ms() <= until_ms {
                 self.insert(mark.forgotten(cx.now_ms, cause.remark()), cx);

@@ -1,19 +1,11 @@
 //! Carries out a client's commit. `versioning` decides what should happen to the write. This module stores it, or
 //! starts the purge that has to come first.
 //!
-//! A *commit* is the frame in which a client asks the daemon to store its write with a certain *clock*, the timestamp
-//! in a version. A *purge* is an agreement among all daemons on a *fence*: a time up to which no write is accepted any
-//! more, and tombstones can be removed. A *replace* of a prefix can need that agreement even if the table has room:
+//! A replace can need a purge even if the table has room, because it needs the agreement on a fence:
 //!
-//! - It leaves a *cutoff* in a note, which deletes older writes to the prefix whenever they arrive. The notes are
-//!   limited in number, and the oldest cutoff may be evicted only when the fence refuses these writes anyway.
-//! - If the fence has passed its clock, it must be *lifted*: stored with a clock just above the fence. Only one of two
-//!   overlapping replaces may be lifted, so each first *claims* the lift in a note, and waits for the other claims.
-//!
-//! Before its commit, the client has sent its *drafts*, the entries without a version. The `StagedWrite` holds them,
-//! and its `scope` says whether the write concerns single keys or a whole prefix. A replace sets all keys of a prefix
-//! and deletes the rest. A *note* is a record beside the entries, which spreads to all daemons as they do. A `Stamping`
-//! has the version and the start of the lifetime that turn drafts into entries.
+//! - It leaves a cutoff in a note. The notes are limited in number, and the oldest cutoff may be evicted only when the
+//!   fence refuses every write that this cutoff would delete.
+//! - If the fence has passed its clock, it must be lifted: see "Slow replaces" in `versioning`.
 
 use super::stage::StagedWrite;
 use super::storing;
@@ -64,23 +56,17 @@ pub(crate) fn carry_out(
 ) -> Result<Committed, Refusal> {
     let versioning = Versioning { table: &replica.table, cx };
     let decision = versioning.decide(staged, commit)?;
-    // A write is *overtaken* if a later replace or the fence has passed its clock. Its entries may then have lost
-    // without a trace, so the answer tells the client what has won.
     let is_overtaken = versioning.is_overtaken(staged, decision);
-    // Some if the note of this write would evict a cutoff that is still needed.
     let endangered_cutoff = staged.scope.replaced_prefix().and_then(|prefix| versioning.endangered_cutoff(prefix));
     let stamping = match (decision, endangered_cutoff) {
-        // The client has only asked for a clock, or its own clock can't be used.
         (Decision::Offer(clock), _) => return Ok(Committed::Offered(Offer { clock, now_ms: cx.now_ms })),
         // An earlier attempt was stored, or the write has lost to later ones. Nothing is stored, but the client gets
         // the usual answer.
         (Decision::Done(clock), _) => {
-            // A large value names an object with its content. The daemons that keep the object must stop waiting for
-            // this write's values.
+            // The keepers of the objects that this write names must stop waiting for its values.
             storing::record_written_objects(staged, replica);
             storing::stamping(staged, clock, cx)
         }
-        // The ordinary case.
         (Decision::Store(clocks), None) => match storing::store(staged, clocks, replica, cx) {
             Ok(stamping) => stamping,
             Err(shortfall) => return Ok(Committed::NeedsRoom(shortfall)),
@@ -95,12 +81,10 @@ pub(crate) fn carry_out(
             raise_fence_past_cutoff(cutoff, replica, cx)?;
             return Ok(Committed::AwaitsPurge);
         }
-        // The replace must be lifted, and has not claimed that yet.
         (Decision::Claim, None) => {
             claim_lift(staged, commit.clock, replica, cx);
             return Ok(Committed::AwaitsPurge);
         }
-        // The replace must be lifted, but a purge is still under way.
         (Decision::Wait, None) => return Ok(Committed::AwaitsPurge),
     };
     let winners = is_overtaken.then(|| winners(staged, stamping, rights, &replica.table, cx));
@@ -114,7 +98,7 @@ fn raise_fence_past_cutoff(cutoff: u64, replica: &mut Replica, cx: TableContext<
         return Err(TOO_MANY_PREFIXES);
     }
     // The fence rises to at least a second ago (`TOLERANCE_MS`), so the same agreement lets the other old cutoffs be
-    // evicted too. A `Watermark` is the goal of a purge: the new fence, and the tombstones to remove.
+    // evicted too.
     let version_ms = Version::ms_of(cutoff).max(cx.now_ms.saturating_sub(TOLERANCE_MS));
     purging::request(replica, Watermark::fence_only(version_ms), cx);
     Ok(())
@@ -143,8 +127,6 @@ fn winners(
     let mut batch = Batch::default();
     let mut winners = Vec::new();
     for (index, draft) in staged.drafts().iter().enumerate() {
-        // A replace of a wide prefix such as `*` *ignores* drafts for the operator's own keys, and has not written
-        // them.
         if !rights.may_read(draft.key()) || staged.scope.ignores(draft) {
             continue;
         }

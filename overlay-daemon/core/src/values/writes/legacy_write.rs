@@ -1,17 +1,11 @@
 //! The write protocol of version 0.3, which clients of that version still use.
 //!
-//! Later clients end a write with a *commit*, which names the write's *clock*: the timestamp in its version. A client
-//! of version 0.3 sends no commit. The stream's `Writer` then calls this module for the following exchange:
+//! Such a client sends no commit. The stream's `Writer` then calls this module for the following exchange:
 //!
-//! 1. The client sends batches of *drafts*, which are entries without a version.
-//! 2. The daemon stores each draft at once, with a clock of its own choice. The daemon adds a *stamp* to the draft:
-//!    its version, and when it expires.
+//! 1. The client sends batches of drafts.
+//! 2. The daemon stores each draft at once, with a clock of its own choice.
 //! 3. The client sends an empty frame, which ends the write.
 //! 4. Once the write is confirmed, the daemon sends its last answer, with the stamps that it has not sent yet.
-//!
-//! A *fill* is a write of all keys of a prefix. The mesh may have lost a part of that prefix, at the time `stale_ms`.
-//! Keys that were last set up to that time are *stale*, and the fill ends by deleting them. For any other write,
-//! `stale_ms` is 0.
 
 use bytes::Bytes;
 
@@ -41,8 +35,8 @@ impl LegacyWrite {
         Self { id, unsent_stamps: Vec::new() }
     }
 
-    /// Stores each draft as a write of its own. `stale_ms` is that of the whole request. Each draft gets a later
-    /// clock than that, so that the end of a fill does not delete the fill's own keys.
+    /// Stores each draft as a write of its own. `stale_ms` is that of the whole request: see `StagedWrite`. Each draft
+    /// gets a later clock than that, so that the end of a fill does not delete the fill's own keys.
     ///
     /// # Errors
     /// A draft does not fit, by the returned amount. Those before it stay stored.

@@ -1,16 +1,15 @@
 //! How a daemon checks, versions and commits a client's write.
 //!
-//! An *entry* is one version of one key. A version has a *clock*, a timestamp, and the higher clock wins. Each write
-//! has a stream of its own, and `../client/` has the other side of this exchange:
+//! Each write has a stream of its own, and `../client/` has the other side of this exchange:
 //!
-//! 1. The client opens the stream with a START frame, and sends *drafts*: entries that have no version yet. The daemon
-//!    checks them against the token, and *stages* them in memory.
+//! 1. The client opens the stream with a START frame, and sends drafts. The daemon checks them against the token, and
+//!    *stages* them in memory.
 //! 2. The client sends a *commit*, which names a clock. The daemon takes that clock, or offers another one, with which
 //!    the client commits again.
 //! 3. The daemon stores all drafts or none, and sends its last answer once a peer has them too.
 //!
-//! A write may first have to wait for a *purge*: an agreement among all daemons to remove the tombstones of deleted
-//! keys early. Clients of release 0.3 send no commit, and each of their drafts is stored at once.
+//! A write may first have to wait for a purge. Clients of release 0.3 send no commit, and each of their drafts is
+//! stored at once.
 //!
 //! | Module | Subject |
 //! | --- | --- |

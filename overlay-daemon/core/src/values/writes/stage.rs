@@ -1,19 +1,7 @@
 //! Collects the entries of a client's write, and works out what storing them would change.
 //!
-//! A write is stored as a whole or not at all. So a daemon first *stages* its drafts, and then makes a plan of all that
-//! storing them would change. The caller applies the plan only if it fits into the limits. A *draft* is an entry
-//! without its version. A version consists of a *clock*, which is a timestamp, and a *tag*, which breaks ties.
-//!
-//! The `Scope` of a write says what happens to the keys that the write leaves out:
-//!
-//! - `Keys` leaves them alone.
-//! - `Replace`, a *replace*, has all keys of a prefix, and deletes the older keys that it leaves out.
-//! - `Delete` has no drafts, and deletes the older keys of a prefix.
-//! - `Complete`, a *fill*, also has all keys of a prefix. It deletes only the *stale* keys that it leaves out, which
-//!   date from before the mesh last lost a part of the prefix.
-//!
-//! A *source* is a prefix in `values.sources`, whose keys a program writes again after the mesh has lost them. A
-//! replace or fill that has all keys of a source leaves a *mark*: an entry which says that the prefix is complete.
+//! A write is stored as a whole or not at all. So a daemon first stages its drafts, and then makes a plan of all that
+//! storing them would change. The caller applies the plan only if it fits into the limits.
 
 use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind, Version};
@@ -30,7 +18,7 @@ use crate::values::storage::table::{TableContext, ValueTable};
 pub(crate) struct WriteClocks {
     /// The write wins over what is older than this.
     pub(crate) order: u64,
-    /// The write's entries get this clock. It is later than `order` only for a *lifted* replace: one whose own clock
+    /// The write's entries get this clock. It is later than `order` only for a lifted replace: one whose own clock
     /// has become too old to be stored. See "Slow replaces" in `versioning`.
     pub(crate) stored: u64,
 }
@@ -81,9 +69,8 @@ pub(crate) struct StagedWrite {
     pub(crate) stale_ms: u64,
     /// Whether daemons must recognise the request if it is repeated without its version.
     pub(crate) needs_receipt: bool,
-    /// Whether reports of another application have been evicted for this write, which is a single report. A *report* is
-    /// the value in which a follower says which files it has applied. The evicted reports take capacity until they are
-    /// purged, so only the hard cap, which is twice the limits, then applies to this write.
+    /// Whether reports of another application have been evicted for this write, which is a single report. The evicted
+    /// reports take capacity until they are purged, so only the hard cap then applies to this write.
     pub(crate) may_exceed_limit: bool,
     drafts: Vec<Entry>,
     /// The capacity that the drafts take.
@@ -157,8 +144,7 @@ impl StagedWrite {
         indexes
     }
 
-    /// Works out what storing this write would change. `stamping` turns drafts into entries, by giving each a version
-    /// and a lifetime. It must have the clock `clocks.stored`.
+    /// Works out what storing this write would change. `stamping` must have the clock `clocks.stored`.
     pub(crate) fn plan(
         &self,
         clocks: WriteClocks,
@@ -171,7 +157,6 @@ impl StagedWrite {
         let last_drafts = self.last_drafts();
         for &index in &last_drafts {
             let draft = &self.drafts[index];
-            // A replace of a wider prefix, such as `*`, skips the operator's keys under `.overlay/targets/`.
             if self.scope.ignores(draft) {
                 continue;
             }
@@ -216,8 +201,7 @@ impl StagedWrite {
         drafts.map(|draft| draft.written(version, stamping.start_ms, stamping.max_ttl_ms)).collect()
     }
 
-    /// The *notes* that this write leaves, which a table stores beside its entries. A *cutoff* deletes the older
-    /// entries under its prefix that arrive later. A *receipt* lets daemons recognise a repetition of the request.
+    /// The cutoff and the receipt that this write leaves.
     fn notes(&self, clocks: WriteClocks, stamping: Stamping) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Some(prefix) = self.scope.replaced_prefix() {
@@ -236,7 +220,6 @@ impl StagedWrite {
     fn tombstone_for_left_out(&self, held: &Entry, clocks: WriteClocks, cx: TableContext<'_>) -> Option<Entry> {
         match self.scope {
             Scope::Keys => None,
-            // `cut_off` spares entries that are not older than the write, are already deleted or expired, or are marks.
             Scope::Replace(_) | Scope::Delete(_) => held.cut_off(clocks.order, cx.now_ms),
             Scope::Complete(_) => {
                 let is_stale = match held.kind() {

@@ -1,10 +1,5 @@
 //! Stores a client's write, as a whole or not at all, once its clock is decided.
 //!
-//! A client sends *drafts*, which are entries without a version, and the daemon collects them in a `StagedWrite`. A
-//! version consists of a *clock*, which is a timestamp, and a *tag*, which is a hash of the request that breaks ties.
-//! A `Stamping` is the rule that gives each draft its version and its lifetime. A *replace* is a write that sets all
-//! keys of a prefix, and deletes the older keys that it leaves out.
-//!
 //! There are two callers. In `commit`, client and daemon have agreed on the clock. In `legacy_write`, the protocol of
 //! version 0.3, the daemon has chosen the clock alone.
 
@@ -17,10 +12,7 @@ use crate::values::replication::replica::Replica;
 use crate::values::storage::capacity::Usage;
 use crate::values::storage::table::TableContext;
 
-/// Stores a write in `replica`, the daemon's values of one tenant, and returns how its entries were stamped.
-///
-/// The write wins over entries older than `clocks.order`, and its own entries get `clocks.stored`. The two differ only
-/// for a slow replace whose clock has become too old to be stored.
+/// Stores a write, and returns how its entries were stamped.
 ///
 /// # Errors
 /// The write does not fit, by the returned amount. Nothing was stored.
@@ -33,10 +25,7 @@ pub(crate) fn store(
     let stamping = stamping(staged, clocks.stored, cx);
     // The plan lists the changes without making them, so that a write that does not fit leaves the table as it is.
     let plan = staged.plan(clocks, stamping, &replica.table, cx);
-    // All tenants share the limits. `cx.others` is the usage of the other tenants.
     let used = replica.table.usage() + cx.others;
-    // `may_exceed_limit` is set for a follower's report for which other reports have been evicted. Those take capacity
-    // until they are purged. So only the *hard cap*, which is twice the limits, applies to that write.
     let shortfall = if staged.may_exceed_limit {
         plan.growth.shortfall_at_hard_cap(used, cx.limits)
     } else {
@@ -45,7 +34,6 @@ pub(crate) fn store(
     if !shortfall.is_zero() {
         return Err(shortfall);
     }
-    // This count is only for the metrics.
     replica.written_keys.add(plan.written);
     plan.apply(&mut replica.table, cx);
     record_written_objects(staged, replica);
@@ -54,17 +42,16 @@ pub(crate) fn store(
 
 /// Records the objects that a finished write names. `commit` also calls this for a write that stores nothing.
 ///
-/// A large value is uploaded first, as an *object*, and its entry has only the object's name. The daemons that keep the
-/// object wait for that entry. If the write has lost against a later version, the entry never comes. So the daemon
-/// later checks this list, and releases the objects that no value names.
+/// The object of a large value is uploaded first, and its keepers wait for the value's entry. If the write has lost
+/// against a later version, the entry never comes. So the daemon later checks this list, and releases the objects that
+/// no value names.
 pub(crate) fn record_written_objects(staged: &StagedWrite, replica: &mut Replica) {
     replica.written_objects.extend(staged.drafts().iter().filter_map(Entry::object_name));
 }
 
 /// The versions and lifetimes that a write has with this clock.
 ///
-/// `first` is the version of the first draft. Each further draft gets the next higher tag. The callers also use this
-/// function without `store`, to answer a repeated request whose earlier attempt was stored.
+/// The callers also use this function without `store`, to answer a repeated request whose earlier attempt was stored.
 ///
 /// Lifetimes normally begin at the time of the version, so that every attempt stores the same entries. They begin now
 /// in two cases:

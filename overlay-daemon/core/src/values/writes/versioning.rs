@@ -1,41 +1,14 @@
 //! Decides which version a write gets, so that a repeated request never undoes a later write.
 //!
-//! A client repeats a request that has no answer, and the first attempt can still arrive later. If a daemon gave each
-//! attempt a new version, the late one would undo what was written meanwhile. So a daemon stores a write only with a
-//! clock that its client knows already, and every further attempt carries the same clock. A late one is then an
-//! ordinary older entry, and loses.
-//!
-//! A *clock* is the timestamp in a version, and a *tag* is the hash that identifies a request. A *receipt* records the
-//! tag and clock of a request that was stored.
-//!
-//! # The exchange
-//!
-//! 1. The client sends *drafts*, which are entries without a version. The daemon collects them in a `StagedWrite`.
-//! 2. The client sends a *commit* with a clock and an *intent*. With `Ask`, it only wants a clock. With `Propose`, it
-//!    suggests the present time, which saves a round trip. With `Insist`, the clock is settled, because a daemon has
-//!    offered it or an earlier attempt may have been stored with it.
-//! 3. The daemon stores the write, or *offers* a clock with which the client commits again. `decide` chooses, and
-//!    `commit.rs` carries the decision out.
-//!
-//! # What the table remembers
-//!
-//! - *Notes* spread among daemons like entries. A receipt is a note. So is `PrefixClocks`, the state of the replaces of
-//!   one prefix. The number of notes is limited.
-//! - A *cutoff* is the clock of a prefix's last replace. It deletes older entries under the prefix, whenever they come.
-//! - The *horizon* says since when the mesh has lost no write. A `Forgotten` entry stands for one value that was lost.
-//! - A *fill* (`Scope::Complete`) writes all keys of a prefix in `values.sources`. It leaves a *mark*, an entry which
-//!   says that the prefix is complete. Its `stale_ms` is when the mesh last lost a part of the prefix. For other writes
-//!   and for a complete prefix, that is 0.
+//! A daemon stores a write only with a clock that its client knows already: `records::write_record` says why. `decide`
+//! chooses whether to store the write or to offer another clock, and `commit` carries the decision out.
 //!
 //! # Slow replaces
 //!
-//! A *replace* sets all keys of a prefix and deletes the rest, and its *source* is the program that writes it. A
-//! *purge* removes tombstones early. It first raises the *fence*, the time up to which no write is accepted any more.
-//!
-//! A replace takes its clock even earlier, before its source reads its input. Suppose that it takes the clock 100,
-//! and that a purge raises the fence to 130 while the source reads. No entry with the clock 100 may be stored any more.
-//! The replace is then *lifted*: it still wins only over entries older than 100, but its own are stored with the clock
-//! 131. The daemon has every write up to the fence, so this changes no order among single writes.
+//! A replace takes its clock before its source reads its input. Suppose that it takes the clock 100, and that a purge
+//! raises the fence to 130 while the source reads. No entry with the clock 100 may be stored any more. The replace is
+//! then *lifted*: it still wins only over entries older than 100, but its own are stored with the clock 131. The daemon
+//! has every write up to the fence, so this changes no order among single writes.
 //!
 //! To an overlapping replace with the clock 110, however, those entries would look like later writes. So only one of
 //! two overlapping replaces may be lifted. Each first *claims* the lift in a note, and waits for an agreement on the
@@ -66,8 +39,7 @@ pub(crate) fn outdated(reason: &str) -> Refusal {
 /// What a daemon does with a commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Decision {
-    /// Store the write. It wins over entries older than the clock `order`, and its own entries get the clock `stored`.
-    /// The two differ only for a lifted replace.
+    /// Store the write.
     Store(WriteClocks),
     /// Store nothing, and accept the write. It has had its effect with this clock, or has lost to later writes.
     Done(u64),
@@ -95,7 +67,7 @@ pub(crate) struct Versioning<'a> {
     pub(crate) cx: TableContext<'a>,
 }
 
-/// The lowest clock of the next millisecond. A clock is a time in milliseconds with a counter.
+/// The lowest clock of the next millisecond.
 fn first_clock_after(unix_ms: u64) -> u64 {
     Version::clock_at(unix_ms.saturating_add(1))
 }
@@ -147,8 +119,6 @@ impl Versioning<'_> {
     }
 
     /// Whether a replace or a purge has passed the clock of a write. Its entries may then have lost without a trace.
-    ///
-    /// If so, the answer includes what the daemon has for these keys now, and the client shows that to its readers.
     pub(crate) fn is_overtaken(self, staged: &StagedWrite, decision: Decision) -> bool {
         let is_any_cut_off = |clock: u64| staged.drafts().iter().any(|draft| self.table.is_cut_off(draft, clock));
         match decision {
@@ -254,8 +224,7 @@ impl Versioning<'_> {
             return Err(outdated("this version was used for other keys or contents already"));
         }
         let began_ms = Version::ms_of(clock);
-        // `outdated_ms` is the time of the latest tombstone under the prefix that may have been purged. A replace from
-        // before then could bring that key back. Without a note, any tombstone up to the fence may be gone.
+        // Without a note, any tombstone up to the fence may be gone.
         let outdated_ms = known.map_or(self.table.fence_ms(), |known| known.outdated_ms);
         let has_note_expired = began_ms.saturating_add(self.cx.prefix_note_lifetime_ms()) < self.cx.now_ms;
         if began_ms <= outdated_ms || has_note_expired {

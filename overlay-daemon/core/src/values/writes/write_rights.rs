@@ -1,14 +1,5 @@
 //! Checks each entry that a client sends. The START of a write names no keys, so its token can be checked against them
 //! only as they arrive.
-//!
-//! An entry that a client has sent is a *draft*. The request's `Scope` says what the write does besides storing them:
-//!
-//! | Scope | Also |
-//! | --- | --- |
-//! | `Keys` | nothing |
-//! | `Complete` | marks a prefix as complete. This is called a *fill* |
-//! | `Replace` | deletes the other keys of a prefix |
-//! | `Delete` | deletes all keys of a prefix. Such a request has no drafts |
 
 use crate::config::ValueLimits;
 use crate::grant::{Action, Grant};
@@ -53,8 +44,7 @@ impl WriteRights {
         }
         let key: TopicFilter = draft.key().parse().map_err(|_| MALFORMED)?;
         let naming_key = |rejection| Refusal(rejection, format!(": {key}"));
-        // A replace of a wide prefix such as `*` accepts drafts for the operator's keys under `.overlay/targets/`, but
-        // never stores them. So those drafts need no permission.
+        // Drafts that are never stored need no permission.
         if !scope.ignores(draft) {
             self.grant.permit(Action::Write(&key), self.tenant).map_err(naming_key)?;
         }

@@ -4,27 +4,9 @@
 //! client's batches, stores them when the commit comes, and then waits for a peer's confirmation. If the write needs a
 //! purge first, it waits for that in between. Clients of version 0.3 send no commit: see `legacy_write`.
 //!
-//! The *commit* is the frame with the clock that the write's version is to have. A *purge* is an agreement among all
-//! daemons to remove tombstones early. A *fill* writes all keys of a prefix, and marks the prefix as complete.
-//!
-//! The exchange with a client goes as follows:
-//!
-//! 1. The START opens the stream. Its `Scope` says whether the write covers single keys or a whole prefix.
-//! 2. The client sends batches of *drafts*, which are entries without a version. The writer *stages* them in memory.
-//! 3. The client sends the commit. If the daemon does not take that clock, it *offers* another one, and the client
-//!    commits again.
-//! 4. The daemon stores the write, and sends the last answer once a peer has acknowledged it.
-//!
-//! A client of version 0.3 has each batch stored at once, and ends with an empty frame. Its answers are *stamps*: the
-//! version and the expiry that the daemon has given each entry.
-//!
-//! The *engine* in `server/` owns the writers, and carries out each `WriterEffect`. The `Replica` is one tenant's table
-//! with its links to peers. `admit_write` checks that the replica can store a write and have it confirmed. It runs at
-//! the START, at each batch and at the commit, because that can change meanwhile.
-//!
-//! A prefix in `values.sources` is *unknown* until it is filled, and again after the mesh has lost a part of it. A
-//! *report* is a value in which a follower of files says which version it has applied. Applications share the capacity
-//! for reports, so the engine may evict reports of one application for those of another.
+//! The engine in `server/` owns the writers, and carries out each `WriterEffect`. `admit_write` checks that the replica
+//! can store a write and have it confirmed. It runs at the START, at each batch and at the commit, because that can
+//! change meanwhile.
 
 use bytes::Bytes;
 
@@ -84,8 +66,7 @@ pub(crate) struct WriteStart {
 pub(crate) enum WriteProtocol {
     /// The daemon chooses the clock, as in version 0.3.
     Legacy,
-    /// The client commits with a clock that it knows. With `needs_receipt`, daemons keep a *receipt*, by which they
-    /// recognise a repetition from somebody who doesn't know that clock.
+    /// The client commits with a clock that it knows.
     Commit { needs_receipt: bool },
 }
 
@@ -120,8 +101,7 @@ enum Phase {
     Receiving { deadline: Millis },
     /// The commit is decided again when the purge has ended.
     AwaitingPurge { commit: Commit, deadline: Millis },
-    /// The write is stored, and a peer must acknowledge `position`. That is the *total position* just after the write:
-    /// a number that grows with each change at this daemon.
+    /// The write is stored, and a peer must acknowledge `position`. That is the total position just after the write.
     AwaitingConfirmation { write: Serial, position: u64, answer: LastAnswer, deadline: Millis },
 }
 
@@ -132,7 +112,6 @@ enum LastAnswer {
     LegacyStamps(Bytes),
 }
 
-/// The state of one write stream.
 #[derive(Debug)]
 pub(crate) struct Writer {
     rights: WriteRights,
@@ -143,7 +122,7 @@ pub(crate) struct Writer {
     phase: Phase,
 }
 
-/// For a fill, the time until which the keys of its prefix are *stale*, so that the fill deletes those that it leaves
+/// For a fill, the time until which the keys of its prefix are stale, so that the fill deletes those that it leaves
 /// out. It is when the mesh last lost a part of the prefix, or 0 if the prefix is complete. It is 0 for any other
 /// write.
 fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
@@ -154,7 +133,6 @@ fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
 }
 
 impl Writer {
-    /// Handles the START. `rights` says which keys the client's token may write.
     pub(crate) fn open(
         start: WriteStart,
         rights: WriteRights,

@@ -1,15 +1,5 @@
 //! Keeps a mirror small. Reads add interests all the time, so those that are unused or don't fit are evicted again.
 //!
-//! A *mirror* is a client's in-memory copy of the values that it uses with one token. A session with a daemon keeps the
-//! mirror up to date. An *interest* is a key or prefix that the mirror holds. It is *watched* while a reader, such as a
-//! watch or a list in progress, has it open. Any other interest remains from an earlier read.
-//!
-//! A session normally adds and removes keys at any time (`Mode::Changing`). A *fixed* session names its keys once. That
-//! is the case if the mirror serves only one watch's keys, if the daemon is older than version 0.4, or if the daemon
-//! has no room for the names of so many keys.
-//!
-//! When a token is renewed, the new token's mirror *inherits* the interests and values of the earlier mirror.
-//!
 //! Interests are evicted when they are idle (`evict_idle`), too many (`evict_surplus`) or too large. For the last case,
 //! `View::make_room` calls `evict_reads` once all mirrors take over half of their byte limit, and `end_watches` once
 //! they exceed that limit.
@@ -35,7 +25,6 @@ impl Mirror {
         self.interests.all().len() == 0
     }
 
-    /// When the mirror was last used. The least recently used mirror loses its unwatched interests first.
     pub(crate) fn used_at(&self) -> Millis {
         self.used_at
     }
@@ -125,7 +114,6 @@ impl Mirror {
         }
     }
 
-    /// The chosen interests, those with the most bytes first.
     fn largest_first(&self, is_chosen: impl Fn(&Interest) -> bool) -> Vec<TopicFilter> {
         let chosen = self.interests.all().iter().filter(|(_, interest)| is_chosen(interest));
         let mut filters: Vec<TopicFilter> = chosen.map(|(filter, _)| filter.clone()).collect();

@@ -1,19 +1,10 @@
 //! What applications get from a mirror: single values, lists, and the changes of a watch.
 //!
-//! A *mirror* is a client's copy of some keys and prefixes, its *interests*. A daemon keeps the mirror up to date. Each
-//! watch has a `Reader`: the caller opens the reader, calls `read` whenever the reader is *woken* by news, and closes
-//! it at the end. `get` and `list` need no reader.
+//! The caller opens a `Reader` for each watch, calls `read` whenever the reader is woken, and closes it at the end.
+//! `get` and `list` need no reader.
 //!
-//! Terms:
-//!
-//! - An interest is *loaded* once a daemon has sent all its entries. Before that, it is `Requested` or `Loading`.
-//! - A *hidden* value is one that the mesh has lost: watches that already have it keep it, and nobody else gets it. It
-//!   is *revived* if a daemon sends it after all, for example when a partition ends.
-//! - A key has a *source* if it is under a prefix of `values.sources`. A program writes such keys again after a loss.
-//! - A daemon's *standing* says whether the daemon is current, and which prefixes with a source are complete.
-//! - A *doubt* is a reason why values may be stale. The mirror has its `own_doubt` when it is behind its daemon, or
-//!   disconnected.
-//! - The `State` tells the application how far to trust the values. It combines the standing and the doubt.
+//! A hidden value (see `mirror_entries`) is *revived* if a daemon sends it after all, for example when a partition
+//! ends.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +28,6 @@ pub struct Reader {
     skipped: Vec<Entry>,
     /// The mirror's count of revivals when `skipped` was last checked. While that count stays, no check is needed.
     seen_revivals: u64,
-    /// The state that it was last given.
     last_state: Option<State>,
 }
 
@@ -78,7 +68,6 @@ impl Mirror {
         self.evict_surplus();
     }
 
-    /// The readers that have been woken since the last call.
     pub(crate) fn take_woken(&mut self) -> BTreeSet<ReaderId> {
         self.interests.take_woken()
     }
@@ -116,8 +105,6 @@ impl Mirror {
 
     /// An answer for these loaded keys that has their state, and no values yet.
     fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
-        // `for_client` narrows the standing to these keys. `lost` lists the large values whose object no daemon has any
-        // more, and such a key counts as unknown. `ClientVersion::Current` leaves out no detail.
         let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Current);
         let state = State { doubt: self.doubt(), ..State::from(&standing) };
         Some(Answer { values: Vec::new(), state, has_source: standing.has_source() })
@@ -130,8 +117,7 @@ impl Mirror {
         self.handle_use(time.now);
         let answer = self.empty_answer(keys)?;
         for filter in keys {
-            // `cover` is the loaded interest that contains `filter`: the same key, or a prefix of it. The use is
-            // recorded so that eviction keeps what the application reads.
+            // Record the use, so that eviction keeps what the application reads.
             let cover = self.interests.loaded_cover(filter)?.clone();
             self.handle_answered(filter, &cover, time.now);
         }
@@ -200,9 +186,8 @@ impl Mirror {
                 if changes.len() >= max {
                     return false;
                 }
-                // A hidden value is put aside in case it is revived. A `Forgotten` tombstone says only that the mesh no
-                // longer knows the key, which may still exist at its source. It is not passed on, because the
-                // application would drop its value.
+                // A hidden value is put aside in case it is revived. A `Forgotten` tombstone is not passed on: the
+                // application would drop a value that may still exist at its source.
                 if self.entries.is_hidden(entry) {
                     reader.skipped.push(entry.clone());
                 } else if entry.kind() != Kind::Forgotten {

@@ -91,7 +91,8 @@ impl Drafts {
                 }
                 drafts.next();
             }
-            (!batch.is_empty()).then(|| batch.encode(&[]))
+            let no_header: &[u8] = &[];
+            (!batch.is_empty()).then(|| batch.encode(no_header))
         })
     }
 }

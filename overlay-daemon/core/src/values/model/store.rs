@@ -14,6 +14,9 @@ use super::filters::stem;
 use super::targets::is_spared;
 use crate::identity::TopicFilter;
 
+/// Empty slots that are always tolerated, which spares a small store frequent passes.
+const SPARE_SLOTS: usize = 16;
+
 /// An entry and its position, ordered by the key. With `Borrow`, a set of these works as a map that needs no second
 /// copy of the key.
 #[derive(Debug)]
@@ -145,8 +148,8 @@ impl Store {
         while self.by_position.front().is_some_and(|slot| slot.entry.is_none()) {
             self.by_position.pop_front();
         }
-        // The 16 spares a small store frequent passes. The capacity that stays leaves room to grow until the next pass.
-        if self.by_position.len() > 2 * self.by_key.len() + 16 {
+        // The capacity that stays leaves room to grow until the next pass.
+        if self.by_position.len() > 2 * self.by_key.len() + SPARE_SLOTS {
             self.by_position.retain(|slot| slot.entry.is_some());
             self.by_position.shrink_to(3 * self.by_key.len());
         }

@@ -168,8 +168,9 @@ impl Tagger {
     }
 
     pub(crate) fn add(&mut self, draft: &Entry) {
-        // Skip the version, which a draft lacks. Keep the last 8 bytes of the stamp, which hold a draft's lifetime.
-        self.0.update(&draft.encoded()[STAMP_BYTES - 8..]);
+        // Skip the version, which a draft lacks.
+        let lifetime_offset = STAMP_BYTES - size_of::<u64>();
+        self.0.update(&draft.encoded()[lifetime_offset..]);
     }
 
     /// Adds the prefix of a write that applies to a whole prefix.

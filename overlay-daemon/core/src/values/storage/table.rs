@@ -410,11 +410,11 @@ fn has_note_expired(clocks: PrefixClocks, cx: TableContext<'_>) -> bool {
 /// The tombstone of an entry whose lifetime is over. It says *forgotten* if the key may still exist at its source.
 fn tombstone_of_expired(entry: &Entry, limits: &ValueLimits) -> Entry {
     let has_source = entry.is_mark() || marks::has_source(entry, limits);
-    // The entry is the tombstone of a lost content. Its successor needs a higher version to win over it. The 0 sets no
-    // lower bound for the clock.
+    // The entry is the tombstone of a lost content. Its successor needs a higher version to win over it.
     if let Some(until_ms) = entry.lost_until_ms() {
         let kind = if has_source { Kind::Forgotten } else { Kind::Expired };
-        return entry.superseding_tombstone(kind, 0, until_ms);
+        let min_clock = 0;
+        return entry.superseding_tombstone(kind, min_clock, until_ms);
     }
     // A lifetime that the writer has chosen is meant to end the value. The default lifetime is only the mesh's limit.
     let kind = if has_source && entry.has_default_lifetime() { Kind::Forgotten } else { Kind::Expired };

@@ -20,6 +20,20 @@
 //! | `controllers` | the three control loops: meshes, files and the signer |
 //! | [`runtime`] | `overlay-operator run`: start, leader election and HTTP |
 //! | [`commands`] | `overlay-operator check`, `wait`, `inject`, `local`, `token` and `trust` |
+//!
+//! These terms are used throughout. [`overlay_files::follower`] and [`overlay_files::rollout`] define those for files
+//! and their rollouts.
+//!
+//! | Term | Meaning |
+//! | --- | --- |
+//! | mesh | the daemons of one OverlayNode. In the code, `node` is that OverlayNode |
+//! | installation's keys | the CA and the *token root*, which sign the certificates and the tokens of all meshes |
+//! | application | an item of `spec.sidecar.applications`: a ServiceAccount with its own credentials and `files` |
+//! | shared credentials | what the sidecars of other pods in the mesh's namespace use, if the mesh offers them |
+//! | injection | adding the sidecar and the follower to a pod, by the chart's admission policy or by `inject` |
+//! | takeover | pointing a pod's mounts of a ConfigMap at the follower's volume instead of the kubelet's |
+//! | stable copy | the operator's ConfigMap with the stable version of a rollout |
+//! | template list | a ConfigMap that names the pod templates which start with the stable version |
 
 pub mod api;
 pub mod trust;

@@ -1,8 +1,8 @@
 //! Builds the container and the volumes that `files` adds to the pods of an application.
 //!
-//! Each item of `files` gets an `emptyDir`. One container, the *follower*, runs `overlay-daemon value follow` to fill
-//! all of them. For example, the follower writes the first item to `/files/0/live/`, and the application mounts only
-//! that folder. The follower keeps its state beside the folder, out of view.
+//! Each item of `files` gets an `emptyDir`. One container, the follower, runs `overlay-daemon value follow` to fill all
+//! of them. For example, the follower writes the first item to `/files/0/live/`, and the application mounts only that
+//! folder. The follower keeps its state beside the folder, out of view.
 //!
 //! The follower is not a part of the sidecar, so that the sidecar needs no token, and the files don't count as its
 //! memory.
@@ -100,8 +100,7 @@ pub fn source_of<'a>(node: &'a OverlayNode, file: &FileMount) -> Option<&'a Conf
     config_maps(node).iter().find(|source| source.key.as_ref() == Some(&file.key))
 }
 
-/// Lists the items of `files` that may *take over* a volume: if a pod mounts the item's ConfigMap, it gets the
-/// follower's files there instead.
+/// Lists the items of `files` that may take over a volume.
 ///
 /// An application outside the mesh's namespace has none, since the same name means another ConfigMap there.
 pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {

@@ -47,7 +47,7 @@ pub(crate) async fn apply_changes(
     for (object, cached) in desired.iter().zip(&cached) {
         update_pod_counts(node, object.kind, cached.as_ref(), pods);
     }
-    // `diff` fails if an existing object belongs to something else. Such a conflict is checked again with live objects.
+    // A conflict in the cache is checked again with live objects.
     if diff(desired, &cached, owner).is_ok_and(|changed| changed.is_empty()) {
         return Ok(());
     }
@@ -59,13 +59,12 @@ pub(crate) async fn apply_changes(
     }
     let changes = diff(desired, &live, owner).map_err(|conflicts| conflict_problem(&conflicts))?;
     if !changes.is_empty() {
-        // Fails if the OverlayNode has changed or is gone, so that an outdated spec is not applied.
         reader.confirm_spec(node).await?;
     }
 
     // The operator may not list Secrets or NetworkPolicies. So two annotations of the mesh's ConfigMap name them: one
-    // the Secrets of clients, and one the NetworkPolicy. `removed` returns the names that only the live ConfigMap has.
-    // Delete those objects first, because applying the new ConfigMap overwrites the annotations.
+    // the Secrets of clients, and one the NetworkPolicy. Delete those objects first, because applying the new ConfigMap
+    // overwrites the annotations.
     for name in removed(labels::CLIENT_SECRETS, desired, &live) {
         delete_owned(writer, node, ObjectKind::Secret, &name, reader.secret(namespace, &name).await).await?;
     }
@@ -112,14 +111,12 @@ async fn read_existing(
 async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -> Result<Value, kube::Error> {
     let Change { object, reverted_field, with_foreign_fields } = change;
     let namespace = names::namespace(node);
-    // `with_foreign_fields` is the existing object, if somebody has added fields to it, such as a `nodeSelector`.
-    // Server-side apply removes such fields only after the operator has become their manager.
+    // Server-side apply removes fields that somebody has added only after the operator has become their manager.
     if let Some(existing) = with_foreign_fields {
         writer.take_over_fields(namespace, object, existing).await?;
     }
     let applied = writer.apply(namespace, object).await?;
-    // `reverted_field` is one of the operator's fields that somebody has edited. A field that somebody has added is
-    // found by comparing the object's spec before and after the write.
+    // A field that somebody has added is found by comparing the object's spec before and after the write.
     let reverted_field = reverted_field.or_else(|| changed_in_spec(with_foreign_fields?, &applied));
     tracing::info!(
         target: log_target::APPLY,

@@ -6,8 +6,7 @@
 //!
 //! With pod certificates, a kubelet creates a PodCertificateRequest that names a *signer*, and that signer issues the
 //! certificate. The operator is the signer `SIGNER`. So the API server must serve these requests, RBAC must let the
-//! operator sign, and the kubelet must be new enough. `mesh/pod_template.rs` asks for these facts when it reconciles a
-//! mesh, and `mesh/trust/tls_source.rs` decides by them.
+//! operator sign, and the kubelet must be new enough.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,7 +23,6 @@ use crate::k8s::paging::Pages;
 
 /// How long an answer is reused. Reconciliations that start before the first answer each send a query.
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// Nodes per page.
 const NODES_PER_PAGE: u32 = 500;
 /// The first kubelet that requests pod certificates with the stable version of the API.
 const FIRST_KUBELET: (u32, u32) = (1, 37);
@@ -93,16 +91,12 @@ struct Cached<T> {
 }
 
 impl CapabilityCache {
-    /// An empty cache.
     #[must_use]
     pub(crate) fn new(client: Client) -> Self {
         Self { client, latest: Mutex::new(None), assigns_users: Mutex::new(None) }
     }
 
     /// Whether the cluster assigns the users and groups of pods, and rejects other ones.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn assigns_users(&self) -> Result<bool, kube::Error> {
         let latest = *self.assigns_users.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(Cached { value: assigns_users, read_at }) = latest
@@ -119,10 +113,6 @@ impl CapabilityCache {
         Ok(assigns_users)
     }
 
-    /// The current capabilities.
-    ///
-    /// # Errors
-    /// A request fails.
     pub(crate) async fn get(&self) -> Result<Arc<Capabilities>, kube::Error> {
         if let Some(Cached { value: capabilities, read_at }) =
             &*self.latest.lock().unwrap_or_else(PoisonError::into_inner)
@@ -143,9 +133,6 @@ impl CapabilityCache {
 
 /// Whether the API server serves PodCertificateRequests, in the version that the operator uses. The signer's
 /// controller also polls this, and starts to watch the requests once they are served.
-///
-/// # Errors
-/// The request fails.
 pub(crate) async fn serves_requests(client: &Client) -> Result<bool, kube::Error> {
     let version = PodCertificateRequest::api_version(&());
     match client.list_api_group_resources(&version).await {
@@ -175,7 +162,6 @@ async fn may_sign(client: &Client) -> Result<bool, kube::Error> {
     Ok(answer.status.is_some_and(|status| status.allowed))
 }
 
-/// Lists all nodes, and decides by the versions of their kubelets.
 async fn kubelets(client: &Client) -> Result<Kubelets, kube::Error> {
     let api = Api::<Node>::all(client.clone());
     let mut versions = Vec::new();

@@ -4,11 +4,7 @@
 //! and a running mesh would look like a new one. So a live read confirms a cache miss. Secrets, daemon pods and events have
 //! no cache. Anyone in a namespace can create pods and events, so their lists are bounded.
 //!
-//! `node` is always an OverlayNode, which describes one mesh of daemons. NAME stands for its name.
-//!
-//! A `Problem` is an error with a reason and a message for the OverlayNode's conditions. A *token* is a signed JWT with
-//! permissions in the mesh. A mesh's *clients* are the sidecars and other programs to which the operator gives
-//! credentials in a Secret.
+//! NAME stands for the name of the OverlayNode.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -42,7 +38,6 @@ const MAX_POD_PAGES: usize = 2 * MAX_PODS / PODS_PER_PAGE as usize;
 const MAX_PODS: usize = overlay_core::topology::MAX_MEMBERS as usize + 100;
 /// PodDisruptionBudgets of a namespace that are read.
 const MAX_BUDGETS: u32 = 500;
-/// Events per page.
 const EVENTS_PER_PAGE: u32 = 20;
 /// Pages of events that are read for one object.
 const MAX_EVENT_PAGES: usize = 10;
@@ -56,11 +51,9 @@ const NOT_OWNED: &str = "belongs to no OverlayNode";
 /// Reads from caches and API server.
 #[derive(Clone)]
 pub(crate) struct Reader {
-    /// The API server.
     pub client: Client,
     /// The namespaces that may be read.
     pub scope: Scope,
-    /// The watched objects.
     pub caches: Caches,
 }
 
@@ -70,7 +63,6 @@ pub(crate) struct Existing {
     pub stateful_set: Option<Arc<StatefulSet>>,
     /// The ConfigMap NAME-config, which has the daemons' configuration file `overlay.toml`.
     pub config_map: Option<Arc<ConfigMap>>,
-    /// The Secrets.
     pub secrets: ExistingSecrets,
 }
 
@@ -98,7 +90,6 @@ pub(crate) struct ExistingSecrets {
 }
 
 impl ExistingSecrets {
-    /// The Secret with this name.
     #[must_use]
     pub(crate) fn get(&self, name: &str) -> Option<&Secret> {
         let mut own = [&self.tls, &self.token].into_iter().flatten();
@@ -131,9 +122,6 @@ impl ExistingSecrets {
 
 impl Reader {
     /// Reads the objects of `node`.
-    ///
-    /// # Errors
-    /// A request fails.
     pub(crate) async fn existing(&self, node: &OverlayNode) -> Result<Existing, Problem> {
         let namespace = names::namespace(node);
         let name = names::name(node);
@@ -164,19 +152,14 @@ impl Reader {
     ///
     /// Meshes take turns to upgrade to a new default image. If applying the spec would restart the pods of a waiting
     /// mesh, the caller applies nothing. It makes an exception for a mesh that is not intact, and so needs a repair.
-    ///
-    /// # Errors
-    /// A request fails.
     pub(crate) async fn is_intact(&self, node: &OverlayNode, existing: &Existing) -> Result<bool, Problem> {
         let namespace = names::namespace(node);
         let name = names::name(node);
-        // The Service NAME leads to any ready daemon. The Service NAME-peers resolves to the address of each pod.
         let peers = names::peers_service(node);
         for (kind, name) in
             [(ObjectKind::ServiceAccount, name), (ObjectKind::Service, name), (ObjectKind::Service, peers.as_str())]
         {
             let failed = |error| Problem::request_failed(kind.as_str(), name, &error);
-            // A live read confirms a cache miss.
             if self.caches.object(kind, namespace, name).is_none()
                 && self.object(kind, namespace, name).await.map_err(failed)?.is_none()
             {
@@ -233,9 +216,6 @@ impl Reader {
 
     /// The name of somebody else's PodDisruptionBudget that is called NAME, or covers pods with `pod_labels`. The mesh
     /// then gets none of its own: Kubernetes evicts no pod that has two.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn foreign_budget(
         &self,
         node: &OverlayNode,
@@ -255,9 +235,6 @@ impl Reader {
     }
 
     /// Reads an object. None if it does not exist.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn get<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, kube::Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
@@ -269,9 +246,6 @@ impl Reader {
     ///
     /// The operator lacks the verb `get` on these Secrets, because nothing could restrict it to the operator's own. So this
     /// sends the dry run of an empty patch, which returns the Secret too, and which an admission policy can refuse.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
         let api = Api::<Secret>::namespaced(self.client.clone(), namespace);
         match api.patch(name, &PatchParams::default().dry_run(), &Patch::Merge(serde_json::json!({}))).await {
@@ -286,9 +260,6 @@ impl Reader {
     }
 
     /// Reads an object of a kind that the operator creates, as JSON, whoever owns it. None if it does not exist.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn object(
         &self,
         kind: ObjectKind,
@@ -301,9 +272,6 @@ impl Reader {
     }
 
     /// Reads the pods that the StatefulSet `name` controls, sorted by name and without their spec.
-    ///
-    /// # Errors
-    /// A request fails.
     pub(crate) async fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>, kube::Error> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let params = ListParams::default().labels(&labels::selector_text(name)).limit(PODS_PER_PAGE);
@@ -320,10 +288,7 @@ impl Reader {
         Ok(pods)
     }
 
-    /// Reads the events about the objects with these UIDs. The caller searches them for why daemons are not ready.
-    ///
-    /// # Errors
-    /// A request fails.
+    /// Reads the events about the objects with these UIDs.
     pub(crate) async fn events(&self, namespace: &str, uids: &[String]) -> Result<Vec<Event>, kube::Error> {
         let api: Api<Event> = Api::namespaced(self.client.clone(), namespace);
         let mut events = Vec::new();
@@ -367,8 +332,6 @@ fn trim_pod(mut pod: Pod) -> Pod {
     pod.spec = None;
     pod.metadata.managed_fields = None;
     if let Some(annotations) = &mut pod.metadata.annotations {
-        // The operator sets `CONFIG_HASH` to make the kubelet refresh the pod's volumes, so it names the configuration
-        // last written for the pod. `RESTART_HASH` covers the settings that the daemon reads only at its start.
         annotations.retain(|key, _| key == labels::CONFIG_HASH || key == labels::RESTART_HASH);
     }
     pod
@@ -385,9 +348,7 @@ fn trim_event(mut event: Event) -> Event {
 /// The pods of an OverlayNode, as the status of its StatefulSet counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PodCounts {
-    /// Pods that exist.
     pub existing: i32,
-    /// Pods that are ready.
     pub ready: i32,
     /// Pods of the latest revision.
     pub updated: i32,

@@ -39,7 +39,6 @@ pub(crate) struct Notice<'a> {
     pub action: &'a str,
     /// Why, as one word in UpperCamelCase.
     pub reason: &'a str,
-    /// The message.
     pub note: &'a str,
 }
 
@@ -99,7 +98,6 @@ impl Events {
         let event = Event {
             type_,
             reason: reason.to_owned(),
-            // `clean` replaces unprintable characters.
             note: Some(truncate(clean(note), MAX_NOTE)),
             action: action.to_owned(),
             secondary: None,

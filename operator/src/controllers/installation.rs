@@ -1,5 +1,4 @@
-//! Reads, creates and rotates the two keys that all meshes of this operator share: the CA, which signs certificates,
-//! and the *token root*, which signs tokens. They are in Secrets of the operator's namespace.
+//! Reads, creates and rotates the installation's keys. They are in Secrets of the operator's namespace.
 //!
 //! Each key has a Secret with the *desired* key, which an administrator may replace. Daemons must trust a new key before
 //! it signs, so a third Secret has the *state* of the rotation: the keys that sign now, and the keys that are trusted.
@@ -48,7 +47,6 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// time; all but the first then read them again.
 const ATTEMPTS: usize = 4;
 
-/// Reads, caches, creates and rotates the installation's keys.
 pub(crate) struct Installation {
     reader: Reader,
     writer: Writer,
@@ -85,7 +83,6 @@ struct DesiredKeys {
 }
 
 impl Installation {
-    /// The installation whose operator runs in `namespace`.
     #[must_use]
     pub(crate) fn new(reader: Reader, writer: Writer, namespace: String, propagation: Duration) -> Self {
         Self { reader, writer, namespace, propagation, latest: Mutex::new(None) }
@@ -166,8 +163,8 @@ impl Installation {
     fn signing_keys(&self, state: &TrustState, rejection: Option<Problem>) -> Result<InstallationKeys, Problem> {
         let keys = state.keys().map_err(|error| self.invalid(TRUST_SECRET, &error))?;
         match rejection {
-            // `try_ca` issues a certificate and verifies it as a daemon would. Here the stored CA is no better than the
-            // rejected key, for instance because both are the same expired one.
+            // Here the stored CA is no better than the rejected key, for instance because both are the same expired
+            // one.
             Some(problem) if try_ca(&keys.ca, SystemTime::now()).is_err() => Err(problem),
             // The stored keys go on signing, and carry the rejection to the meshes, which report it.
             other => Ok(InstallationKeys { rejection: other.map(|problem| problem.message), ..keys }),
@@ -199,7 +196,6 @@ impl Installation {
             return Ok(None);
         }
 
-        // Take the steps of each rotation that are due.
         let stored = secret.as_ref().map(TrustState::parse).transpose().map_err(|e| self.invalid(TRUST_SECRET, &e))?;
         let mut state = match (&stored, desired.as_slice()) {
             (Some(stored), _) => stored.clone(),

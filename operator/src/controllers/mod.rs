@@ -1,7 +1,5 @@
 //! The three control loops, and the reads and writes that they share. [`crate::runtime`] starts them.
 //!
-//! An OverlayNode is the custom resource for one *mesh*: a StatefulSet of daemons that spread data by gossip.
-//!
 //! | Loop | Task |
 //! | --- | --- |
 //! | `mesh` | keeps the daemons of each OverlayNode as its spec describes them, and writes its status |

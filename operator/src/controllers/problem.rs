@@ -40,8 +40,7 @@ pub(crate) enum Reason {
     ConfigTooLarge,
     /// The spec passed the CRD's schema, but daemons would reject the resulting configuration.
     InvalidSpec,
-    /// The Secret of the CA or of the *token root*, the key that signs tokens, is missing while OverlayNodes depend on
-    /// it.
+    /// The Secret of the CA or of the token root is missing while OverlayNodes depend on it.
     #[serde(rename = "CAMissing")]
     CaMissing,
     /// The CA or the token root cannot be used.
@@ -210,7 +209,6 @@ impl Reason {
 /// Something that keeps an OverlayNode from being applied, or its daemons from being ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// The reason of the conditions that report it.
     pub reason: Reason,
     /// What is wrong, and what to do about it.
     pub message: String,

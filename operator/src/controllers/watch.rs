@@ -1,7 +1,5 @@
 //! Watches OverlayNodes and the objects that the operator manages, and keeps them in caches.
 //! Each change also triggers a reconciliation.
-//!
-//! *Applications* are users' pods whose label asks for the sidecar, the container that connects them to a mesh.
 
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -47,15 +45,10 @@ pub(crate) struct Watches {
     /// OverlayNodes with a new spec, or with a change of the annotation that `trim_node` keeps. Status changes are left
     /// out: the operator makes them itself.
     pub nodes: Changes<OverlayNode>,
-    /// StatefulSets that the operator manages.
     pub stateful_sets: Changes<StatefulSet>,
-    /// ConfigMaps that the operator manages.
     pub config_maps: Changes<ConfigMap>,
-    /// Services that the operator manages.
     pub services: Changes<Service>,
-    /// ServiceAccounts that the operator manages.
     pub service_accounts: Changes<ServiceAccount>,
-    /// PodDisruptionBudgets that the operator manages.
     pub disruption_budgets: Changes<PodDisruptionBudget>,
     /// Pods of applications that should have a sidecar, when they appear or disappear.
     pub applications: Changes<PartialObjectMeta<Pod>>,
@@ -93,13 +86,11 @@ impl Caches {
         }
     }
 
-    /// The StatefulSet `name`.
     #[must_use]
     pub(crate) fn stateful_set(&self, namespace: &str, name: &str) -> Option<Arc<StatefulSet>> {
         self.stateful_sets.get(&ObjectRef::new(name).within(namespace))
     }
 
-    /// The ConfigMap `name`.
     #[must_use]
     pub(crate) fn config_map(&self, namespace: &str, name: &str) -> Option<Arc<ConfigMap>> {
         self.config_maps.get(&ObjectRef::new(name).within(namespace))
@@ -112,7 +103,6 @@ impl Caches {
         // A mesh serves its own namespace, and those of the applications in `spec.sidecar`.
         let served = sidecar_users(node).map(SidecarUser::namespace);
         let served: Vec<&str> = served.chain([names::namespace(node)]).collect();
-        // The label's value is `NAME` for an OverlayNode in the pod's namespace, or `NAME.NAMESPACE`.
         let asks_for_sidecar = |pod: &PartialObjectMeta<Pod>| {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             pod.labels().get(labels::SIDECAR).is_some_and(|label| names::resolve(label, namespace) == mesh)
@@ -122,7 +112,7 @@ impl Caches {
     }
 
     /// Whether any OverlayNode reports a certificate in its status, and so depends on the CA that all meshes of this
-    /// operator share. `installation.rs` uses this to tell whether the CA's keys are in use.
+    /// operator share.
     #[must_use]
     pub(crate) fn any_has_certificate(&self) -> bool {
         self.nodes.find(|node| node.status.as_ref().is_some_and(|s| s.tls.is_some())).is_some()
@@ -203,7 +193,6 @@ fn applications(
     let objects = |api| watch(api, config.clone());
     let (events, store) = reflect(client, scope, objects, reporter, |pod: &mut PartialObjectMeta<Pod>| {
         pod.labels_mut().retain(|key, _| key == labels::SIDECAR);
-        // This annotation has the hash of the pod's sidecar, or says why the pod got none.
         pod.annotations_mut().retain(|key, _| key == labels::SIDECAR_STATUS);
         pod.finalizers_mut().clear();
         pod.metadata.managed_fields = None;

@@ -28,17 +28,14 @@ use crate::k8s::kind::ObjectKind;
 use crate::log_target;
 use crate::telemetry::metrics::{Metrics, WriteKind};
 
-/// Sends and counts writes.
 #[derive(Clone)]
 pub(crate) struct Writer {
     client: Client,
     metrics: Arc<Metrics>,
-    /// Publishes events.
     pub events: Arc<Events>,
 }
 
 impl Writer {
-    /// Writes through `client`.
     #[must_use]
     pub(crate) fn new(client: Client, metrics: Arc<Metrics>, events: Arc<Events>) -> Self {
         Self { client, metrics, events }
@@ -52,9 +49,6 @@ impl Writer {
     }
 
     /// Writes an object by server-side apply, and returns it as it is stored.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn apply(&self, namespace: &str, object: &DesiredObject) -> Result<Value, kube::Error> {
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
         self.metrics.count_write(WriteKind::Object(object.kind));
@@ -65,8 +59,7 @@ impl Writer {
     /// Makes the operator the manager of the [fields of others](foreign_fields) in `existing`. Does nothing if the
     /// object has changed since, which starts another reconciliation.
     ///
-    /// These are fields that somebody has added, such as a `nodeSelector`. An apply removes only fields that the
-    /// operator manages, so this step lets the next apply remove them.
+    /// An apply removes only fields that the operator manages, so this step lets the next apply remove them.
     pub(super) async fn take_over_fields(
         &self,
         namespace: &str,
@@ -77,8 +70,8 @@ impl Writer {
         let patch = json!({ "metadata": {
             "resourceVersion": existing["metadata"]["resourceVersion"],
             "managedFields": foreign_fields::taken_over(object.kind, existing),
-            // `DIGEST` is the annotation with the hash of what the operator last applied. Without it, the object counts
-            // as changed, and is applied again even if the operator stops right after this patch.
+            // Without the digest, the object counts as changed, and is applied again even if the operator stops right
+            // after this patch.
             "annotations": { DIGEST: null },
         } });
         self.metrics.count_write(WriteKind::Object(object.kind));
@@ -89,9 +82,6 @@ impl Writer {
     ///
     /// While a mesh's spec is not applied, because of a pause or a problem, the renewal of credentials calls this to
     /// update the trusted CAs. The ConfigMap's other files must then stay as they are.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn replace_file(&self, config: &ConfigMap, file: &str, content: &[u8]) -> Result<(), kube::Error> {
         // A ConfigMap without the file has no CAs to update.
         if config.data.as_ref().and_then(|data| data.get(file)).is_none_or(|old| old.as_bytes() == content) {
@@ -127,9 +117,6 @@ impl Writer {
     }
 
     /// Applies the status of `node`. Fails if another OverlayNode has its name by now.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn apply_status(&self, node: &OverlayNode, status: &OverlayNodeStatus) -> Result<(), kube::Error> {
         let name = names::name(node);
         let api: Api<OverlayNode> = Api::namespaced(self.client.clone(), names::namespace(node));
@@ -145,9 +132,6 @@ impl Writer {
 
     /// Sets the annotation [`labels::CONFIG_HASH`] of `pod`. A changed annotation makes the kubelet update the mounted
     /// configuration at once, instead of within two minutes. Does nothing if the pod no longer exists.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn annotate_pod(&self, pod: &Pod, value: &str) -> Result<(), kube::Error> {
         let namespace = pod.namespace().unwrap_or_default();
         let name = pod.name_any();
@@ -160,9 +144,6 @@ impl Writer {
 
     /// Applies the status of a PodCertificateRequest, by which a kubelet asks for a pod's certificate. The status is
     /// the answer. Fails if another request has the same name by now.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn answer_certificate_request(
         &self,
         request: &PodCertificateRequest,
@@ -182,18 +163,12 @@ impl Writer {
     }
 
     /// Deletes a pod, so that its StatefulSet creates it anew.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn delete_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
         // A conflict is about the UID: the pod has been replaced already.
         ignore_gone_or_changed(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
     }
 
     /// Deletes an object that the spec no longer asks for.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn delete_unused<K>(&self, kind: ObjectKind, object: &K) -> Result<(), kube::Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
@@ -218,11 +193,7 @@ impl Writer {
         }
     }
 
-    /// Gives `old` the data of `new`. Returns false if the Secret has changed or was deleted since it was read. The
-    /// operator saves the state of its key rotations this way.
-    ///
-    /// # Errors
-    /// The request fails.
+    /// Gives `old` the data of `new`. Returns false if the Secret has changed or was deleted since it was read.
     pub(crate) async fn update_secret(&self, old: &Secret, new: &Secret) -> Result<bool, kube::Error> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &old.namespace().unwrap_or_default());
         let patch = json!({ "metadata": { "resourceVersion": old.resource_version() }, "data": new.data });
@@ -234,9 +205,6 @@ impl Writer {
 
     /// Creates a Secret, for the operator's own keys or the state of their rotations. Returns false if the Secret
     /// exists already. Unlike `apply`, this never overwrites existing keys.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn create_secret(&self, namespace: &str, secret: &Secret) -> Result<bool, kube::Error> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
         self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));

@@ -1,9 +1,5 @@
 //! The PodCertificateRequest of `certificates.k8s.io/v1`, with the fields that a signer reads.
 //!
-//! A daemon's pod can get its certificate through a projected volume that names a *signer*. The kubelet generates a
-//! key, and creates this request with the public key. The signer, here `controllers/signer/`, answers in the request's
-//! status with a certificate or a denial. The kubelet then puts the certificate into the volume.
-//!
 //! The resource is built into Kubernetes. `CustomResource` only generates the Rust type `PodCertificateRequest` from
 //! the spec below. The operator installs no CRD for it, so the schema is disabled.
 

@@ -20,8 +20,7 @@ pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
 
 /// The version of these files: the hash of their archive, which the code calls `content`.
 ///
-/// `ObjectName` is the mesh's type for such a hash. A `Snapshot` is the list of files from which the archive is made.
-/// Fails if a name can't be that of a file directly in a folder. Nothing is written to the mesh.
+/// Fails if a name can't be that of a file directly in a folder.
 pub(crate) fn content(files: &BTreeMap<String, Bytes>) -> Result<ObjectName, SyncError> {
     Snapshot::of_files(files.clone())?.content_name()
 }

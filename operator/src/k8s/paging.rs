@@ -23,9 +23,6 @@ impl<K: Clone + DeserializeOwned + Debug> Pages<K> {
     }
 
     /// Reads one page, with one request. After the last page, returns None without a request.
-    ///
-    /// # Errors
-    /// The request fails.
     pub(crate) async fn next_page(&mut self) -> kube::Result<Option<Vec<K>>> {
         if self.is_finished() {
             return Ok(None);

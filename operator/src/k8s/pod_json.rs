@@ -1,12 +1,6 @@
 //! Reads a pod or a pod template as JSON, since a user's manifest may not fit the type `Pod`.
 //!
 //! Missing fields and fields of the wrong type read as empty.
-//!
-//! The *follower* is the container that we add to a pod to write files from the mesh, in place of the kubelet. The
-//! *program* is the user's code that reads those files.
-//!
-//! In a *takeover*, the program's mounts of a ConfigMap are pointed at the follower's volume instead of the kubelet's.
-//! `ConfigMapVolume` helps to decide whether a volume can be taken over.
 
 use serde_json::Value;
 

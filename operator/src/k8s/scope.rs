@@ -26,7 +26,7 @@ use crate::log_target;
 pub(crate) struct Scope(Arc<[String]>);
 
 impl Scope {
-    /// Creates a scope of these namespaces. An empty list means all namespaces.
+    /// Creates a scope of these namespaces.
     #[must_use]
     pub(crate) fn new(namespaces: &[String]) -> Self {
         let mut namespaces = namespaces.to_vec();
@@ -123,8 +123,6 @@ impl<K: Send + 'static> NamespaceWatch<K> {
 }
 
 /// Joins the lists of several namespaces. A list replaces the whole cache, so it needs the objects of all of them.
-///
-/// A watch sends a *list* as `Init`, an `InitApply` for each object, and `InitDone`.
 struct Lists<K: Resource<DynamicType = ()> + 'static> {
     /// The cache that the caller fills from the joined stream. It is only read here.
     store: Store<K>,

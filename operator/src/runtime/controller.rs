@@ -1,13 +1,7 @@
 //! Wires up the three control loops of a leading operator: meshes, files and the signer.
 //!
-//! - The *mesh loop* reconciles each OverlayNode into a StatefulSet of daemons and its other objects.
-//! - The *files controller* writes users' ConfigMaps into the meshes, and tracks which pods have applied them. It has a
-//!   task, called a *bridge*, for each mesh with ConfigMaps or files.
-//! - The *signer* issues a pod's certificate when its kubelet requests one.
-//!
-//! The loops share the caches and the `Installation`, which has the two keys that sign certificates and tokens for all
-//! meshes. Only the mesh loop writes the status of an OverlayNode, so news about files and keys reaches it through
-//! channels.
+//! The loops share the caches and the `Installation`. Only the mesh loop writes the status of an OverlayNode, so news
+//! about files and keys reaches it through channels.
 
 use std::sync::Arc;
 
@@ -57,7 +51,6 @@ pub(super) async fn run(
     let events = Arc::new(Events::new(client.clone(), args.pod_name, metrics.clone()));
     let writer = Writer::new(client.clone(), metrics.clone(), events);
     let namespace = args.namespace;
-    // The time in which a changed Secret reaches every pod. A new key is trusted for this long before it signs.
     let propagation = args.trust_propagation;
     let installation = Arc::new(Installation::new(reader.clone(), writer.clone(), namespace.clone(), propagation));
 
@@ -69,8 +62,9 @@ pub(super) async fn run(
         metrics: metrics.clone(),
     };
 
-    // The files controller has no `run` to call: the mesh loop starts a bridge when it reconciles a mesh. A bridge sends
-    // its OverlayNode through this channel to have it reconciled, which copies the bridge's result into the status.
+    // The files controller has no `run` to call: the mesh loop starts a bridge when it reconciles a mesh. A bridge
+    // sends its OverlayNode through this channel to have it reconciled, which copies the bridge's result into the
+    // status.
     let (files_changed, file_changes) = mpsc::channel(0);
     let bridges =
         Arc::new(Bridges::new(client.clone(), clients.contents, &writer, args.trust_domain.clone(), files_changed));
@@ -86,8 +80,6 @@ pub(super) async fn run(
         writer,
         installation: installation.clone(),
         capabilities: CapabilityCache::new(client),
-        // These three keep results between reconciliations: why daemons are unready, which daemons run the
-        // configuration that was written for them, and what they have reported about their key-value store.
         diagnoses: Diagnoses::default(),
         config_checks: ConfigChecks::new(),
         values: ValuePolls::default(),

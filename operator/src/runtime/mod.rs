@@ -3,9 +3,7 @@
 //! This module starts the operator, waits for the lease, and shuts down.
 //!
 //! The replicas of one *installation* share a namespace, a Lease and a CA. Each replica is a *candidate* for that
-//! Lease. The holder is the *leader*, and the others are *standbys*. The *write fence* is a layer of the Kubernetes
-//! clients that blocks writes unless the lease was renewed recently, because a paused leader may not know that it was
-//! replaced.
+//! Lease. The holder is the *leader*, and the others are *standbys*.
 //!
 //! | Module | Role |
 //! | --- | --- |
@@ -104,8 +102,6 @@ pub async fn run(args: Args) -> Result<(), RunError> {
         lease: args.lease_name.clone(),
         is_cluster_wide: args.watch_namespaces.is_empty(),
     };
-    // An installation in another namespace has its own Lease and CA, and the two would overwrite each other's objects.
-    // The installation with the older Lease wins. An operator that watches only some namespaces skips this check.
     if let Some(namespace) = installations.older().await {
         return Err(RunError::SecondInstallation(namespace));
     }
@@ -125,7 +121,6 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     let mut operator = Operator { signals, tasks, health, metrics };
     tokio::select! {
         result = operator.run(candidate, clients, args) => result?,
-        // The check is repeated for as long as the operator runs: the older installation may be down at first.
         namespace = installations.until_older() => return Err(RunError::SecondInstallation(namespace)),
     }
 
@@ -249,10 +244,8 @@ async fn clients(args: &Args, fence: &Arc<WriteFence>) -> Result<(Client, Client
     let mut config = args.cluster.config().await?;
     // Turn off the retries of kube's client, because callers retry with delays of their own.
     config.default_retry = false;
-    // `contents` carries users' ConfigMaps, up to 1 MiB each, on its own connections so that they delay nothing else.
     let general = fenced_client(config.clone(), fence)?;
     let contents = fenced_client(config.clone(), fence)?;
-    // The lease's client bypasses the fence, which opens only after the Lease is written.
     Ok((Client::try_from(config)?, Clients { general, contents }))
 }
 

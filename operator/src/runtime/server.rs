@@ -23,8 +23,7 @@ pub(super) fn router(health: Arc<Health>, metrics: Arc<Metrics>) -> Router {
         .route("/metrics", get(encode).with_state(metrics))
 }
 
-/// Answers the readiness probe. The operator's *role* is `leader` if it holds the Lease and reconciles, and `standby`
-/// while it waits for the Lease. A leader is ready while all its watches are synced and working. A standby is ready
+/// Answers the readiness probe. A leader is ready while all its watches are synced and working. A standby is ready
 /// while it can read the Lease. An operator that is shutting down is unready.
 async fn readyz(State(health): State<Arc<Health>>) -> impl IntoResponse {
     // One text for each reason why the operator is unready, such as "watch Pod: not synced yet".

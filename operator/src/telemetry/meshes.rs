@@ -1,7 +1,6 @@
 //! The status of each OverlayNode as metrics.
 //!
-//! Each gauge has a series for each OverlayNode, which is the "it" of the help texts. An *upgrade* moves its daemons to
-//! the operator's new default image. A *rollout* tries a new version of a ConfigMap on a few pods first.
+//! Each gauge has a series for each OverlayNode, which is the "it" of the help texts.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! Finds out whether a change of a file reaches a pod's program, and warns where it doesn't. Performs no I/O.
 //!
-//! The *follower* is the container that writes each item of an application's `files` into a volume. In a *takeover*,
-//! that volume replaces the user's volume of a ConfigMap. But a pod may also read the ConfigMap in ways that the
-//! follower can't update. For example, a mount with `subPath` and an environment variable change only with a restart.
+//! Despite a takeover, a pod may read a ConfigMap in ways that the follower can't update. For example, a mount with
+//! `subPath` and an environment variable change only with a restart.
 //!
 //! The input is a pod that already has its follower, so that `inject` and the status give the same warnings. Each
 //! warning is a sentence without a subject, such as "has no readinessProbe". The caller puts the pod or its workload in

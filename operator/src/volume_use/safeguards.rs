@@ -1,8 +1,7 @@
 //! Finds out whether anything would notice that a version of a pod's files is broken.
 //!
-//! A rollout gives a new version to a few pods, the canaries, and goes on if they stay healthy. But many programs
-//! ignore a broken file, and keep running with their previous configuration. The version then passes the rollout, and
-//! breaks each pod at its next start.
+//! A rollout goes on if its canaries stay healthy. But many programs ignore a broken file, and keep running with their
+//! previous configuration. The version then passes the rollout, and breaks each pod at its next start.
 //!
 //! So a pod should *confirm* each version: its program answers the request of `notify`, or a probe checks the files.
 

@@ -1,9 +1,5 @@
 //! Finds the HorizontalPodAutoscalers that never scale out because of the injected containers.
 //!
-//! Those are the two containers that the operator adds to an application's pod: the sidecar, and the follower that
-//! writes its files. `overlay-operator check` lists the autoscalers and the pods, and calls `judge` for each
-//! autoscaler.
-//!
 //! A metric of the type `Resource` divides a pod's usage by the requests of all its containers and native sidecars. The
 //! injected containers are nearly idle, so they lower the utilization that the pod can reach.
 //!
@@ -87,7 +83,7 @@ impl ScaledPod {
     pub(super) fn new(pod: &Pod) -> Option<Self> {
         let owner = owners::controller(pod)?;
         let spec = pod.spec.as_ref()?;
-        // A *native sidecar* is an init container that keeps running. Both injected containers are of that kind.
+        // Both injected containers are native sidecars: init containers that keep running.
         let sidecars = spec
             .init_containers
             .iter()

@@ -1,18 +1,8 @@
-//! Turns the conditions of an OverlayNode into *findings*: the warnings and errors that `overlay-operator check`
-//! prints, each with a remedy.
+//! Turns the conditions of an OverlayNode into findings.
 //!
 //! A condition's reason decides the level and the remedy. For example, `Progressing` is a warning until it has lasted
 //! too long, whereas `CrashLooping` is an error at once. An operator of another version may write a reason that this
 //! program doesn't know. That is an error, with a general remedy.
-//!
-//! These reasons are a part of normal operation. They are warnings until the mesh is *stuck*, and errors after that:
-//!
-//! | Reason | Meaning |
-//! | --- | --- |
-//! | `Progressing` | Pods are being created, updated or deleted. |
-//! | `ConfigPending` | All daemons are ready, but some still run an older configuration. |
-//! | `WaitingForMesh` | The operator delays stopping a daemon, because that could lose data or split the mesh. |
-//! | `AwaitingCollection` | Kubernetes has yet to delete the objects of an earlier OverlayNode with the same name. |
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -30,8 +20,7 @@ const STUCK_AFTER_PER_POD: SignedDuration = SignedDuration::from_secs(30);
 
 /// Reports the conditions `Ready` and `TrustReady` if they are not true, or if the mesh is paused.
 ///
-/// `TrustReady` says whether the mesh's certificates and tokens are valid. A paused mesh is reported even if it is
-/// ready, because no change of its spec is applied.
+/// A paused mesh is reported even if it is ready, because no change of its spec is applied.
 pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, report: &mut Report) {
     let conditions = ["Ready", "TrustReady"].into_iter().filter_map(|kind| status.condition(kind));
     let is_paused = |condition: &Condition| Reason::parse(&condition.reason) == Some(Reason::Paused);
@@ -61,7 +50,7 @@ pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Ti
     }
 }
 
-/// What the user can do about a condition that is not true. `meshes.rs` also uses this for the condition about values.
+/// What the user can do about a condition that is not true.
 pub(super) fn remedy(node: &OverlayNode, condition: &Condition) -> String {
     let reason = &condition.reason;
     let namespace = names::namespace(node);
@@ -87,7 +76,6 @@ pub(super) fn remedy(node: &OverlayNode, condition: &Condition) -> String {
         Some(Reason::CrashLooping) => format!("`kubectl logs {pods} --previous` shows the error"),
         // The daemons run and say that they are not ready. The "failed condition" is one of their readiness checks.
         Some(Reason::NotReady) => format!("`kubectl logs {pods} --tail=100` names the failed condition"),
-        // `DaemonsNotReady` means that daemons have turned unready, and the operator has not found the cause.
         Some(Reason::Progressing | Reason::DaemonsNotReady | Reason::VolumeNotMounted | Reason::ContainerNotCreated) => {
             format!("`kubectl describe pods {pods}` shows why")
         }

@@ -2,9 +2,6 @@
 //!
 //! The operator renews them long before they expire. A failed renewal has no visible effect at first, so it is reported
 //! here while there is still time to repair it.
-//!
-//! `overlay-operator check` first reads the cluster into `Facts`, of which `Workloads` has the meshes, their pods and
-//! the names of their Secrets. The checks here perform no I/O, and add their findings to the `Report`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +17,6 @@ const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
 
 /// Reports missing Secrets. The operator doesn't watch Secrets, so no status shows that a Secret was deleted.
 pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
-    // If the Secrets could not be listed, `value_or_finding` reports that instead.
     let Some(existing) = report.value_or_finding("list the Secrets of meshes", &workloads.secrets) else { return };
     for node in workloads.nodes() {
         // Without `status.tls`, the operator has not reported any credentials for this mesh yet.
@@ -41,8 +37,8 @@ pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
     }
 }
 
-/// Mentions each of the operator's two keys that is being rotated: the CA, which signs certificates, and the *token
-/// root*, which signs tokens. All meshes share these keys, so each key gets one line. A rotation is not a problem.
+/// Mentions each of the installation's keys that is being rotated. All meshes share these keys, so each key gets one
+/// line. A rotation is not a problem.
 pub(super) fn rotation(workloads: &Workloads, report: &mut Report) {
     let trusts = workloads.nodes().filter_map(|node| node.status.as_ref()?.trust.as_ref());
     let keys = trusts.flat_map(|trust| [("CA", trust.ca.phase), ("token root", trust.token_root.phase)]);
@@ -63,8 +59,7 @@ pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) 
     let tokens = from_metric(&running, "overlay_token_expiry_timestamp_seconds");
     report_expiries(facts, "token", &tokens, report);
 
-    // `metrics` is None for a daemon that was not asked, or has not answered. The checks of versions, peers and values
-    // need the metrics too, so this finding names them all.
+    // The checks of versions, peers and values need the metrics too, so this finding names them all.
     let unknown = running.iter().filter(|pod| pod.metrics.is_none()).count();
     if unknown > 0 {
         report.skipped(format!(

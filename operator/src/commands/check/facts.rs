@@ -1,13 +1,6 @@
 //! The facts that `check` has read from a cluster.
 //!
-//! `overlay-operator check` diagnoses an installation. `gather.rs` reads the cluster into `Facts`, and the checks then
-//! judge those facts. An OverlayNode (`node`) describes one *mesh* of daemons. An *application* is a user's pod whose
-//! label asks for a sidecar of a mesh.
-//!
-//! A field of the type [`Known`] has either a fact or the reason why it could not be read. Pods are reduced to the few
-//! fields that the checks need, and no private key is kept.
-//!
-//! `Known` is a `Result`, so `iter().flatten()` on a known list yields its items, and nothing if it is unknown.
+//! Pods are reduced to the few fields that the checks need, and no private key is kept.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::LeaseSpec;
@@ -63,7 +56,6 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    /// All readable OverlayNodes.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
         self.workloads.iter().flat_map(Workloads::nodes).chain(self.unchecked_meshes.iter().flatten())
     }
@@ -226,7 +218,6 @@ impl PodFacts {
         current_peers.is_none_or(|peers| usize::try_from(connected).is_ok_and(|connected| connected < peers))
     }
 
-    /// The value of one of the daemon's metrics. None if the daemon has not answered, or lacks that metric.
     pub(super) fn gauge(&self, name: &str) -> Option<i64> {
         self.read_metrics().value(name)?.try_into().ok()
     }
@@ -236,7 +227,6 @@ impl PodFacts {
         self.read_metrics().version()
     }
 
-    /// What the daemon's metrics say about its key-value store.
     pub(super) fn values(&self) -> Option<ValueReport> {
         ValueReport::parse(self.read_metrics())
     }

@@ -2,12 +2,6 @@
 //!
 //! A change takes two steps. The operator writes the ConfigMap into the mesh (`status.configMaps`), and then the pods
 //! apply it (`status.files`). A step that is under way is at most a warning. A failure that needs a person is an error.
-//!
-//! With a *rollout*, a few pods, the *canaries*, try a new version before the others get it. The *stable* version is
-//! the last one that was rolled out successfully. A ConfigMap's *trial* is its rollout while a new version waits
-//! (`Waiting`), is on canaries (`Observing`), or was rolled back (`RolledBack`).
-//!
-//! `report.warning` and `report.error` take the problem first, and then the remedy that is shown to the user.
 
 use super::facts::{Workloads, mesh_id};
 use super::report::Report;
@@ -15,14 +9,12 @@ use super::status_warning::StatusWarning;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
 use crate::build;
 
-/// Adds the findings about the ConfigMaps and files of every mesh to `report`.
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
-        // The operator has not reported on this mesh yet, so there is nothing to judge.
         let Some(status) = &node.status else { continue };
         let mesh = mesh_id(node);
-        // An application with an invalid entry keeps its previous files, so `status.files` may look healthy.
-        // The entry is an item of its `files` in the spec. The operator does not apply the spec of a paused mesh.
+        // An application with an invalid entry keeps its previous files, so `status.files` may look healthy. The
+        // operator does not apply the spec of a paused mesh.
         if !node.spec.paused && build::invalid_files(node).next().is_some() {
             report.error(format!("{mesh}: an entry of files is invalid"), "correct it as the mesh's warning says");
         }
@@ -49,8 +41,6 @@ fn judge_file(mesh: &str, file: &FileStatus, source: Option<&ConfigMapStatus>, r
     let is_observed = source.and_then(ConfigMapStatus::trial_state) == Some(RolloutState::Observing);
     match file.state {
         FileState::Pending if is_observed && !has_lasting_failure(file) => report.ok(summary),
-        // `notify` is the request that asks a program to load a version, and that the program can refuse. `unasked`
-        // counts the pods that have applied the version without it.
         FileState::Applied if file.unasked > 0 => {
             report.ok(format!("{summary}; without notify, {} of them could not have refused it", file.unasked));
         }
@@ -72,14 +62,12 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
     let ConfigMapStatus { name, target, .. } = config_map;
     let problem = format!("{mesh}: {}", config_map.problem());
     match (config_map.trial_state(), config_map.state) {
-        // `ways_on` lists the user's options: revert or correct the ConfigMap, retry the rollout, or skip it.
         (Some(RolloutState::RolledBack), _) => report.error(problem, ways_on()),
-        // The rollout cannot go on yet, and `problem` says why. The annotation makes the version stable at once.
         (Some(RolloutState::Waiting), _) => {
             report
                 .warning(problem, format!("if that lasts, mend it, or give the annotation {SKIP_ROLLOUT} a new value"));
         }
-        // Canaries are trying the version. Here, `problem` only describes the step.
+        // Here, `problem` only describes the step.
         (Some(_), _) => report.ok(problem),
         (None, ConfigMapState::Written) => {
             // A finished rollout has a message only if the stable version was lost, and the ConfigMap has become stable

@@ -1,14 +1,8 @@
 //! Reads the [`Facts`] from a cluster.
 //!
-//! This is the first half of `overlay-operator check`. The other modules then judge the facts, and print findings.
-//!
 //! The user may be an administrator, or may have permissions in one namespace only. So if operators or meshes can't be
 //! listed in all namespaces, the most likely namespace is tried. Any other failed request makes only its own fact
 //! unknown.
-//!
-//! `Known<T>` is a `Result` with the fact, or with the reason why it is unknown. So `iter().flatten()` yields the items
-//! of a known list, and nothing for an unknown one. `send` awaits a request with a timeout. `list` lists the objects
-//! that match a label selector, and keeps what its closure returns for each.
 
 use std::time::{Duration, SystemTime};
 
@@ -65,7 +59,6 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
     let operator = operators.iter().flatten().max_by_key(|operator| operator.ready);
     let namespace =
         operator.map(|operator| operator.namespace.as_str()).or(given_namespace).unwrap_or(DEFAULT_NAMESPACE);
-    // The Lease is that of the leader election. `labels::OPERATOR` is its default name.
     let lease_name = operator.and_then(|operator| operator.lease.as_deref()).unwrap_or(labels::OPERATOR);
     let leases = api::<Lease>(client, Some(namespace));
     let secrets = api::<Secret>(client, Some(namespace));
@@ -75,7 +68,6 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
 
     let workloads = if scope.as_operator.is_none() { Some(workloads(client, scope.namespace).await) } else { None };
 
-    // With `--as-operator`, the caller's own permissions are checked instead of those of the operator's Deployment.
     let (account, managed) = match (&scope.as_operator, operator) {
         (Some(managed), _) => (Some(Account::Caller), managed.as_slice()),
         (None, Some(operator)) => (Some(Account::Named(&operator.account)), operator.managed.as_slice()),
@@ -83,7 +75,6 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
     };
     // A deleted namespace has lost the operator's Role. It must not show up as missing permissions or failed lists.
     let deleted_namespaces = find_deleted(client, managed).await;
-    // With `--as-operator`, the meshes are not checked. They are still read, to see which keys and features they use.
     let unchecked_meshes = match &scope.as_operator {
         Some(managed) => unchecked_meshes(client, managed, &deleted_namespaces).await,
         None => Ok(Vec::new()),
@@ -100,7 +91,7 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
         }
         None => None,
     };
-    // The *token root* is the key that signs tokens. Only the result of parsing is kept, and never the private key.
+    // Only the result of parsing is kept, and never the private key.
     let token_root = |secret| TokenRoot::from_pem(text(&secret, TOKEN_ROOT_KEY)).map(drop).map_err(|e| e.to_string());
     Ok(Facts {
         now,
@@ -162,8 +153,7 @@ fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
     let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
     let expiry = LeafInfo::parse(ca.cert_pem())?.not_after;
     let now = SystemTime::now();
-    // `try_ca` issues a certificate, and verifies it as a daemon would. An expired CA would fail that trial, so it is
-    // skipped, and the caller gets the expiry to report.
+    // An expired CA would fail the trial, so that is skipped, and the caller gets the expiry to report.
     if now < expiry {
         try_ca(&ca, now)?;
     }
@@ -216,7 +206,6 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     };
     let mut daemons = pods(labels::NAME, names::CONTAINER).await;
     let applications = pods(labels::SIDECAR, names::SIDECAR_CONTAINER).await;
-    // The admission policy refuses a pod whose sidecar it can't add. Only the workload's pod template shows that.
     let templates = templates(client, namespace.as_deref()).await;
     // A sidecar lowers the utilization that an autoscaler sees. Without such pods, autoscalers don't matter.
     let autoscalers = if applications.as_ref().is_ok_and(|pods| !pods.is_empty()) {

@@ -2,8 +2,6 @@
 //!
 //! The status of an OverlayNode is not enough, because it stays as it is while no operator runs. For example, it may
 //! say `Ready` after two daemons have crashed. So these checks also use the daemons' pods and metrics.
-//!
-//! Each error or warning has a message and a *remedy*, which tells the user what to do.
 
 use k8s_openapi::jiff::Timestamp;
 
@@ -18,7 +16,6 @@ use crate::daemon_admin::values::{self, ValueReport};
 /// Checks every mesh, and reports the daemons that belong to none.
 pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {
     let scope = workloads.namespace.as_ref().map_or("all namespaces".to_owned(), |name| format!("namespace {name}"));
-    // `value_or_finding` returns None for a list that could not be read, and adds the reason to the report.
     let Some(all) = report.value_or_finding(&format!("list OverlayNodes in {scope}"), &workloads.meshes) else {
         return;
     };
@@ -28,7 +25,6 @@ pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) 
         let findings_before = report.findings().len();
         match node {
             Ok(node) => mesh(facts, node, daemons, report),
-            // This OverlayNode could not be parsed. `why` has its name and the reason.
             Err(why) => report.error(why, "correct that field; until then, the operator ignores the spec"),
         }
         // A healthy mesh adds no finding of its own. One line at the end counts these meshes.
@@ -72,7 +68,6 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     // An observed spec implies a status.
     let Some(status) = &node.status else { return };
 
-    // Repeat what the operator has reported: the conditions `Ready` and `TrustReady`, and its warnings about the spec.
     conditions(node, status, facts.now, report);
     for warning in &status.warnings {
         let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
@@ -144,7 +139,6 @@ fn value_troubles(
 fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], report: &mut Report) {
     let budget = status.effective.as_ref().and_then(|effective| u64::try_from(effective.limits.memory_bytes).ok());
     let spec_limit = node.spec.resources.as_ref().and_then(|resources| resources.limits.get("memory"));
-    // Gives the pod's name, its limit and an advice, if that limit is too low for the daemon's memory budget.
     let too_low = |pod: &&PodFacts| {
         let limit = pod.memory_limit.as_ref()?;
         // The status already has a warning if the spec's own limit is too low.

@@ -15,8 +15,7 @@
 //! | `status_warning` | parses the warnings in the status of a mesh |
 //! | `report` | collects and prints the findings |
 //!
-//! The operator's *keys* are the CA and the key that signs tokens. *Applications* are the user's pods that ask for a
-//! sidecar. A *finding* is one result in the report: ok, skipped, a warning or an error.
+//! A *finding* is one result in the report: ok, skipped, a warning or an error.
 
 mod request;
 mod permissions;
@@ -113,8 +112,6 @@ fn judge(facts: &Facts, report: &mut Report) {
     installation::permissions(facts, report.section("permissions"));
     installation::injection(facts, report.section("injection"));
     installation::keys(facts, report.section("certificates"));
-    // The workloads are the meshes and their applications. None with `--as-operator`, which checks only the
-    // installation.
     if let Some(workloads) = &facts.workloads {
         credentials::secrets(workloads, report);
         credentials::rotation(workloads, report);

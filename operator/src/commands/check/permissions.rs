@@ -101,7 +101,7 @@ struct Permission {
 }
 
 /// Returns the descriptions of the permissions that the operator lacks. If any review fails, for example because the
-/// user may not create reviews, the result is only that reason: `Known` is a `Result`.
+/// user may not create reviews, the result is only that reason.
 pub(super) async fn missing(client: &Client, subject: &Subject<'_>) -> Known<Vec<String>> {
     let reviews = stream::iter(required(subject)).map(async |Permission { description, attributes }| {
         let is_allowed = is_allowed(client, subject, attributes).await?;

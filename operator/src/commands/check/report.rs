@@ -1,7 +1,7 @@
 //! The findings of `overlay-operator check`, and how they are printed.
 //!
-//! The command first reads *facts* from the cluster. Each check then begins a section of the `Report`, and adds its
-//! findings. The report is printed as text, or its findings as JSON.
+//! Each check begins a section of the `Report`, and adds its findings. The report is printed as text, or its findings
+//! as JSON.
 
 use std::fmt;
 
@@ -66,8 +66,8 @@ impl Report {
         self.add(Level::Error, message.as_ref(), Some(remedy.as_ref()));
     }
 
-    /// Returns the fact if it is known. A `Known` is the result of a request to the cluster. Otherwise reports that
-    /// `action`, such as "read the Lease", is forbidden or has failed.
+    /// Returns the fact if it is known. Otherwise reports that `action`, such as "read the Lease", is forbidden or has
+    /// failed.
     pub(super) fn value_or_finding<'a, T>(&mut self, action: &str, fact: &'a Known<T>) -> Option<&'a T> {
         match fact {
             Ok(_) => {}

@@ -1,8 +1,4 @@
 //! Sends the requests of `overlay-operator check` to the API server.
-//!
-//! The command first reads *facts* about the cluster, such as its pods, and then runs its checks on them. The user's
-//! permissions may not allow every request. So a failure does not end the command: it makes one fact [`Unknown`], and
-//! the checks that don't need that fact still run.
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -3,14 +3,8 @@
 //! A sidecar is added only when a pod is created, so it can be missing or outdated. Pods are grouped by [`State`], and
 //! each state gets one finding.
 //!
-//! A sidecar needs credentials. A pod gets those of its *application*, the item of `spec.sidecar.applications` that
-//! names its ServiceAccount, or else the *shared* ones, if the mesh offers these in the pod's namespace.
-//!
-//! The chart's admission policy, or `overlay-operator inject`, *injects* the sidecar, and annotates the pod with a hash
-//! of it. The OverlayNode's `status.sidecar` has the hashes that new pods would get, which reveals outdated sidecars.
-//!
-//! `Workloads` is what `gather.rs` has read from the cluster. Each of its lists is a `Result`, since the user may lack
-//! a permission. `value_or_finding` returns the list, or reports why it could not be read.
+//! The injection annotates the pod with a hash of the sidecar. The OverlayNode's `status.sidecar` has the hashes that
+//! new pods would get, which reveals outdated sidecars.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +83,6 @@ pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
 /// utilization of their pods.
 pub(super) fn autoscalers(workloads: &Workloads, report: &mut Report) {
     let Some(found) = report.value_or_finding("list HorizontalPodAutoscalers", &workloads.autoscalers) else { return };
-    // `scaled` is the pod as an autoscaler sees it. A pod without a controller has none.
     let pods: Vec<_> = workloads.applications.iter().flatten().filter_map(|pod| pod.scaled.as_ref()).collect();
     for autoscaler in found {
         autoscalers::judge(autoscaler, &pods, report);
@@ -132,9 +125,8 @@ impl State {
     fn of(pod: &PodFacts, workloads: &Workloads) -> Self {
         let node = workloads.nodes().find(|node| pod.belongs_to(node));
         let offered = node.and_then(|node| node.status.as_ref()?.sidecar.as_ref());
-        // `pod.mesh` is the label's value: NAME, or NAME.NAMESPACE for a mesh in another namespace.
         let (_, mesh_namespace) = names::resolve(&pod.mesh, &pod.namespace);
-        // A mesh counts as missing only if its namespace was read. `workloads.namespace` is None if all were read.
+        // A mesh counts as missing only if its namespace was read.
         let was_listed = workloads.namespace.as_ref().is_none_or(|listed| listed == mesh_namespace);
         if offered.is_none() && was_listed {
             return Self::NoMesh;
@@ -143,7 +135,6 @@ impl State {
             return Self::NoCredentials;
         }
 
-        // `pod.sidecar` is the annotation: the hash of the injected sidecar, or the reason why there is none.
         let hash = match pod.sidecar.as_deref() {
             None => return Self::Missing,
             Some(labels::NO_SIDECAR_ON_HOST_NETWORK) => return Self::HostNetwork,
@@ -158,8 +149,7 @@ impl State {
 
 /// Whether the mesh has credentials for this pod: those of its application, or the shared ones.
 fn has_credentials(node: &OverlayNode, pod: &PodFacts) -> bool {
-    // `sidecar_users` yields one *user* for each set of credentials. A user without an application stands for the
-    // shared credentials, which suit any ServiceAccount.
+    // A user without an application stands for the shared credentials, which suit any ServiceAccount.
     let is_for_pod = |user: SidecarUser<'_>| {
         user.namespace() == pod.namespace && user.application.is_none_or(|entry| entry.service_account == pod.account)
     };

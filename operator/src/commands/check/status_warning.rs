@@ -1,8 +1,5 @@
 //! Parses a warning in the status of an OverlayNode.
 //!
-//! `overlay-operator check` repeats these warnings, and shows each finding as a problem with a *remedy*: what the user
-//! should do about it.
-//!
 //! The CRD has each warning as one string, and the cluster's operator may be older than this command. Operators write
 //! `PROBLEM: REMEDY`, or only the problem. The problem may contain colons too, so the remedy begins after the last
 //! colon that a space follows. A remedy must therefore not contain such a colon.

@@ -1,11 +1,7 @@
 //! Finds the workloads whose new pods ask for a sidecar.
 //!
-//! A pod asks for a sidecar with the label `labels::SIDECAR`, whose value names a mesh. The admission policy of our
-//! chart adds the sidecar. The policy refuses a pod whose sidecar it can't add, for example because that mesh does not
-//! exist. No such pod is ever created, so only the workload's pod template shows the mistake.
-//!
-//! The command `check` therefore collects the templates here. `sidecars.rs` then reports each template whose mesh is
-//! missing, or has no credentials for the template's ServiceAccount.
+//! The admission policy refuses a pod whose sidecar it can't add, for example because that mesh does not exist. No such
+//! pod is ever created, so only the workload's pod template shows the mistake.
 
 use kube::api::{DynamicObject, GroupVersionKind};
 use kube::{Client, ResourceExt};
@@ -40,8 +36,7 @@ const KINDS: [Kind; 5] = [
 /// Returns the pod template of each workload that asks for a sidecar, in one namespace or in all.
 ///
 /// A template is returned as `PodFacts`, so that the checks for pods apply to it too. Only the namespace, the mesh, the
-/// ServiceAccount and a name such as `Deployment/cart` are set. `Known` is a `Result` whose error says why a list could
-/// not be read.
+/// ServiceAccount and a name such as `Deployment/cart` are set.
 pub(super) async fn templates(client: &Client, namespace: Option<&str>) -> Known<Vec<PodFacts>> {
     let mut all = Vec::new();
     for Kind { group, kind, selector, pointer } in KINDS {

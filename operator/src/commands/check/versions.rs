@@ -1,11 +1,8 @@
 //! Compares the versions of this program, the operator and the daemons, and reports unfinished upgrades.
 //!
-//! This is the section "versions" of `overlay-operator check`. *This program* is the binary that runs the check, and
-//! *the operator* is the one in the cluster. An operator works with daemons up to its own minor version. So versions
-//! are compared by `minor_version`, which is the pair of major and minor number.
-//!
-//! `Workloads` has what the check has read from the cluster: the OverlayNodes, as `nodes()`, and the daemons' pods. The
-//! second argument of `Report::warning` is the advice for the user.
+//! *This program* is the binary that runs the check, and *the operator* is the one in the cluster. An operator works
+//! with daemons up to its own minor version. So versions are compared by `minor_version`, which is the pair of major
+//! and minor number.
 
 use std::collections::BTreeSet;
 
@@ -28,8 +25,7 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
         report
             .warning(format!("the operator has version {operator}, this program {own}"), "check with the same version");
     }
-    // `workloads.daemons` is an error if the pods could not be listed, and then yields none. A pod's version comes from
-    // its daemon's metrics, so a pod whose metrics could not be read is left out.
+    // A pod's version comes from its daemon's metrics, so a pod whose metrics could not be read is left out.
     let daemons = || workloads.daemons.iter().flatten();
     for version in daemons().filter_map(PodFacts::version).collect::<BTreeSet<_>>() {
         let pods: Vec<_> = daemons().filter(|pod| pod.version() == Some(version)).map(PodFacts::id).collect();
@@ -43,11 +39,8 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
     upgrades(workloads, report);
 }
 
-/// Reports the meshes that don't run the operator's default image yet.
-///
-/// The default image is the Helm chart's `daemonImage`. A bad image must not break all meshes at once, so they take
-/// turns, up to the chart's `upgrades.maxConcurrent` at a time. A `Rolling` mesh has its turn, and keeps it until its
-/// pods are updated and ready. A `Waiting` mesh is in the queue. Setting `spec.paused` gives up a turn.
+/// Reports the meshes that don't run the operator's default image yet. `controllers::mesh::rolling::upgrade` explains
+/// how they take turns.
 fn upgrades(workloads: &Workloads, report: &mut Report) {
     let rolling = meshes_in_phase(workloads, UpgradePhase::Rolling);
     if !rolling.is_empty() {

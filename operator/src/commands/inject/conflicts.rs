@@ -2,10 +2,6 @@
 //!
 //! The sidecar shares the pod's ports, and its variables, mounts and volumes replace those of the same name or path.
 //! For example, a container that sets its own `OVERLAY_URL` loses that value. None of this stops the injection.
-//!
-//! `sidecar` is always what the OverlayNode's status says to add to the pod: the sidecar's container, volumes for the
-//! pod, and the variables (`env`) and mounts that each of the pod's own containers gets. Those give a program the
-//! sidecar's URL and a token.
 
 use serde_json::Value;
 
@@ -21,7 +17,6 @@ pub(super) enum History {
     InjectedBefore,
 }
 
-/// Returns a warning for each conflict between `pod` and `sidecar`.
 pub(super) fn warnings(pod: &Value, sidecar: &SidecarStatus, history: History) -> Vec<String> {
     let mut warnings = Vec::new();
     if pod["spec"]["os"]["name"] == "windows" || pod["spec"]["nodeSelector"]["kubernetes.io/os"] == "windows" {
@@ -77,10 +72,8 @@ fn container_warnings(container: &Value, sidecar: &SidecarStatus, history: Histo
 
 /// Returns a warning if the pod gets the shared credentials, but was probably meant to be a listed application.
 ///
-/// An application is named after its ServiceAccount. Pods get the *shared credentials* if `spec.sidecar.applications`
-/// does not list their ServiceAccount. `workload` is the name of the object that contains the pod, such as a
-/// Deployment. The signs of a mistake are a `workload` that has an application's name, or a ServiceAccount that differs
-/// from that name by one typo.
+/// `workload` is the name of the object that contains the pod, such as a Deployment. The signs of a mistake are a
+/// `workload` that has an application's name, or a ServiceAccount that differs from that name by one typo.
 pub(super) fn missed_application(pod: &Value, workload: &str, sidecar: &SidecarStatus) -> Option<String> {
     let account = service_account(pod);
     let applications: Vec<&str> = sidecar.applications.iter().map(|application| application.name.as_str()).collect();

@@ -1,7 +1,4 @@
-//! The errors that end `overlay-operator inject`, which prints manifests with sidecars added to their pods.
-//!
-//! A pod's label names an OverlayNode, the *mesh*, and its ServiceAccount selects an *application* of that mesh. The
-//! command copies the containers from the OverlayNode's status, so the OverlayNode must exist in the cluster.
+//! The errors that end `overlay-operator inject`.
 
 use std::io;
 

@@ -1,17 +1,11 @@
 //! Adds the follower and its volumes to a pod, or removes them, and checks that the pod can use the files.
 //!
-//! The *follower* is the container that writes an application's `files` into one volume for each item of that list. It
-//! becomes the second init container, because it reads the mesh through the sidecar. The user's containers mount the
-//! volumes read-only.
+//! The follower becomes the second init container, because it reads the mesh through the sidecar. The user's containers
+//! mount the volumes read-only.
 //!
-//! `ApplicationFiles` comes from the OverlayNode's status, and has that container, the volumes and the mounts. Its
-//! `entries` are the items of `files`, each with one key of the mesh. `Injection::apply` calls `refusal` and
-//! `missing_group` before it changes the pod, then `add`, and last `warnings`.
+//! `Injection::apply` calls `refusal` and `missing_group` before it changes the pod, then `add`, and last `warnings`.
 //!
-//! The *admission policy* in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
-//!
-//! In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume. In a *rollout*, canary pods
-//! try a changed ConfigMap first, and the change is rolled back if they fail.
+//! The admission policy in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
 use k8s_openapi::api::core::v1::VolumeMount;
 use overlay_core::identity::TopicFilter;
@@ -57,21 +51,17 @@ pub(super) fn refusal(pod: &Value, files: &ApplicationFiles) -> Option<String> {
 pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicFilter]) -> Vec<String> {
     let mut found = Vec::new();
     for (index, entry) in files.entries.iter().enumerate() {
-        // With `notify`, the follower asks the program to load a version, and the program's answer can refuse it.
         let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
         let runs_to_completion = pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always");
         // Pods that are meant to end, such as those of a Job, take no part in a rollout.
         if safeguards.has_rollout && !runs_to_completion {
-            // These warn that a rollout could miss a broken version, for example because the pod has no probe.
             found.extend(rollout_warnings(pod, index, safeguards));
         }
         // The remaining checks concern the pod's ConfigMap volume, so they apply only to an item with a takeover.
         let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
-        // An obstacle is a reason why the program would not see the follower's updates.
         let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
         found.extend(obstacle.into_iter().chain(warnings));
-        // The stable copy is the operator's ConfigMap with the last version that passed a rollout. The admission policy
-        // uses the copy as soon as it exists, but an injected manifest stays as it is.
+        // The admission policy uses the stable copy as soon as it exists, but an injected manifest stays as it is.
         if safeguards.lacks_stable_copy(takeover) {
             found.push(format!(
                 "starts with ConfigMap {} even after a rollback, since that has no stable copy yet: apply the ConfigMap and \
@@ -80,13 +70,12 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
             ));
         }
     }
-    // With `signal`, the follower signals the program after a change. For that, it must run as the same user.
+    // To signal the program, the follower must run as the same user.
     if files.signal.as_ref().is_some_and(|sender| program_user(pod, sender).is_none()) {
         found.push(
             "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),
         );
     }
-    // Warn if `signal` has overridden the manifest's `shareProcessNamespace: false`.
     found.extend(overridden_isolation(pod));
     found.sort();
     found.dedup();

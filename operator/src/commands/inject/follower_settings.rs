@@ -4,14 +4,7 @@
 //! policy in `charts/overlay-operator/templates/_takeover.tpl` does. Both must write the same text, so the order of the
 //! fields matters: change both.
 //!
-//! The *follower* is the injected container that writes an application's `files` from the mesh into volumes. In a
-//! *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume. The *user's volume* is the
-//! ConfigMap volume that those mounts named before. `files` is a list in the OverlayNode's `spec.sidecar.applications`,
-//! and each of its items names a key of the mesh.
-//!
-//! A pod must start even while the mesh is down, so the follower mounts a ConfigMap too. With a rollout, that is the
-//! operator's copy of the *stable* version, the last one that was rolled out successfully. The user's ConfigMap has the
-//! *latest* version.
+//! The *user's volume* is the ConfigMap volume that the pod's mounts named before the takeover.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -26,9 +19,6 @@ pub(super) struct TakeoverSettings<'a> {
     /// If none does, the pod may start without these files, and the follower does not ask the program to reload.
     pub(super) is_mounted: bool,
     /// None if no volume is taken over, and the pod does not mount the ConfigMap with `subPath` either.
-    ///
-    /// Mounts with `subPath` are not taken over, and keep the version from the pod's start. The follower still needs
-    /// the ConfigMap to report that version, so that the status can tell whether the pod needs a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) volume: Option<VolumeSettings<'a>>,
 }
@@ -64,19 +54,15 @@ pub(super) struct Item<'a> {
     pub(super) mode: u64,
 }
 
-/// The additional settings for `rollout.newTemplates: Latest`, with which the pods of a new pod template start with the
-/// latest version. Their image may not work with the stable version.
+/// The additional settings for `rollout.newTemplates: Latest`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LatestSettings {
     /// Where the follower mounts the user's ConfigMap.
     pub(super) path: String,
-    /// Where the follower mounts the list of pod templates that start with the stable version. The operator keeps that
-    /// list in a ConfigMap. A pod whose template is not listed starts with the latest version.
+    /// Where the follower mounts the template list.
     pub(super) template_list: String,
     /// Whether the pod has a volume with a Secret or a ConfigMap that the follower does not take over.
-    /// A new version may depend on that volume, which the kubelet updates later. If the program refuses the version,
-    /// the follower then keeps retrying, and reports the refusal only when the kubelet has had time to catch up.
     pub(super) has_other_inputs: bool,
 }
 

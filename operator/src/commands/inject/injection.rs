@@ -5,16 +5,6 @@
 //!
 //! Users may edit an injected container, for example to add a variable. Such an edit survives the next run unless the
 //! OverlayNode offers another sidecar by then. A hash in an annotation of the pod shows whether it does.
-//!
-//! Terms:
-//!
-//! - The *offer* is the sidecar and the other additions that an OverlayNode publishes in `status.sidecar`.
-//! - The *follower* is the injected container that writes an application's `files` from the mesh into volumes.
-//! - In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
-//! - An *application* is an item of `spec.sidecar.applications`, with its own credentials and `files`. It is named
-//!   after its pods' ServiceAccount. Other pods may get the *shared credentials* of `spec.sidecar`.
-//! - The *admission policy* of the chart makes the same changes when a pod is created. `inject` is for clusters without
-//!   that policy, and changes manifests. So a "pod" here is the JSON of a pod or of a pod template.
 
 use overlay_service::stderr::print_line;
 use serde_json::Value;
@@ -43,7 +33,6 @@ impl<'a> Injection<'a> {
     pub(super) fn prepare(pod: Pod<'a>) -> Option<Self> {
         let previous = PreviousInjection::take_from(pod.value);
         let had_sidecar = previous.sidecar.is_some();
-        // The *owner* is the manifest's object that contains the pod, and `title` is its name in messages.
         let title = &pod.owner.title;
         match workload::mesh_label(pod.value).map(str::to_owned) {
             // An injected sidecar has just been removed, so the user has written this container.
@@ -100,28 +89,23 @@ impl<'a> Injection<'a> {
 
         // Conflicts and takeovers depend on the user's own fields, so find them before the pod changes.
         let mut warnings = conflicts::warnings(pod, &sidecar, previous.history());
-        // Warn if the pod gets the shared credentials, but seems meant for an application, as after a typo.
         if is_in_mesh_namespace {
             warnings.extend(conflicts::missed_application(pod, &owner.name, &sidecar));
         }
         let unchanged_pod = pod.clone();
-        // A plan says which of the pod's volumes a takeover replaces. An item with a `mountPath` at which the pod has
-        // no such volume gets no plan, and keeps its new mount.
         let takeovers = files.as_ref().map(|files| files.takeovers.clone()).unwrap_or_default();
         let plans: Vec<_> =
             takeovers.iter().filter_map(|takeover| TakeoverPlan::new(&unchanged_pod, takeover)).collect();
         if let Some(files) = &mut files {
             // A takeover reuses the pod's mounts, and needs no new mount.
             files.volume_mounts.retain(|mount| plans.iter().all(|plan| plan.files_volume() != mount.name));
-            // Refuse conflicting mounts, and a signal with hostPID, which could reach any process of the node.
             if let Some(conflict) = files::refusal(pod, files) {
                 return Err(InjectError::Files { title: owner.title, conflict });
             }
             warnings.extend(files::missing_group(pod, files));
         }
 
-        // All pods of an application get the same offer, so adapt it to this pod. `fit` changes the cpu and memory in
-        // `sidecar` and `files`, so that the pod keeps its QoS class and obeys the namespace's LimitRanges.
+        // All pods of an application get the same offer, so adapt it to this pod.
         let injected = injected_resources(&offer, &mut sidecar, files.as_mut(), &plans);
         resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
         warnings.extend(previous.resource_warning(&sidecar)?);
@@ -171,7 +155,6 @@ impl PreviousInjection {
         Self { sidecar, follower, hash }
     }
 
-    /// Tells `conflicts` whether the pod still has an earlier sidecar's variables and volumes, which are no conflict.
     fn history(&self) -> History {
         if self.sidecar.is_some() { History::InjectedBefore } else { History::FirstInjection }
     }
@@ -198,11 +181,6 @@ impl PreviousInjection {
 }
 
 /// Collects the input of [`resources::fit`].
-///
-/// `resources` borrows the resources of the sidecar and the follower, which `fit` changes in place.
-///
-/// `load` selects the default limits. `is_configured` means that the OverlayNode sets cpu or memory for either
-/// container. Those amounts apply even in a BestEffort pod.
 fn injected_resources<'a>(
     offer: &Offer,
     sidecar: &'a mut SidecarStatus,

@@ -1,10 +1,8 @@
 //! Reads the objects that `inject` needs from the cluster. The results are cached, since many pods need the same
 //! objects.
 //!
-//! `inject` adds the sidecar to the pods in a manifest. It does not build the sidecar: the operator publishes the
-//! container and its volumes in `status.sidecar` of the OverlayNode. A *listed application* is an item of
-//! `spec.sidecar.applications`, and has its own credentials. Other pods of the mesh's namespace use the *shared
-//! credentials*, if there are any.
+//! `inject` does not build the sidecar: the operator publishes the container and its volumes in `status.sidecar` of the
+//! OverlayNode.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,13 +55,11 @@ impl Offer {
     pub(super) fn sidecar_of(&self, name: &str) -> Option<SidecarStatus> {
         let application = self.sidecar.applications.iter().find(|application| application.name == name)?;
         let mut sidecar = self.sidecar.clone();
-        // The hash goes into an annotation of the pod, and shows which version of the sidecar the pod has.
         sidecar.hash = application.latest_hash().to_owned();
         sidecar.volumes = application.volumes.clone();
         if let Some(settings) = &application.sidecar {
             sidecar.container.env = Some(settings.env.clone());
         }
-        // An application with `files` may have other resources for its sidecar.
         if let Some(resources) = application.files.as_ref().and_then(|files| files.sidecar_resources.clone()) {
             sidecar.container.resources = Some(resources);
         }

@@ -2,7 +2,7 @@
 //!
 //! From Kubernetes 1.36 on, the chart's admission policy adds the sidecar when a pod is created. This command makes the
 //! same changes to manifests, for clusters without that policy. Both copy the containers from the status of the
-//! OverlayNode. An application with `files` also gets a *follower*: the container that keeps these files up to date.
+//! OverlayNode.
 //!
 //! The input may be the output of an earlier run. So each pod first loses the containers of the previous injection, and
 //! then gets the current ones. In this folder, "pod" also means a pod template.
@@ -84,22 +84,19 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
         InjectError::Manifests(lines.join("\n"))
     })?;
-    // `pods` borrows from `objects`, so the steps below edit the manifests in place. `meshes` has the names of the
-    // OverlayNodes that the manifests themselves define.
+    // `pods` borrows from `objects`, so the steps below edit the manifests in place.
     let Contents { pods, meshes, warnings, .. } = Contents::of(&mut objects);
     for warning in &warnings {
         print_line(format_args!("warning: {warning}"));
     }
 
-    // `prepare` removes each pod's previous injection, and returns None if the pod gets no new sidecar.
     let mut injections = Vec::new();
     for pod in pods {
         injections.extend(Injection::prepare(pod));
     }
 
-    // `label` names the pod's OverlayNode, as `NAME` or `NAME.NAMESPACE`. Both parts go into the path of a request to
-    // the API server, so check all labels before the first request. `DEFAULT_NAMESPACE` is only a placeholder for this
-    // check: `apply` uses the pod's real namespace.
+    // A label's name and namespace go into the path of a request to the API server, so check all labels before the
+    // first request. `DEFAULT_NAMESPACE` is only a placeholder for this check: `apply` uses the pod's real namespace.
     for Injection { pod, label, .. } in &injections {
         let (mesh, namespace) = names::resolve(label, names::DEFAULT_NAMESPACE);
         if !is_name(mesh) || !is_name(namespace) {

@@ -93,9 +93,6 @@ pub(super) fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Va
 }
 
 /// Points every volume that has the ConfigMap `from` at the ConfigMap `to`.
-///
-/// With a rollout, `takeover` points the user's volumes at the operator's copy of the stable version, so that they get
-/// no untested version. `undo` points them back.
 pub(super) fn replace_config_map(pod: &mut Value, from: &str, to: &str) {
     let replace = |source: &mut Value| {
         if let Some(name) = source.pointer_mut("/configMap/name").filter(|name| *name == from) {
@@ -122,7 +119,7 @@ pub(super) fn list_mut(value: Option<&mut Value>) -> &mut [Value] {
 #[derive(Clone, Copy)]
 pub(super) enum Position {
     First,
-    /// For the follower, the init container that keeps the pod's files up to date. It starts right after the sidecar.
+    /// For the follower, which starts right after the sidecar.
     Second,
     Last,
 }

@@ -1,7 +1,5 @@
 //! Chooses the cpu and memory of the injected containers, so that the pod stays valid and in its QoS class.
 //!
-//! These containers are the sidecar and, for an application with `files`, the *follower* that writes them.
-//!
 //! Fixed amounts would not suit every pod. For example, a sidecar without limits turns a Guaranteed pod into a
 //! Burstable pod, and a LimitRange may refuse the sidecar's small request. So each amount goes through three steps:
 //!

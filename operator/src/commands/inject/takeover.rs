@@ -1,21 +1,14 @@
 //! Points a pod's mounts of a ConfigMap at the follower's files, and lets the follower signal the program.
 //!
-//! Say a pod mounts ConfigMap `app` at `/etc/app`, which the kubelet updates only after a delay. After the *takeover*,
-//! `/etc/app` shows the volume of the follower: the container that gets each version from the mesh. The user's volume
-//! stays in the pod, since mounts with `subPath` go on using it.
+//! Say a pod mounts ConfigMap `app` at `/etc/app`, which the kubelet updates only after a delay. After the takeover,
+//! `/etc/app` shows the volume of the follower. The user's volume stays in the pod, since mounts with `subPath` go on
+//! using it.
 //!
 //! A pod must start even while the mesh is down, so the follower mounts the ConfigMap too. This *kubelet volume* is
 //! separate from the user's volume, whose `items` and modes could hide files from the follower.
 //!
-//! In a *rollout*, a few pods try each new version first. The kubelet volume then has the *stable copy*: the operator's
-//! ConfigMap with the last version that was rolled out successfully. With the setting `newTemplates: Latest`, pods of a
-//! changed pod template start with the *latest* version instead, which is in the user's ConfigMap. The follower then
-//! mounts both, and the *template list*: a third ConfigMap, with the hashes of the pod templates whose pods start with
-//! the stable version.
-//!
-//! An application's `files` in the OverlayNode list the keys that its pods get. Each item has its own volume of the
-//! follower, and at most one takeover. `Undo` records the overwritten fields, so that the next `inject` can restore
-//! them.
+//! With a rollout, the kubelet volume has the stable copy. With `newTemplates: Latest`, the follower also mounts the
+//! user's ConfigMap and the template list.
 //!
 //! `charts/overlay-operator/templates/_takeover.tpl` does the same: change both.
 
@@ -58,7 +51,7 @@ impl<'a> TakeoverPlan<'a> {
     pub(super) fn new(pod: &'a Value, takeover: &'a Takeover) -> Option<Self> {
         let volumes = list(&pod["spec"]["volumes"]).iter().filter_map(ConfigMapVolume::of);
         let volumes: Vec<_> = volumes.filter(|volume| volume.source["name"] == takeover.config_map).collect();
-        // `folder` is a mount's path with a final `/`. If the item names no path, any mount qualifies.
+        // If the item names no path, any mount qualifies.
         let is_at_path =
             |mount: &Value| takeover.mount_path.as_ref().is_none_or(|path| folder(mount) == format!("{path}/"));
         // The follower's files don't belong to root, as the kubelet's do. With a mode such as 0400 and no `fsGroup`,
@@ -200,7 +193,6 @@ pub(super) fn apply(
         plan.redirect_mounts(pod, &mut undo);
         plan.add_volumes(pod);
     }
-    // The follower reads the settings of all takeovers from one variable, as JSON.
     if !plans.is_empty() {
         let value = follower_settings::encode(&settings)?;
         add_to_follower(pod, "env", json!({ "name": TAKEOVERS, "value": value }));
@@ -219,7 +211,6 @@ pub(super) fn apply(
     {
         sidecar.remove("startupProbe");
     }
-    // `signal` is set if the follower tells the program of a change by a Unix signal.
     if let Some(sender) = &files.signal {
         // The next run removes the field only if this run has turned it on.
         undo.shares_processes = pod["spec"]["shareProcessNamespace"] != true;

@@ -1,16 +1,8 @@
 //! Records how `inject` has changed the user's own fields of a pod, so that the next run can restore them.
 //!
-//! `inject` may be run on its own output. It then first undoes the earlier run, and injects into the restored pod.
-//!
 //! Added containers and volumes are recognized by their names. But `takeover` also overwrites fields: a mount of the
 //! volume `config` becomes a mount of `overlay-files-0`, for example. The old values are saved as JSON in an annotation
 //! of the pod.
-//!
-//! Terms:
-//!
-//! - The *follower* is the injected container that writes an application's `files` from the mesh into volumes.
-//! - In a *takeover*, the pod's mounts of a ConfigMap are pointed at the follower's volume.
-//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
 
 use std::collections::BTreeMap;
 
@@ -86,8 +78,8 @@ pub(super) fn restore(pod: &mut Value) {
     let saved = take_annotation(pod, ANNOTATION).unwrap_or_default();
     let undo: Undo = serde_json::from_str(text(&saved)).unwrap_or_default();
     for_each_container(pod, |container| {
-        // The next injection may reuse this follower to keep the user's edits, and then adds its takeovers anew.
-        // So everything that `takeover` has added must go. `TAKEOVERS` is the variable that describes the takeovers.
+        // The next injection may reuse this follower to keep the user's edits, and then adds its takeovers anew. So
+        // everything that `takeover` has added must go.
         if container["name"] == names::FILES_CONTAINER {
             remove(container, "env", |variable| variable["name"] == TAKEOVERS);
             remove(container, "env", |variable| TEMPLATE_HASHES.iter().any(|(name, _)| variable["name"] == *name));

@@ -5,8 +5,6 @@
 //!
 //! A common mistake is to label the Deployment instead of its pod template. On its way down, the search remembers such
 //! a misplaced or misspelt label. It warns unless the pod has the real label with the same value.
-//!
-//! The *sidecar label* is `overlay.rustyonions.io/sidecar` (`SIDECAR`), and its value names an OverlayNode.
 
 use serde_json::Value;
 
@@ -149,8 +147,8 @@ impl Owner {
         if let Some(namespace) = metadata["namespace"].as_str().filter(|namespace| !namespace.is_empty()) {
             owner.namespace = Some(namespace.to_owned());
         }
-        // Look for the label wherever a user may have put it by mistake. `holder` names this object in the warning. An
-        // "outer template" has metadata, but neither a kind nor containers, like the `jobTemplate` of a CronJob.
+        // Look for the label wherever a user may have put it by mistake. An "outer template" has metadata, but neither
+        // a kind nor containers, like the `jobTemplate` of a CronJob.
         let holder = value["kind"].as_str().unwrap_or(if is_pod { "pod template" } else { "outer template" });
         for (field, entries) in
             [("metadata", metadata), ("annotations", &metadata["annotations"]), ("labels", &metadata["labels"])]

@@ -1,8 +1,8 @@
 //! The jobs that deliver ConfigMaps as files in a local run.
 //!
 //! In a cluster, the operator writes each ConfigMap into the mesh, and a container in each pod copies it into a volume.
-//! Here, tasks of this process do both: a *source* for each ConfigMap, and a *follower* for each application. They run
-//! the library code of `value sync` and `value follow`. The module `files` starts and stops them.
+//! Here, tasks of this process do both: a source for each ConfigMap, and a follower for each application. They run the
+//! library code of `value sync` and `value follow`. The module `files` starts and stops them.
 
 use std::future::pending;
 use std::path::PathBuf;

@@ -1,8 +1,7 @@
 //! Starts and stops the jobs of `file_jobs` as the manifests change.
 //!
-//! A *source* job writes a ConfigMap into the mesh, and a *follower* job copies keys from the mesh into an
-//! application's folders. A job never changes. For example, an edit of a ConfigMap stops its source and starts a new
-//! source, while the followers go on.
+//! A job never changes. For example, an edit of a ConfigMap stops its source and starts a new source, while the
+//! followers go on.
 //!
 //! A follower starts only after all sources have tried to write, so that it doesn't warn of keys that are about to be
 //! set. It also waits until the replaced jobs have ended, since they may still write to its folders.

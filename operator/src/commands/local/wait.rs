@@ -3,7 +3,7 @@
 //!
 //! The run notices an edit only after a moment, and until then all applications agree with the mesh on the old version.
 //! So this command computes the expected versions from the manifests. It waits first until the mesh has them, and then
-//! until the *followers*, which write the applications' files, report them as applied.
+//! until the followers report them as applied.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

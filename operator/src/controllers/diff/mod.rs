@@ -26,28 +26,19 @@ pub(crate) const DIGEST: &str = "overlay.rustyonions.io/applied";
 /// An owned object as it should be. No `Debug`: Secrets contain private keys.
 #[derive(Clone, PartialEq)]
 pub(crate) struct DesiredObject {
-    /// Its kind.
     pub kind: ObjectKind,
-    /// Its name.
     pub name: String,
     /// The manifest to apply.
     pub manifest: Value,
 }
 
 impl DesiredObject {
-    /// The desired state of `object`.
-    ///
-    /// # Errors
-    /// It cannot be serialised.
     pub(crate) fn new<K: Serialize + ResourceExt>(kind: ObjectKind, object: &K) -> Result<Self, Problem> {
         let manifest = serde_json::to_value(object).map_err(|e| Problem::invalid_spec(&e))?;
         Ok(Self::from_manifest(kind, object.name_any(), manifest))
     }
 
     /// Everything in `objects`, in the order in which it has to be applied.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub(crate) fn all(objects: &Objects) -> Result<Vec<Self>, Problem> {
         // The StatefulSet comes last, so that its pods find their ServiceAccount, Secrets and configuration. `before`
         // and `after` are the objects that every mesh has, on either side of the clients' Secrets and the
@@ -104,9 +95,7 @@ fn object_entry<'a>(object: &'a mut Value, key: &str) -> &'a mut Value {
 /// The OverlayNode that owns the desired objects.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Its UID.
     pub uid: &'a str,
 }
 
@@ -115,31 +104,21 @@ pub(crate) struct Owner<'a> {
 pub(crate) enum Conflict {
     /// It belongs to something else.
     Foreign {
-        /// The kind of the object.
         kind: ObjectKind,
-        /// The name of the object.
         name: String,
         /// Who created it, if known: kind and name of its controller, or the program in its label.
         owner: Option<String>,
     },
     /// It belongs to a deleted OverlayNode with the same name, and Kubernetes will delete it.
-    Leftover {
-        /// The kind of the object.
-        kind: ObjectKind,
-        /// The name of the object.
-        name: String,
-    },
+    Leftover { kind: ObjectKind, name: String },
 }
 
 /// An object that has to be applied.
 pub(crate) struct Change<'a> {
-    /// The object.
     pub object: &'a DesiredObject,
     /// The path of a field that somebody else has changed since the operator applied the same manifest.
-    /// Applying undoes that edit, and an event tells the user so.
     pub reverted_field: Option<String>,
-    /// The existing object, if it has [foreign fields](foreign_fields) to remove: fields that somebody else has added.
-    /// The caller first makes the operator their manager, so that server-side apply removes them.
+    /// The existing object, if it has [foreign fields](foreign_fields) to remove.
     pub with_foreign_fields: Option<&'a Value>,
 }
 
@@ -178,11 +157,8 @@ fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'
         let reverted_field = is_reverted.then(|| path.trim_start_matches('.').to_owned());
         return Some(Change { object, reverted_field, with_foreign_fields: None });
     }
-    // A subset also hides *foreign fields*, which somebody else has added, such as a `nodeSelector`. `taken_over` looks
-    // for them in `managedFields`, and returns None if there are none.
-    //
-    // They are removed only once nothing else differs. Comparing the object before and after that write then shows
-    // which field somebody had set: see `changed_in_spec`.
+    // Foreign fields are removed only once nothing else differs. Comparing the object before and after that write then
+    // shows which field somebody had set: see `changed_in_spec`.
     let has_foreign_fields = foreign_fields::taken_over(object.kind, existing).is_some();
     has_foreign_fields.then_some(Change { object, reverted_field: None, with_foreign_fields: Some(existing) })
 }

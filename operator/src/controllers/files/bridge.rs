@@ -1,4 +1,4 @@
-//! Runs one *bridge*: the task in which the operator is a client of one mesh.
+//! Runs one bridge.
 //!
 //! The parts of a bridge are futures that run side by side, and communicate through [`Observed`]:
 //!
@@ -6,16 +6,10 @@
 //! | --- | --- | --- |
 //! | source | ConfigMap, and two with a rollout | writes the ConfigMap to the mesh |
 //! | director | ConfigMap written to a single key | runs its rollout, if it has one |
-//! | target writer | ConfigMap written to a single key | writes the *target*: the version that pods should have |
+//! | target writer | ConfigMap written to a single key | writes the target |
 //! | survey | group of keys | reads the reports in which pods say which version they have |
 //! | watch of pods | application | lists the pods that should report |
 //! | publisher | bridge | computes the [`FilesStatus`], and asks for a reconciliation to write it |
-//!
-//! The `Plan` is the bridge's work, taken from the OverlayNode: which ConfigMap goes to which key or prefix, and which
-//! application *follows* which key, so that its pods get the value as files. A bridge is replaced when its plan changes.
-//!
-//! With a *rollout*, a few pods, the *canaries*, try a *new* version first, which has a key of its own. The followed
-//! key keeps the *stable* version, and is written from the *stable copy*: a ConfigMap that the director maintains.
 //!
 //! No part ever returns. Each retries its own errors, so one broken ConfigMap does not stop the others.
 
@@ -106,14 +100,12 @@ impl Bridge {
         for config_map in &plan.config_maps {
             let mut own_keys = vec![config_map.destination.clone()];
             if let Some(keys) = config_map.target_keys() {
-                // `both` is one filter that matches the keys of the target and of the new version.
                 own_keys.push(keys.both);
             }
             let permissions = ValuePermissions { read: own_keys.clone(), write: own_keys };
             source_clients.push(credentials.add_client(&plan, permissions).values());
         }
         let mut surveys = Vec::new();
-        // A survey's watch and token each name all its keys, and both are limited in size. So the keys are grouped.
         for followed in survey_groups::split(&plan) {
             surveys.push(SurveyedKeys::new(&plan, &followed, credentials)?);
         }
@@ -127,8 +119,6 @@ impl Bridge {
         let initial_status = outlet.status.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(source_clients) {
-            // A `Feed` is a ConfigMap and the key or prefix to which a source writes it. One source writes the key that
-            // all pods follow. With a rollout, a second writes the user's ConfigMap to the key for canaries.
             let feed = Feed::of_key(&plan, config_map);
             parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
             if let Some(feed) = Feed::of_new_version(&plan, config_map) {
@@ -197,7 +187,6 @@ async fn survey(
     let mut survey = Survey::new(values.clone(), &Vec::from_iter(keys.keys().cloned()))?;
     loop {
         survey.changed().await?;
-        // For each watched key, compare its value with the reports of the pods that follow `followed`.
         let statuses =
             keys.iter().map(|(key, followed)| (TopicFilter::from(key), survey.status_against(followed, key)));
         observed.send_modify(|observed| observed.keys.extend(statuses));
@@ -207,9 +196,6 @@ async fn survey(
 }
 
 /// Computes the status after each change, and sends it when [`Pacing`] allows.
-///
-/// A verdict, such as that all pods have applied a version, is sent at once. A change of mere counts is delayed, so
-/// that the reports of many pods don't cause as many writes.
 async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outlet: Outlet) -> Infallible {
     // `observed` starts empty. Without this wait, a new leader would clear the status of the previous leader instead of
     // confirming it. The timeout keeps a part that gets no result from holding back the status.

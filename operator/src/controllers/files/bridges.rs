@@ -1,10 +1,7 @@
-//! Starts, replaces and stops the bridges of all meshes. A *bridge* is the task in which the operator is a client of one
-//! mesh. It writes ConfigMaps to the mesh, runs their rollouts, and computes the status of both. Its *plan* lists the
-//! mesh's addresses, the ConfigMaps to write, and the applications whose pods get them as files.
+//! Starts, replaces and stops the bridges of all meshes.
 //!
-//! A bridge outlasts the reconciliation that has started it. Each reconciliation calls [`Bridges::update`] with the current
-//! [`Plan`], and gets the bridge's latest status back. A bridge is never reconfigured: if the user adds a ConfigMap, for
-//! example, the plan differs, and a new bridge takes over with the status of the old bridge.
+//! A bridge is never reconfigured: if the user adds a ConfigMap, for example, the plan differs, and a new bridge takes
+//! over with the status of the old bridge.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -101,9 +98,7 @@ impl Bridges {
         if let Some(bridge) = running.get_mut(&plan.node) {
             // The task never returns, so it has ended only if it has panicked.
             let has_crashed = bridge.task.try_join_next().is_some();
-            // A bridge starts only with a ready daemon, but stays while any daemon exists. If pods follow a key with a
-            // rollout (`works_without_mesh`), the bridge needs no daemon, because it also maintains the ConfigMap with
-            // the stable version, which new pods mount.
+            // A bridge starts only with a ready daemon, but stays while any daemon exists.
             let has_no_work = daemons.existing == 0 && !plan.works_without_mesh();
             if has_crashed || bridge.plan != *plan || has_no_work {
                 // The bridge's own status may be newer than the status of the cached OverlayNode.
@@ -146,11 +141,10 @@ impl Bridges {
         bridge.status.borrow().clone()
     }
 
-    /// Returns the keys with a rollout whose *stable copy*, the operator's ConfigMap with the stable version, does not
-    /// exist. A pod that had to mount a missing copy could not start, so the reconciliation makes new pods mount the
-    /// user's ConfigMap for these keys. Waits briefly for a new bridge to create its copies.
+    /// Returns the keys with a rollout whose stable copy does not exist. A pod that had to mount a missing copy could
+    /// not start, so the reconciliation makes new pods mount the user's ConfigMap for these keys. Waits briefly for a
+    /// new bridge to create its copies.
     pub(crate) async fn missing_copies(&self, plan: &Plan, status: &FilesStatus) -> BTreeSet<TopicFilter> {
-        // `Observed` is what the bridge has seen so far. A ConfigMap's `destination` is its key in the mesh.
         let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
             // Until the bridge has looked, assume that the copy exists if the status names a stable version.
             let has_stable_version = status.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
@@ -214,6 +208,5 @@ fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> Fi
     // `unknown` has an entry for each ConfigMap and each key of the plan. `previous` must have as many.
     let is_complete =
         previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();
-    // The spec is "explicitly applied" if `status.appliedGeneration` names its generation.
     if node.is_spec_explicitly_applied() && is_complete { previous.clone() } else { unknown }
 }

@@ -7,9 +7,8 @@
 //! The operator has several clients of a mesh: one writes each ConfigMap, and others read the reports of pods. All of
 //! them share one certificate. Each client has its own token, which grants only the values it needs.
 //!
-//! The operator issues these credentials itself, with the *installation's keys*: its CA, and its key that signs tokens.
-//! The files controller calls `new`, then `add_client` for each client, and then `renew_if_due` before the clients
-//! start and at each reconciliation.
+//! The operator issues these credentials itself, with the installation's keys. The files controller calls `new`, then
+//! `add_client` for each client, and then `renew_if_due` before the clients start and at each reconciliation.
 
 use std::borrow::Cow;
 use std::fs;
@@ -87,8 +86,7 @@ impl Credentials {
         Ok(Self { folder, mesh, tenant, tokens: Vec::new(), issued: None })
     }
 
-    /// Creates a client with its own token. The next [`Self::renew_if_due`] writes that token. `plan` describes the
-    /// operator's work for this mesh, and supplies the addresses of the daemons.
+    /// Creates a client with its own token. The next [`Self::renew_if_due`] writes that token.
     pub(super) fn add_client(&mut self, plan: &Plan, allowed: ValuePermissions) -> Client {
         let token = TokenFile { label: "the operator's token", path: self.token_path(self.tokens.len()) };
         self.tokens.push(allowed);

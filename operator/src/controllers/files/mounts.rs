@@ -1,12 +1,8 @@
 //! Chooses the ConfigMap that the kubelet mounts to give a new pod its first files. Performs no I/O.
 //!
-//! With a rollout, the user's ConfigMap may have an untested version. So pods should mount the *stable copy*, the
-//! operator's ConfigMap with the last version that was rolled out successfully. `build/files.rs` makes that choice from
-//! the spec alone. This module corrects the choice, because a stable copy may not exist, and a pod that needs a missing
-//! ConfigMap cannot start.
-//!
-//! With `newTemplates: Latest`, there is a *template list*: a ConfigMap that says which pod templates start with the
-//! stable version. A pod then mounts the list, the stable copy and the user's ConfigMap, and chooses at its start.
+//! With a rollout, the user's ConfigMap may have an untested version. So pods should mount the stable copy.
+//! `build/files.rs` makes that choice from the spec alone. This module corrects the choice, because a stable copy may
+//! not exist, and a pod that needs a missing ConfigMap cannot start.
 //!
 //! The first row that applies decides:
 //!
@@ -26,13 +22,11 @@ use crate::build::names;
 
 /// Writes the choice into `sidecar`, the part of the OverlayNode's status from which new pods get their volumes.
 ///
-/// `mesh` is the OverlayNode's name. Each ConfigMap is written to a key of the mesh: `rollout_keys` has the keys with a
-/// rollout, and `missing` those whose stable copy does not exist. The reconciliation passes the real `missing` before
-/// it writes the status. `Plan::new` passes an empty set, so that the plan does not change when a copy is created.
+/// `rollout_keys` has the keys with a rollout, and `missing` those whose stable copy does not exist. The reconciliation
+/// passes the real `missing` before it writes the status. `Plan::new` passes an empty set, so that the plan does not
+/// change when a copy is created.
 ///
-/// A *takeover* says that an item of an application's `files` replaces a ConfigMap volume of the pod. Its `entry` is
-/// the index of that item, which names the key. Its `config_map` is the user's ConfigMap. Its `original`, which is set
-/// here, is the ConfigMap that the kubelet mounts.
+/// The choice is the `original` of each takeover.
 pub(super) fn set_mounted_config_maps(
     mesh: &str,
     rollout_keys: &BTreeSet<TopicFilter>,

@@ -1,11 +1,8 @@
-//! Extracts from an OverlayNode the work of its *bridge*, the task that syncs its ConfigMaps. Performs no I/O.
+//! Extracts from an OverlayNode the work of its bridge. Performs no I/O.
 //!
 //! A plan says, for example: write ConfigMap `settings` to the key `conf`, and count the pods of application `web`,
-//! which *follows* that key, so that its pods get the value as files. A bridge is replaced whenever its plan changes. So
-//! a plan must not depend on the bridge's own results.
-//!
-//! With a *rollout*, a few pods, the *canaries*, try each new version first. The key then has the *stable* version, the
-//! last one that was rolled out successfully. The operator keeps it in a ConfigMap of its own, the *stable copy*.
+//! which *follows* that key, so that its pods get the value as files. A bridge is replaced whenever its plan changes.
+//! So a plan must not depend on the bridge's own results.
 
 use std::collections::BTreeSet;
 
@@ -51,17 +48,15 @@ pub(crate) struct PlannedApplication {
     pub(super) service_account: String,
     /// The items of its `files`.
     pub(super) entries: Vec<FileEntry>,
-    /// The items of `entries` that replace a ConfigMap volume of the pod. Each also names the ConfigMap that the
-    /// kubelet mounts to give a new pod its first files: the user's, or the stable copy.
+    /// The items of `entries` that replace a ConfigMap volume of the pod.
     pub(super) takeovers: Vec<Takeover>,
 }
 
 impl Plan {
     /// The plan for these ConfigMaps, and for the files that `sidecar` gives to new pods. None if there are neither.
     ///
-    /// `sidecar` is the OverlayNode's `status.sidecar`: the containers and volumes that are injected into the pods of
-    /// each application. The caller passes it and `config_maps` separately, because both must describe the last applied
-    /// spec, which may be older than that of `node`.
+    /// The caller passes `sidecar` and `config_maps` separately, because both must describe the last applied spec,
+    /// which may be older than that of `node`.
     pub(crate) fn new(
         node: &OverlayNode,
         config_maps: &[ConfigMapSource],
@@ -114,28 +109,22 @@ impl Plan {
         self.applications.iter().filter(|application| application.entry(key).is_some()).collect()
     }
 
-    /// Whether the bridge must run even without daemons, which is so if pods follow a key with a rollout. New pods mount
-    /// the stable copy, which the bridge maintains. The annotation `skip-rollout`, which makes a version stable at once,
-    /// must also work while the mesh is down.
+    /// Whether the bridge must run even without daemons, which is so if pods follow a key with a rollout. New pods
+    /// mount the stable copy, which the bridge maintains. The annotation `skip-rollout`, which makes a version stable
+    /// at once, must also work while the mesh is down.
     pub(super) fn works_without_mesh(&self) -> bool {
         self.followed_keys().into_iter().any(|key| self.has_rollout(key))
     }
 
-    /// The name of the *stable copy*: the operator's ConfigMap with the last version that was rolled out successfully.
     pub(super) fn stable_copy(&self, config_map: &PlannedConfigMap) -> String {
         names::stable_copy(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
 
-    /// The name of the *list of templates*: the ConfigMap that says which pod templates start with the stable version.
-    /// Pods of other templates start with the user's ConfigMap. The setting `newTemplates: Latest` turns this on.
     pub(super) fn template_list(&self, config_map: &PlannedConfigMap) -> String {
         names::template_list(&self.node.name, &config_map.name, config_map.destination.as_str())
     }
 
     /// Makes new pods mount the user's ConfigMap for the keys in `missing`, and the stable copy for other rollouts.
-    /// `missing` has the keys whose stable copy does not exist: a pod that had to mount it could not start.
-    ///
-    /// The reconciliation calls this on the `sidecar` that it is about to write to the status.
     pub(crate) fn avoid_missing_copies(&self, sidecar: &mut SidecarStatus, missing: &BTreeSet<TopicFilter>) {
         set_mounted_config_maps(&self.node.name, &rollout_keys(&self.config_maps), sidecar, missing);
     }
@@ -157,8 +146,7 @@ impl PlannedConfigMap {
         self.destination == *key && self.rollout.is_some()
     }
 
-    /// The operator's two keys that accompany the key of this ConfigMap. `target` tells the pods which version to use,
-    /// and `new_version` has the files that canaries try. None if the ConfigMap is written to a prefix.
+    /// The operator's two keys that accompany the key of this ConfigMap. None if the ConfigMap is written to a prefix.
     pub(super) fn target_keys(&self) -> Option<TargetKeys> {
         TargetKeys::of(self.destination.topic()?.as_str())
     }

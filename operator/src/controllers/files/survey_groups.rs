@@ -1,21 +1,16 @@
 //! Splits the keys that pods follow into groups, one for each survey. Performs no I/O.
 //!
-//! A pod *follows* a key if it gets the key's value as files, and *reports* to the mesh which version it has applied.
-//! The operator needs those reports for the status and for rollouts. The `Plan` lists the followed keys of one mesh.
+//! The operator issues a token for each survey, a JWT that permits reading these keys. The watch and the token each
+//! name all the keys, and both are limited in size.
 //!
-//! A *survey* watches some keys in the mesh, and the reports about them. The operator issues a token for each survey,
-//! a JWT that permits reading these keys. The watch and the token each name all the keys, and both are limited in size.
-//! So `bridge.rs` starts one survey for each group.
-//!
-//! A key with a *rollout* counts as a pair. The key itself keeps the last good version, while a few pods try the new
-//! version from a second key, `Plan::new_version_key`. The same survey watches both keys.
+//! A key with a rollout counts as a pair, because the same survey watches the key of its new version.
 
 use overlay_client::TopicFilter;
 
 use super::plan::Plan;
 
-/// The most followed keys in one group. A watch of the mesh has at most 64 *filters*, each a key or a prefix. The
-/// prefix of the reports needs one, which leaves enough for 31 pairs.
+/// The most followed keys in one group. A watch of the mesh has at most 64 filters. The prefix of the reports needs
+/// one, which leaves enough for 31 pairs.
 const MAX_SURVEYED_KEYS: usize = 31;
 /// The most bytes that the keys of a survey take in its token. A daemon rejects a token of more than 2,048 bytes,
 /// which includes the other claims, the signature and the base64 encoding.

@@ -3,21 +3,6 @@
 //! For example, a pod falls back to the kubelet's volume when the operator has not confirmed its version for [`LAPSE`].
 //! If the operator retried too slowly, one lost request would cause that in every pod. The assertions at the end fail
 //! the build when a change breaks such a relation.
-//!
-//! Terms:
-//!
-//! - A *bridge* is the task in which the operator is a client of one mesh. It writes that mesh's ConfigMaps to keys.
-//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
-//! - A *survey* reads keys, and the reports about them, from the mesh.
-//! - A *target* is a small value in the mesh that tells followers which version to have. The operator writes it again
-//!   every `RENEWAL_INTERVAL` (20 s). Without such a *renewal*, the target *lapses* after `LAPSE` (2 minutes).
-//! - The *status* is the part of an OverlayNode's status about ConfigMaps and keys. A key is *applied* if the pods have
-//!   its version, and *pending* while some have yet to report that.
-//! - A *director* runs the rollout of one ConfigMap. Each *step* gives the new version to more pods, and observes them.
-//!   Those pods are the *canaries*. By default, a step lasts at least `MIN_OBSERVATION` (30 s).
-//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
-//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
-//!   `newTemplates: Latest` needs it.
 
 use std::time::Duration;
 
@@ -35,15 +20,15 @@ pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time that a new bridge waits for its first writes, surveys and lists of pods, before it publishes a
 /// status. Without the wait, a new leader would clear the status that the previous leader has written.
 pub(super) const WARM_UP: Duration = Duration::from_secs(5);
-/// The time that a new bridge has to create its stable copies. After that, new pods mount the users' ConfigMaps instead.
+/// The time that a new bridge has to create its stable copies. After that, new pods mount the users' ConfigMaps
+/// instead.
 pub(super) const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
-// Writing targets, which confirm to followers which version they should have.
+// Writing targets.
 
 /// Changes within this time are handled together, because preparing a target scans all reports.
 pub(super) const TARGET_BATCH_TIME: Duration = Duration::from_millis(20);
-/// The time between two writes of a target after a failure, or while followers keep connecting. A follower that has
-/// just connected waits to hear a target, and should not have to wait for the regular renewal.
+/// The time between two writes of a target after a failure, or while followers keep connecting.
 pub(super) const SHORTEST_RENEWAL: Duration = Duration::from_secs(1);
 /// A warning is logged when this many writes of a target have failed in a row.
 pub(super) const WARN_AFTER_FAILURES: u64 = 10;
@@ -52,7 +37,7 @@ pub(super) const WARN_AFTER_FAILURES: u64 = 10;
 
 /// The pause between two decisions while canaries have a new version.
 pub(super) const DECISION_INTERVAL: Duration = Duration::from_millis(250);
-/// The shortest pause between two decisions outside a step. A decision can then change only the list of templates, or
+/// The shortest pause between two decisions outside a step. A decision can then change only the template list, or
 /// the message about a version that was rolled back.
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// During a step, the ConfigMaps are read again this often. That shows whether the API server is still reachable.
@@ -79,13 +64,12 @@ pub(super) const STATUS_BATCH_TIME: Duration = Duration::from_millis(100);
 /// While a key is not applied, the status is computed this often. A crashed pod counts as recovered once it has run for
 /// long enough, and no event announces that.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
-/// The first delay of a status in which only the counts of pods have changed. Each report changes a count, and must not
-/// cause its own write to the API server. The delay doubles while the counts keep changing.
+/// The first delay of a status in which only the counts of pods have changed. The delay doubles while the counts keep
+/// changing.
 pub(super) const FIRST_DELAY: Duration = Duration::from_secs(2);
 /// The limit up to which that delay doubles.
 pub(super) const LONGEST_DELAY: Duration = Duration::from_secs(30);
-/// How long an applied version may be pending again before the status shows it. Such a *relapse* is normal when the
-/// same files are written again, as by a new leader: the pods are pending until they have seen that write.
+/// How long an applied version may be pending again before the status shows it: see `status::pacing`.
 pub(super) const RELAPSE_GRACE: Duration = Duration::from_secs(3);
 
 // Judging the health of a pod.

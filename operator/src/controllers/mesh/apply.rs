@@ -2,10 +2,6 @@
 //!
 //! The built objects describe the goal. Written as they are, they would let Kubernetes replace a daemon that holds the
 //! only copy of some data. So [`restart`] first adjusts them to the step that is safe now.
-//!
-//! That step sets the StatefulSet's `partition`, below which Kubernetes updates no pod, and may tighten the disruption
-//! budget. It also names the pods to delete. The *gate* is the check whether a daemon can be stopped without losing
-//! data or splitting the mesh.
 
 use super::context::Context;
 use super::dereferenced::Dereferenced;
@@ -87,10 +83,8 @@ pub(super) async fn apply_objects(
         }
     }
 
-    // Add the messages of the restart to those of a scale-down, and warn the user if data may be lost.
     report.gate = std::mem::take(&mut report.gate).and(step.notes);
     report.warnings.extend(report.gate.eviction_warning.take());
-    // Logs each possible loss, and publishes an event for it. Does nothing if the notes have none.
     loss::record(writer, metrics, node, &report.gate).await;
     Ok(())
 }

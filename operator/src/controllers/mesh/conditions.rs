@@ -12,12 +12,6 @@
 //!
 //! `Reconciling` and `Stalled` follow the kstatus convention. `lastTransitionTime` changes only with the condition's
 //! status, so that the same facts always result in the same conditions.
-//!
-//! During a restart or a scale-down, the *gate* delays stopping the next daemon until that is safe for the mesh's data.
-//!
-//! The input is `Facts`, the results of one reconciliation together with the previous status. Its `spec` says whether
-//! the spec was applied, has failed with a `problem`, or was *held* because the mesh is paused or waits for its turn to
-//! get a new image.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -62,7 +56,7 @@ pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
 /// The troubles of the key-value store that the previous status doesn't have. The caller publishes an event for each.
 #[must_use]
 pub(super) fn new_troubles(facts: &Facts<'_>) -> Vec<Trouble> {
-    // `CONDITION` is `ValuesReady`. Its message lists the troubles, so they are parsed back from there.
+    // The condition's message lists the troubles, so they are parsed back from there.
     let previous = find(facts.previous, values::CONDITION);
     let reported = previous.map(|condition| Trouble::from_message(&condition.message)).unwrap_or_default();
     let troubles = facts.values.iter().flat_map(|values| &values.troubles);
@@ -136,8 +130,8 @@ fn ready(facts: &Facts<'_>) -> Assessment {
     }
 }
 
-/// The condition `Reconciling`. A *stall* is a problem that a person has to solve, such as an invalid spec. `Stalled`
-/// reports a stall instead. Any other problem may pass with a retry, so the operator is still at work.
+/// The condition `Reconciling`. A stall is reported by `Stalled` instead. Any other problem may pass with a retry, so
+/// the operator is still at work.
 fn reconciling(facts: &Facts<'_>) -> Assessment {
     match facts.spec.problem() {
         Some(problem) if problem.reason.is_stall() => Assessment::no(problem.reason, ""),
@@ -177,8 +171,7 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
     }
 }
 
-/// The condition `TrustReady`. A problem with the spec makes it false only if that problem is about trust, which means
-/// that the CA or the key that signs tokens is missing or invalid.
+/// The condition `TrustReady`. A problem with the spec makes it false only if that problem is about trust.
 fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
     const KIND: &str = "TrustReady";
     let spec_problem = facts.spec.problem();
@@ -259,8 +252,6 @@ fn files_note(facts: &Facts<'_>) -> String {
     let failed = facts.files.status.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
     let refused = facts.files.status.files.iter().find(|file| file.state == FileState::Refused);
     match (failed, refused) {
-        // `trial` is Some if the new version has failed in a rollout to canary pods. Otherwise, the failure comes from
-        // writing the ConfigMap to the mesh.
         (Some(config_map), _) if config_map.trial().is_some() => {
             format!("; ConfigMap {} was rolled back", config_map.name)
         }
@@ -274,7 +265,6 @@ fn files_note(facts: &Facts<'_>) -> String {
 fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;
-    // `settled` means that the StatefulSet's controller has seen the latest spec, and no rolling update is under way.
     // `gate.waiting` is set while the gate delays a restart. The counts don't show every such restart: one for a new CA
     // keeps the pod template, so all pods count as updated.
     let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
@@ -295,7 +285,6 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
 
 /// Reason and message while some daemons do not run the configuration that was written for them.
 fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
-    // `config_progress` counts the daemons that run it. None if nothing was applied, or all are already known to run it.
     let progress = facts.daemons.config_progress.as_ref().filter(|progress| !progress.is_complete())?;
     // The operator writes configuration and tokens in a form that the oldest running daemon can read. The daemons have
     // just reported another oldest release, so both must be written again.

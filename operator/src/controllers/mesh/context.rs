@@ -1,6 +1,4 @@
 //! The state that the reconciliations of all meshes share. `runtime/controller.rs` builds it once.
-//!
-//! A *mesh* is the set of daemons that one OverlayNode describes.
 
 use std::sync::Arc;
 
@@ -34,29 +32,21 @@ pub(crate) struct Context {
     pub max_concurrent_upgrades: usize,
 
     // Access to the cluster.
-    /// Reads Kubernetes objects from the watches' caches, or from the API server.
     pub reader: Reader,
-    /// Writes to the API server.
     pub writer: Writer,
-    /// The keys that sign certificates and tokens. All meshes of this operator use the same keys.
     pub installation: Arc<Installation>,
-    /// Whether the cluster can give each pod its own certificate, and whether it assigns user ids, as OpenShift does.
     pub capabilities: CapabilityCache,
 
     // State of each mesh that outlasts a reconciliation.
     /// Why daemons are not ready.
     pub diagnoses: Diagnoses,
-    /// Which daemons run the configuration that was written for them. A *rollout* here is that spread of a
-    /// configuration, and not the delivery of a ConfigMap to canaries.
+    /// Which daemons run the configuration that was written for them.
     pub config_checks: ConfigChecks,
     /// The daemons' last reports about their key-value store. Values change without an event in Kubernetes, so the
     /// operator polls the daemons.
     pub values: ValuePolls,
-    /// A *bridge* for each mesh that has ConfigMaps or files. A bridge is a task that connects to the mesh as a client,
-    /// writes the ConfigMaps, and reads which pods have applied them. A reconciliation copies its result to the status.
     pub bridges: Arc<Bridges>,
 
     // Telemetry.
-    /// The operator's metrics.
     pub metrics: Arc<Metrics>,
 }

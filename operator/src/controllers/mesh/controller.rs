@@ -57,7 +57,6 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     // No event reports an object that was deleted while a watch was broken. So each new list triggers all meshes.
-    // `listed` is notified whenever a watch has listed its objects again and replaced its cache.
     let relists = futures::stream::unfold(watches.listed, |listed| async move {
         listed.notified().await;
         Some(((), listed))
@@ -69,7 +68,6 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
         .watches_stream(watches.services, overlay_nodes_of)
         .watches_stream(watches.service_accounts, overlay_nodes_of)
         .watches_stream(watches.disruption_budgets, overlay_nodes_of)
-        // The pods of applications that should have a sidecar, when they appear or disappear.
         .watches_stream(watches.applications, overlay_nodes_of)
         .reconcile_all_on(relists)
         .reconcile_all_on(key_changes)
@@ -100,7 +98,6 @@ fn overlay_nodes_of<K: Resource>(object: K) -> Vec<ObjectRef<OverlayNode>> {
     let labels = [labels::NAME, labels::SIDECAR].into_iter().filter_map(|label| object.labels().get(label));
     let mut references: Vec<&String> = owners.chain(labels).collect();
     references.dedup();
-    // A reference is NAME, or NAME.NAMESPACE for a mesh in another namespace.
     let namespace = object.namespace().unwrap_or_default();
     let nodes = references.into_iter().map(|reference| names::resolve(reference, &namespace));
     nodes.map(|(name, namespace)| ObjectRef::new(name).within(namespace)).collect()
@@ -131,9 +128,7 @@ async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Resul
     }
     context.metrics.count_reconcile(metric_label(&outcome), started.elapsed());
     match outcome? {
-        // The spec cannot be applied, or credentials cannot be renewed. The status already says why.
         Outcome::Blocked(_) => Ok(Action::requeue(retries.failed(&node, nodes))),
-        // `requeue_after` is the time until a renewal of credentials or a check of the daemons is due.
         Outcome::Done { requeue_after } => {
             retries.reset(&node);
             let resync = RESYNC.saturating_sub(resync_offset(&node));
@@ -149,7 +144,6 @@ fn metric_label(outcome: &Result<Outcome, kube::Error>) -> ReconcileResult {
         // A reason that is no warning is a part of normal operation. For example, a newer spec has overtaken this
         // reconciliation, or Kubernetes has yet to delete the objects of an earlier mesh with the same name.
         Ok(Outcome::Blocked(problem)) if !problem.reason.is_warning() => ReconcileResult::Applied,
-        // In a stall, no retry can succeed until a person changes something, such as an invalid spec.
         Ok(Outcome::Blocked(problem)) if problem.reason.is_stall() => ReconcileResult::Stalled,
         Ok(Outcome::Blocked(_)) | Err(_) => ReconcileResult::Failed,
     }

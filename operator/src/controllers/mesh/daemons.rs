@@ -4,8 +4,7 @@
 //! to the daemon. A pod may run any image, so every query is limited in time and in size, and only the parsed result of
 //! a response is kept.
 //!
-//! An *object* is a blob that the mesh stores at two daemons, its *keepers*. *Values* are the mesh's key-value store.
-//! A large value is stored as an object. A *source* is a program that writes its values again after a loss.
+//! A large value is stored as an object.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -44,7 +43,7 @@ pub(crate) const MAX_READYZ_BYTES: usize = 16 * 1024;
 pub(crate) struct Report {
     /// The number of peers with which the daemon has a session. Daemons of version 0.1 don't report it.
     pub sessions: Option<usize>,
-    /// The number of peers in its configuration. That includes *static* peers, which are outside the OverlayNode.
+    /// The number of peers in its configuration. That includes static peers, which are outside the OverlayNode.
     pub configured_peers: usize,
     /// The number of objects of which it is a keeper.
     pub kept_objects: usize,

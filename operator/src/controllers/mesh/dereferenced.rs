@@ -23,13 +23,9 @@ pub(super) struct Dereferenced<'a> {
     pub image: &'a str,
     /// Whether each new pod requests its own certificate, or all share one in a Secret. The spec's `Auto` is resolved.
     pub tls_source: TlsSource,
-    /// Whether the cluster assigns the pods' user and groups, as OpenShift does. Such a cluster rejects pods that name
-    /// other ids.
+    /// Whether the cluster assigns the pods' user and groups, as OpenShift does.
     pub cluster_assigns_user: bool,
     /// While the mesh [grows](super::rolling::growth), the ordinal of the first new daemon that has yet to join.
-    ///
-    /// The peers files mark the daemons from this ordinal on as *newcomers*, which accept nothing before they have
-    /// joined. So the running daemons know that they miss no write while a newcomer's pod is pending.
     pub first_newcomer: Option<u32>,
 }
 
@@ -48,9 +44,6 @@ impl Dereferenced<'_> {
     }
 
     /// The oldest release among the running daemons, which must be able to read configuration and tokens.
-    ///
-    /// A `Release` is one of the two builds of version 0.1, or any later version. These read different settings and
-    /// tokens, so the operator writes both for the oldest release.
     pub(super) fn oldest_release(&self) -> Release {
         earlier_daemons::oldest(self.node, self.existing)
     }

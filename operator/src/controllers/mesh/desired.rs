@@ -1,13 +1,6 @@
 //! The build step: turns a validated spec into credentials and Kubernetes objects. Sends no request.
 //!
 //! [`crate::build`] defines the objects. This module collects its inputs for a mesh in a cluster.
-//!
-//! `steps.rs` creates a `DesiredMesh` whenever it applies a spec. It then applies `objects`, writes `summary`
-//! to the status, and later compares `target_config` with the hashes that the running daemons report.
-//!
-//! A *client* is an entry of `spec.auth.clients`, or a group of sidecars with the same credentials. Each has a Secret.
-//! Daemons of an old release may still run, as during an upgrade. The configuration and the tokens must therefore be
-//! readable by the `oldest_release` in the mesh.
 
 use std::time::{Duration, SystemTime};
 
@@ -29,9 +22,7 @@ use crate::k8s::time;
 /// A mesh with valid configuration and credentials.
 pub(super) struct DesiredMesh<'a> {
     context: &'a Context,
-    /// The OverlayNode with what was read from the cluster, such as its existing objects and the signing keys.
     mesh: &'a Dereferenced<'a>,
-    /// The result of the validate step: the mesh's identity, and the daemons' configuration and peers files.
     valid: &'a ValidatedNode,
     /// The clients whose Secrets are in the mesh's own namespace.
     clients: Vec<MeshClient<'a>>,
@@ -114,7 +105,6 @@ impl<'a> DesiredMesh<'a> {
     /// The configuration is too large or cannot be written as TOML, or the overrides of the pod are invalid.
     pub(super) fn objects(&self) -> Result<Objects, Problem> {
         let mut objects = build::objects(&self.inputs()).map_err(|error| build_problem(&error))?;
-        // While a mesh grows, `first_newcomer` is the ordinal of the first added daemon that has yet to join.
         // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
         Ok(objects)
@@ -127,7 +117,6 @@ fn profile<'a>(mesh: &Dereferenced<'a>, valid: &'a ValidatedNode, clients: &'a [
         uid: mesh.node.metadata.uid.as_deref().unwrap_or_default(),
         id: &valid.identity,
         tenants: &valid.config.overlay.tenants,
-        // Whether the pods share a certificate, or each has its own.
         mode: mesh.certificate_mode(),
         clients,
         // Each release of version 0.1 reads only one version of tokens. None for later daemons, which read all.

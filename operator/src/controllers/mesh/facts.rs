@@ -1,8 +1,5 @@
 //! The results of the steps of a reconciliation, from which [`status`](super::status) derives the status.
 //!
-//! The spec is *applied* if its Kubernetes objects were written. The mesh is *held* if they were left alone on purpose:
-//! it is paused, or waits for its turn to get a new default image.
-//!
 //! Daemons may be running even if the spec is not applied. So the other facts are collected in any case.
 
 use std::time::Duration;
@@ -156,8 +153,7 @@ pub(super) struct DaemonFacts {
     /// How many daemons should run.
     pub replicas: i32,
     pub pods: PodCounts,
-    /// The messages of the *gate*, the check whether a daemon can be stopped without losing data or splitting the mesh.
-    /// During a restart or a scale-down, they say why the next daemon is not stopped yet.
+    /// During a restart or a scale-down, why the next daemon is not stopped yet.
     pub gate: Notes,
     /// Why daemons are not ready, if known.
     pub cause: Option<Problem>,
@@ -193,6 +189,6 @@ impl TrustFacts {
 pub(super) struct FileFacts {
     /// Which ConfigMaps the mesh has, and which pods have their files.
     pub status: FilesStatus,
-    /// The operator's Lease, as NAMESPACE/NAME. `overlay-operator wait` reads it to see whether an operator runs.
+    /// The operator's Lease, as NAMESPACE/NAME.
     pub lease: Option<String>,
 }

@@ -1,8 +1,7 @@
 //! Looks after a running mesh: checks its daemons, renews its credentials, and updates its files.
 //!
 //! A mesh may stay paused or invalid for weeks. Its certificates would expire within a day, and its applications still
-//! need their files. So each step also runs without an applied spec: after a failure, and while the mesh is *held*
-//! (paused, or waiting for its turn to upgrade).
+//! need their files. So each step also runs without an applied spec: after a failure, and while the mesh is held.
 //!
 //! No step can end the reconciliation. Each returns its part of the [facts](super::facts) for the status.
 
@@ -40,11 +39,9 @@ pub(super) async fn check_daemons(
         Some(scaled) if scaled > 0 => scaled,
         _ => node.spec.replicas,
     };
-    // A spec that could not be applied already explains missing daemons, so they are not diagnosed then.
     let diagnosis = diagnoses.diagnose(reader, node, replicas, pods, spec.problem().is_some()).await;
 
-    // This *rollout* is the spread of the applied configuration to the daemons. `check` also refreshes the volumes of
-    // those that lag. It returns None if the status already confirms that configuration.
+    // This also refreshes the volumes of the daemons that lag.
     let mut config_progress = None;
     let mut next_config_check = None;
     if let SpecState::Applied(applied) = spec
@@ -54,7 +51,6 @@ pub(super) async fn check_daemons(
         next_config_check = delay;
     }
 
-    // The *gate* delays a restart or a scale-down until the mesh can spare the next daemon.
     let next_check = [report.gate.next, diagnosis.next, next_config_check].into_iter().flatten().min();
     DaemonFacts { replicas, pods, gate: report.gate.clone(), cause: diagnosis.cause, config_progress, next_check }
 }
@@ -82,8 +78,6 @@ pub(super) async fn keep_credentials_valid(
         // The mesh was never applied, and has no credentials.
         Ok(None) => without_renewal,
         Err(problem) => {
-            // Only some reasons deserve a warning in the log. Others, such as `Progressing`, are a part of normal
-            // operation. The problem is passed on for the status either way.
             if problem.reason.is_warning() {
                 let namespace = names::namespace(node);
                 let name = names::name(node);
@@ -103,25 +97,19 @@ pub(super) async fn keep_credentials_valid(
 /// Tells the [files controller](crate::controllers::files) which ConfigMaps and files the mesh has, and returns their
 /// state.
 ///
-/// Also corrects the sidecar in `spec`. For a ConfigMap with staged rollouts, new pods mount the *stable copy*, in which
-/// the operator keeps the last good version. While that copy is missing, they must mount the user's ConfigMap.
+/// Also corrects the sidecar in `spec`. While a stable copy is missing, new pods must mount the user's ConfigMap.
 pub(super) async fn update_files_and_sidecar(
     context: &Context,
     node: &OverlayNode,
     spec: &mut SpecState,
     daemons: PodCounts,
 ) -> FileFacts {
-    // The status names the operator's Lease, so that `overlay-operator wait` can see whether an operator runs.
     let lease = context.lease.clone();
-    // A *bridge* is the files controller's task for one mesh. A mesh without ConfigMaps and files needs none.
     let Some(plan) = files_plan(node, spec) else {
         context.bridges.remove(node);
         return FileFacts { status: FilesStatus::default(), lease };
     };
-    // The installation's keys sign the bridge's credentials. Without the keys, no bridge starts, and a running bridge renews
-    // nothing but goes on.
     let keys = context.installation.keys().await.ok();
-    // Starts or restarts the bridge if necessary, and returns its latest status.
     let status = context.bridges.update(node, &plan, daemons, keys.as_deref());
     let missing = context.bridges.missing_copies(&plan, &status).await;
     // This sidecar becomes `status.sidecar`, which new pods get. After a failure, the status keeps its old sidecar.

@@ -1,8 +1,11 @@
-//! Keeps the daemon pods of an OverlayNode as its spec describes them. The daemons of one OverlayNode are a *mesh*.
+//! Keeps the daemon pods of an OverlayNode as its spec describes them.
 //!
 //! Start with `steps`, which shows a whole reconciliation. It has six steps, in this order: dereference, validate,
 //! build, apply, follow up and report. *Dereference* reads all that the spec needs from the cluster, so that validating
 //! and building need no request. The last two steps run even if an earlier one has failed.
+//!
+//! The spec is *applied* if its Kubernetes objects were written. The mesh is *held* if they were left alone on purpose:
+//! it is paused, or waits for its turn to get a new default image.
 //!
 //! | Module | Role |
 //! | --- | --- |
@@ -45,9 +48,6 @@ mod rolling;
 mod trust;
 mod diagnose;
 
-// `run` starts the controller, and `Triggers` has the sources of its reconciliations. `Diagnoses`, `ConfigChecks` and
-// `ValuePolls` keep state from one reconciliation to the next, so that daemons are not queried in each of them. A
-// *rollout* here is the loading of a new configuration by running daemons, not the canary rollout of a ConfigMap.
 pub(crate) use context::Context;
 pub(crate) use controller::{Triggers, run};
 pub(crate) use diagnose::Diagnoses;

@@ -4,12 +4,7 @@
 //! version of the operator may build another template from the same spec. Applying it would restart all meshes at once,
 //! although they queue for their [upgrade]. So a mesh keeps its objects until its turn comes, or its spec changes.
 //!
-//! An *upgrade* gives a mesh the operator's new default image. Only a few meshes have their *turn* at a time, so that a
-//! bad image cannot break them all.
-//!
-//! The *source* of certificates is `PodCertificate`, with which each pod requests its own, or `SelfManaged`, with which
-//! all pods share one from a Secret. With `Auto` in the spec, a mesh changes its source only when its pods restart for
-//! another reason.
+//! With `Auto` in the spec, a mesh changes its source of certificates only when its pods restart for another reason.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
@@ -35,9 +30,6 @@ pub(super) struct TemplateChoice<'a> {
 
 impl<'a> TemplateChoice<'a> {
     /// Chooses the image for `node`, whose StatefulSet is `existing`.
-    ///
-    /// # Errors
-    /// A request fails.
     pub(super) async fn new(
         context: &'a Context,
         node: &'a OverlayNode,

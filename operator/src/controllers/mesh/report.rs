@@ -75,14 +75,12 @@ async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, st
             events.publish(&object, notice(EventType::Warning, "DoubtfulSpec", warning)).await;
         }
     }
-    // A `Trouble` is a problem of the key-value store.
     for trouble in new_troubles(facts) {
         events.publish(&object, notice(EventType::Warning, trouble.reason(), &trouble.to_string())).await;
     }
     for event in facts.files.status.events_since(&FilesStatus::of(facts.previous)) {
         events.publish(&object, notice(event.type_, event.reason, &event.note)).await;
     }
-    // `Ready` counts as changed if it has another reason, or is about another generation of the spec.
     if let Some((reason, message)) = transition(facts) {
         let type_ = if reason.is_warning() { EventType::Warning } else { EventType::Normal };
         events.publish(&object, notice(type_, reason.as_str(), &message)).await;
@@ -106,8 +104,7 @@ pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warning
 
 /// Completes `status.upgrade` with the time since which the mesh's restart is blocked.
 ///
-/// Meshes take turns to restart with the operator's new default image. The *gate* blocks a restart while stopping a
-/// daemon would lose data or split the mesh. `heldSince` lets the other meshes pass such a mesh in the queue.
+/// That time, `heldSince`, lets the other meshes pass such a mesh in the queue.
 pub(super) fn upgrade_status(node: &OverlayNode, upgrade: Upgrade, daemons: &DaemonFacts, now: Timestamp) -> Upgrade {
     let held_since = upgrade::held_since(node, &daemons.gate, daemons.pods, whole_seconds(now));
     Upgrade { held_since, ..upgrade }

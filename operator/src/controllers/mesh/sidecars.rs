@@ -3,10 +3,9 @@
 //! A pod keeps the sidecar with which it was created. If a typo in `spec.image` reached new pods, they would never start,
 //! not even after the spec is corrected. So an image is handed out only once it is *proven*: a daemon was ready with it.
 //!
-//! The sidecar runs the same image as the daemons. *Injection* copies the sidecar from the status into each new pod
-//! whose label asks for it, and annotates the pod with the sidecar's hash. That annotation later shows whether the pod
-//! is outdated. An *application* that the spec lists has its own variant of the sidecar, with its own credentials and
-//! hash. All other pods get the mesh's common sidecar.
+//! The sidecar runs the same image as the daemons. Injection copies the sidecar from the status into each new pod whose
+//! label asks for it, and annotates the pod with the sidecar's hash. That annotation later shows whether the pod is
+//! outdated.
 
 use std::sync::Arc;
 
@@ -96,7 +95,6 @@ fn handed_out(
 fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a PartialObjectMeta<Pod>>) {
     let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
-    // Injection annotates a pod with the hash of its sidecar, or with the reason why it got none.
     let annotations: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
     // An application's own count has only the pods with its latest sidecar.
     for application in &mut status.applications {

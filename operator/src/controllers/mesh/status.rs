@@ -3,9 +3,6 @@
 //! The new status starts as a copy of the previous status, and a field changes only if the facts know better. For
 //! example, after an invalid edit `configHash` still names the configuration that the daemons run. The same facts always
 //! give the same status, so a mesh that stays as it is causes no writes.
-//!
-//! The spec is *applied* if its Kubernetes objects were written. The mesh is *held* if they were left alone on purpose:
-//! the mesh is paused, or waits for its turn to get a new default image.
 
 use super::conditions;
 use super::facts::{Built, DaemonFacts, Facts, SpecState, TrustFacts};
@@ -21,13 +18,11 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     // are overwritten below.
     status.applied_generation = status.last_applied();
     status.observed_generation = facts.generation;
-    // The operator's own version, and the versions of daemons and clients that work with it.
     status.versions = Some(Versions::current());
     status.conditions = conditions::of_mesh(facts);
     status.upgrade.clone_from(&facts.upgrade);
     status.warnings.clone_from(&facts.warnings.general);
     status.warnings.extend_from_slice(&facts.warnings.invalid_files);
-    // None if no daemon could report on the key-value store.
     if let Some(values) = &facts.values {
         status.values = Some(values.status.clone());
     }
@@ -45,8 +40,8 @@ fn set_daemons(status: &mut OverlayNodeStatus, daemons: &DaemonFacts) {
     status.replicas = daemons.pods.existing;
     status.ready_replicas = daemons.pods.ready;
     status.updated_replicas = daemons.pods.updated;
-    // `config_progress` is the result of asking the daemons which configuration they run. Without an answer, the last known
-    // release stays: the operator writes the daemons' files and tokens in a form that this release can read.
+    // Without an answer from the daemons, the last known release stays: the operator writes the daemons' files and
+    // tokens in a form that this release can read.
     if let Some(oldest) = daemons.config_progress.as_ref().and_then(|progress| progress.oldest) {
         status.oldest_daemon = Some(oldest);
     }
@@ -54,8 +49,6 @@ fn set_daemons(status: &mut OverlayNodeStatus, daemons: &DaemonFacts) {
 
 /// Sets the state of certificates and tokens.
 fn set_trust(status: &mut OverlayNodeStatus, facts: &TrustFacts) {
-    // `distributed` is None if no credentials were written. `trust` names the keys for which they were written, and
-    // `exported` describes the Secrets of applications in other namespaces.
     if let Some(Distributed { trust, exported, .. }) = facts.distributed.clone() {
         status.trust = Some(trust);
         status.exported_secrets = exported.secrets.into_iter().collect();
@@ -76,7 +69,6 @@ fn set_spec(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
             let built = &applied.built;
             set_settings(status, built);
             status.applied_generation = facts.generation;
-            // `configHash` covers the configuration that all daemons share. `runningHash` also covers their peers.
             status.config_hash = Some(built.config_hash.clone());
             // `runningHash` names the configuration that all daemons run, so it is unset while only some have the new
             // one. `config_progress` is None if the previous status already confirms that all have it.
@@ -85,8 +77,7 @@ fn set_spec(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
             status.tls = Some(built.tls.clone());
             status.sidecar.clone_from(&applied.sidecar);
         }
-        // `status.sidecar` describes the sidecar for new pods of applications. A held mesh keeps the previous sidecar,
-        // and only its counts are updated.
+        // A held mesh keeps the previous sidecar, and only its counts are updated.
         SpecState::Held(held) => status.sidecar.clone_from(&held.sidecar),
         // The failure came after the settings were built, so the status can show them.
         SpecState::Failed { built: Some(built), .. } => set_settings(status, built),
@@ -109,7 +100,6 @@ fn set_files(status: &mut OverlayNodeStatus, facts: &Facts<'_>) {
     match conditions::files_applied(facts, status.applied_generation) {
         Some(condition) => {
             status.conditions.push(condition);
-            // `overlay-operator wait` reads this Lease to see whether an operator keeps the state of files up to date.
             status.operator_lease.clone_from(&facts.files.lease);
         }
         // The mesh has no ConfigMaps and no files.

@@ -3,10 +3,6 @@
 //! [`apply_spec`] takes the first four steps, and stops at the first problem. The last two steps run even then, because
 //! the daemons of the previous spec are still running. For example, a configuration that is too large for its ConfigMap
 //! is never applied. But certificates must still be renewed, and the status must still say how many daemons are ready.
-//!
-//! To *dereference* is to read everything that the spec refers to or depends on. The *gate* is the check whether a
-//! daemon can be stopped without losing data or splitting the mesh. *Values* are the data of the mesh's key-value
-//! store.
 
 use std::time::Duration;
 
@@ -67,9 +63,6 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     // Follow up: look after the daemons that run, whatever has become of the spec.
     let daemons = follow_up::check_daemons(context, node, &spec, &partial.pods).await;
     let trust = follow_up::keep_credentials_valid(context, node, &spec, partial.distributed).await;
-    // Tells the files controller which ConfigMaps to deliver, and gets their state. This may change the sidecar in
-    // `spec`: new pods normally mount the operator's copy of a ConfigMap's stable version, and could not start while
-    // that copy is missing.
     let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
 
     // Report.
@@ -91,8 +84,8 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     Ok(outcome)
 }
 
-/// Brings the objects of `node` in line with its spec, unless the mesh is *held*: paused, or waiting for its turn to
-/// upgrade. Each step stores its result in `partial`, which outlasts an error.
+/// Brings the objects of `node` in line with its spec, unless the mesh is held. Each step stores its result in
+/// `partial`, which outlasts an error.
 async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut PartialResults) -> Result<SpecState, Problem> {
     // Dereference: read the mesh as it is.
     let reader = &context.reader;
@@ -105,10 +98,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         return Ok(hold(context, node, set, HoldReason::Paused));
     }
 
-    // Meshes take turns to upgrade to a new default image. `template.decision` has the image to apply for now, and
-    // `wait`, the delay until a waiting mesh checks for its turn again. If applying its unchanged spec would restart
-    // the pods of a waiting mesh, the mesh is held. The exception is a mesh that needs a repair, for example because a
-    // Service is missing.
+    // If applying its unchanged spec would restart the pods of a mesh that waits for its upgrade, the mesh is held. The
+    // exception is a mesh that needs a repair, for example because a Service is missing.
     let template = TemplateChoice::new(context, node, set).await?;
     partial.upgrade = template.decision.upgrade.clone();
     if template.would_restart_out_of_turn() && reader.is_intact(node, &existing).await? {
@@ -117,9 +108,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
 
     // Settle what the spec leaves open: certificates, keys, and the size of the mesh in this step of a scale-down.
     let tls_source = template.choose_tls_source().await?;
-    // The operator's signing keys, which all meshes share.
     let keys = context.installation.keys().await?;
-    // A scale-down goes in steps that each pass the gate. The notes tell the status why the next step has to wait.
     let (interim, scaling_notes) = scale::step(reader, node, set).await?;
     partial.pods.gate = scaling_notes;
     // `interim` is a copy of `node` with the number of replicas to apply for now.
@@ -131,14 +120,12 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         image: &template.decision.image,
         tls_source,
         cluster_assigns_user: template.cluster_assigns_user,
-        // While the mesh grows, this is the lowest ordinal of the added daemons that have yet to join.
         first_newcomer: growth::first_newcomer(reader, scaled, set, &template.decision.image).await?,
     };
 
     // Validate and build, without any request.
     let valid = validate(&mesh, &context.trust_domain)?;
     let desired = DesiredMesh::new(context, &mesh, &valid)?;
-    // The hashes that daemons report once they run this configuration. The follow-up checks for them.
     let target = desired.target_config()?;
     let built = desired.summary(&target);
     partial.built = Some(built.clone());
@@ -146,9 +133,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
 
     // Apply: first the mesh's own objects, then the credentials and the sidecar of its applications.
     apply_objects(context, &mesh, objects, &partial.values, &mut partial.pods).await?;
-    // With `FollowSpec`, Secrets in other namespaces are created and deleted as the spec says, and not only renewed.
     partial.distributed = Some(distribute(context, mesh.node, &keys, desired.profile(), ExportMode::FollowSpec).await?);
-    // This writes nothing. It describes the sidecar for `status.sidecar`.
     let sidecar = sidecars::for_new_pods(reader, &desired.inputs(), &valid.identity, partial.pods.counts)?;
 
     let next_check = earliest([Some(desired.renew_after), template.decision.wait]);

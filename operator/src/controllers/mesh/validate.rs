@@ -28,17 +28,13 @@ pub(super) struct ValidatedNode {
 /// # Errors
 /// Daemons would reject the configuration.
 pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<ValidatedNode, Problem> {
-    // A *peers file* lists the peers of one daemon. A large mesh has these files in a compact format, which daemons of
-    // version 0.1 can't read. So `check_size` refuses a large mesh while they run. `oldest` may only be inferred, and
-    // the current size helps to rule out a wrong inference.
+    // A large mesh has its peers files in a compact format, which daemons of version 0.1 can't read. So `check_size`
+    // refuses a large mesh while they run. `oldest` may only be inferred, and the current size helps to rule out a
+    // wrong inference.
     let set = mesh.stateful_set();
     let oldest = mesh.oldest_release();
     let current_replicas = set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
     earlier_daemons::check_size(oldest, mesh.node, current_replicas)?;
-    // Version 0.1 had two releases. Between daemons of the first release and later ones, a message crosses only once,
-    // so the daemons of each kind must reach each other directly. While the first release runs, `node` is therefore a
-    // copy with the highest fanout, which is the number of peers of a daemon. None means that the spec's fanout
-    // applies.
     let fully_connected = earlier_daemons::fully_connected(oldest, mesh.node);
     let node = fully_connected.as_ref().unwrap_or(mesh.node);
 
@@ -53,9 +49,6 @@ pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<Va
 
 /// Builds and checks the configuration of `node`. `pod_identities` says whether peers are configured with the
 /// identities of their pods, rather than with the OverlayNode's.
-///
-/// While the mesh grows, `first_newcomer` is the lowest ordinal of a daemon that has yet to join. The peers files name
-/// such daemons, so that running daemons don't take a pending pod for a peer behind a partition.
 fn configure(
     node: &OverlayNode,
     trust_domain: &str,
@@ -66,11 +59,9 @@ fn configure(
     check_sidecar_resources(node)?;
     let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
-    // The identities that daemons accept as clients, and the applications of `spec.sidecar`.
     config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
     config.applications = build::applications(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
 
-    // Each daemon also gets a peers file, with the address and the expected identity of each of its peers.
     let identities = (0..names::replicas(node)).map(|ordinal| match pod_identities {
         true => identity.pod(&names::daemon(node, ordinal)),
         false => Ok(identity.clone()),

@@ -3,10 +3,9 @@
 //! A certificate lets its holder join a mesh as a daemon, and any pod can name our signer in a volume. So a pod gets
 //! one only if its owner references lead to an OverlayNode whose daemons use a certificate for each pod.
 //!
-//! The kubelet generates a key for the pod, and creates a PodCertificateRequest with the public key. `Signer::approve`
-//! first calls `requested_key`. It then reads the pod, its StatefulSet and its OverlayNode, in this order, and passes
-//! each to its `verify_` function. Each check returns the owner that the next one needs, and the last returns the
-//! identity for the certificate.
+//! `Signer::approve` first calls `requested_key`. It then reads the pod, its StatefulSet and its OverlayNode, in this
+//! order, and passes each to its `verify_` function. Each check returns the owner that the next one needs, and the last
+//! returns the identity for the certificate.
 //!
 //! A denial is final, so it needs proof. Anything that may still become correct is pending: a pod or a
 //! StatefulSet without an owner may come from a backup, and get its owner later.
@@ -31,12 +30,7 @@ use crate::trust::{LEAF_LIFETIME, RequestError, RequestedKey};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
     /// The request is denied, which is final.
-    Denied {
-        /// The reason in the request's condition.
-        reason: DenialReason,
-        /// The message in the request's condition.
-        message: String,
-    },
+    Denied { reason: DenialReason, message: String },
     /// The request stays open, and is checked again later. Contains the cause.
     Pending(String),
 }
@@ -96,8 +90,7 @@ pub(super) fn requested_key(request: &PodCertificateRequest) -> Result<Requested
         let message = format!("userAnnotations are not supported: remove {annotation}");
         return denied(DenialReason::InvalidUnverifiedUserAnnotations, message);
     }
-    // The PKCS #10 request has the public key, and a signature that proves possession of the private key. `Unproven`
-    // means that this signature is wrong.
+    // The PKCS #10 request has the public key, and a signature that proves possession of the private key.
     RequestedKey::parse(&request.spec.stub_pkcs10_request.0).map_err(|error| {
         let reason = match error {
             RequestError::KeyType => DenialReason::UnsupportedKeyType,
@@ -164,8 +157,8 @@ pub(super) fn verify_pod(request: &PodCertificateRequest, pod: Option<&Pod>) -> 
 pub(super) fn verify_stateful_set(owner: &Controller, set: Option<&StatefulSet>) -> Result<Controller, Rejection> {
     let set = expect_owner(owner, "StatefulSet", set)?;
     let node = controller(set, GROUP, KIND)?;
-    // `template` is the source of certificates that the pod template names: one for each pod, or a shared Secret. A
-    // mismatch is no reason for a final denial, because the template can change while the request is open.
+    // A template with a shared certificate is no reason for a final denial, because the template can change while the
+    // request is open.
     let template = set.spec.as_ref().map(|spec| tls_source_of(&spec.template));
     if template != Some(TlsSource::PodCertificate) {
         return pending(format!("the pods of StatefulSet {} share a certificate", owner.name));
@@ -190,9 +183,9 @@ pub(super) fn verify_overlay_node(
     if node.namespace() != request.namespace() {
         return pending(format!("{KIND} {} is not in the request's namespace", owner.name));
     }
-    // `SelfManaged` means that the pods share a certificate. The request stays pending, because the spec may change
-    // again. A paused mesh is exempt, since its spec is not applied: `verify_stateful_set` has found that its pods
-    // still ask for their own certificates, and a replaced pod could not start without one.
+    // The request stays pending, because the spec may change again. A paused mesh is exempt, since its spec is not
+    // applied: `verify_stateful_set` has found that its pods still ask for their own certificates, and a replaced pod
+    // could not start without one.
     if node.spec.tls.source == CertificateSource::SelfManaged && !node.spec.paused {
         return pending(format!("{KIND} {} has spec.tls.source SelfManaged", owner.name));
     }

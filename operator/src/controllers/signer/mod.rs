@@ -60,15 +60,11 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// Answers PodCertificateRequests.
 pub(crate) struct Signer {
-    /// Reads pods and their owners.
     pub reader: Reader,
-    /// Writes the answers, and publishes events.
     pub writer: Writer,
     /// The SPIFFE trust domain of the identities in the certificates.
     pub trust_domain: String,
-    /// The keys that this operator uses for all its meshes, among them the CA that signs.
     pub installation: Arc<Installation>,
-    /// The operator's metrics.
     pub metrics: Arc<Metrics>,
 }
 
@@ -91,7 +87,6 @@ impl Signer {
         let config = watcher::Config::default().fields(&format!("spec.signerName={SIGNER}"));
         let (store, writer) = reflector::store();
         let watch = |api: Api<PodCertificateRequest>| retry::watch(api, config.clone());
-        // `scope` joins the watches of all namespaces that the operator manages into one stream.
         let requests = self
             .reader
             .scope
@@ -156,8 +151,7 @@ impl Signer {
 
     /// Verifies the pod and its owners, as the API server has them now.
     ///
-    /// Any pod can name this signer, and a certificate lets its holder join a mesh as a daemon. So the pod must belong
-    /// to a StatefulSet, and that to an OverlayNode. Each check returns the reference to the next owner.
+    /// Each check returns the reference to the next owner.
     async fn approve(&self, namespace: &str, request: &PodCertificateRequest) -> Result<Approved, Rejection> {
         let key = approval::requested_key(request)?;
         let pod = self.get::<Pod>(namespace, &request.spec.pod_name).await?;
@@ -261,7 +255,6 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
             let condition = condition(&request, "Denied", reason.as_str(), message);
             signer.answer(&request, RequestResult::Denied, json!({ "conditions": [condition] })).await
         }
-        // The request may still become valid, for example when a restored pod gets its owner.
         Err(Rejection::Pending(cause)) => Err(cause),
     };
     // Only a request without an answer goes on: it is pending, or signing or writing has failed. `Failed` is only the

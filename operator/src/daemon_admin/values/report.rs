@@ -1,9 +1,8 @@
 //! The state of one daemon's copy of the mesh's key-value store, read from its metrics.
 //!
 //! Values live in memory, so a mesh that loses all its daemons loses them. It then matters which values come back:
-//! - A *source* is a program that writes the keys under a prefix again after a loss. Until it has done so, the prefix
-//!   is *unknown*.
-//! - A *target* is a key in which the operator tells pods which version of a ConfigMap to use.
+//! - A source writes the keys under its prefix again after a loss. Until it has done so, the prefix is *unknown*.
+//! - The operator writes its [targets](overlay_files::target) again.
 
 use overlay_core::values::MAX_CONTENT_BYTES;
 
@@ -55,7 +54,7 @@ pub(crate) struct ValueReport {
 pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
     let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
     let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.all_sources()).collect();
-    // The field `target` is the key or prefix to which a ConfigMap is written, not a target as defined above.
+    // The field `target` is the key or prefix to which a ConfigMap is written, and not a follower's target.
     let keys = config_maps.filter(|config_map| is_in_mesh(config_map)).map(|config_map| &config_map.target);
     keys.filter(|key| key.prefix().is_none() && !sources.iter().any(|source| source.covers(key))).count() as u64
 }

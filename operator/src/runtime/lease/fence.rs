@@ -4,7 +4,8 @@
 //! has a client without the fence, because the Lease must be written before the fence opens.
 //!
 //! A leader that is paused or cut off may not notice that another operator has taken over. So each renewal of the lease
-//! opens the fence only until a deadline, 10 s after the renewal began. Other operators wait 15 s before they take over.
+//! opens the fence only until a deadline, 10 s after the renewal began. Other operators wait 15 s before they take
+//! over.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,7 +40,7 @@ impl WriteFence {
         Self { started: now, open_until: AtomicU64::new(0), rejected }
     }
 
-    /// Lets writes pass until `until`. The election calls this each time it has taken or renewed the lease.
+    /// Lets writes pass until `until`.
     pub(super) fn open_until(&self, until: Instant) {
         self.open_until.store(self.millis_since_start(until), Ordering::Release);
     }
@@ -49,7 +50,7 @@ impl WriteFence {
         self.open_until.store(FOREVER, Ordering::Release);
     }
 
-    /// Blocks all writes. The election calls this when the lease is lost, and before it releases the lease.
+    /// Blocks all writes.
     pub(super) fn close(&self) {
         self.open_until.store(0, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! Notices a second *installation*: another deployment of the operator, with its own namespace, Lease and CA.
+//! Notices a second installation: another deployment of the operator, with its own namespace, Lease and CA.
 //!
 //! Two installations would overwrite each other's objects, so the installation with the younger Lease doesn't run. The
 //! chart refuses a second installation too, but can see the cluster only during `helm install`.
@@ -25,7 +25,6 @@ const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
 
 /// The installations of a cluster, as their Leases show them.
 pub(crate) struct Installations {
-    /// The API server.
     pub client: Client,
     /// The namespace of this installation.
     pub namespace: String,

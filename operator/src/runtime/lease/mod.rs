@@ -1,10 +1,6 @@
 //! Leader election: of several operators, only the one that holds the lease writes.
 //!
-//! The *lease* is a Kubernetes Lease object that names its holder, the *leader*. The other operators are *standbys*.
 //! The runtime calls `acquire`, runs the controllers beside `renew_until_lost`, and calls `release` when it stops.
-//!
-//! The *fence* is a layer of the Kubernetes client that blocks all writes while it is closed. Each renewal opens the
-//! fence only until a deadline, so even a leader that was paused and has missed its replacement stops writing.
 //!
 //! Others may take the lease [`election::DURATION`] after they saw its last renewal. The leader
 //! itself relies on it only for the shorter [`TRUSTED`], counted from before it sent the renewal.
@@ -176,7 +172,6 @@ impl Candidate {
     /// fails, the lease expires.
     pub(crate) async fn release(&mut self) {
         self.fence.close();
-        // This operator has never held the lease.
         if self.trusted_until.is_none() {
             return;
         }

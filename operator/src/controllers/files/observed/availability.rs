@@ -5,7 +5,7 @@
 //! Only the kubelet sets `ContainersReady`. When the kubelet stops answering, Kubernetes' node controller clears only
 //! `Ready`.
 //!
-//! A *canary* is a pod that tries a new version of a ConfigMap before the other pods. A pod is *down* while unready.
+//! A pod is *down* while unready.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

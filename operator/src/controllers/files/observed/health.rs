@@ -4,14 +4,6 @@
 //! crash three seconds after the change is probably caused by it, and a crash after two hours is not. So a failure is
 //! blamed on a version only if the program has run with it for at most [`ATTRIBUTION_WINDOW`].
 //!
-//! The inputs are a pod's `Vitals`. They cover only the application's own containers, not the injected ones:
-//!
-//! - `started`: when the last of the running containers started. None if no container runs.
-//! - `unready_since`: since when a container is unready. None while all are ready.
-//! - `last_crash`: the latest crash. That run lasted from `started` to `ended`. `restarted` is the start of the next
-//!   run, and is None while the container is down.
-//! - `liveness_delay`: how long the slowest liveness probe takes to fail a container that has just started.
-//!
 //! The rules use only times that the kubelet records, so a new leader comes to the same result as the previous leader.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -54,7 +46,7 @@ impl Vitals {
         if was_unready {
             return Health::OtherwiseUnready;
         }
-        // No container runs, and no crash counts against the version. So nothing bridges the trouble to the change.
+        // No container runs, and no crash counts against the version. So nothing ties the trouble to the change.
         let Some(started) = self.started else { return Health::OtherwiseUnready };
         // The program has not been ready since its start. It gets `ATTRIBUTION_WINDOW` to become ready.
         let is_unready_since_start = unready_since <= started;

@@ -1,10 +1,6 @@
 //! Reduces a pod to the facts that the status and rollouts need. Performs no I/O.
 //!
 //! The operator keeps these facts for every pod with files, and whole pods would take too much memory.
-//!
-//! An *application* is the pods of one ServiceAccount. Each item of its `files` in the OverlayNode's spec names a key
-//! of the mesh. Injection gives a pod a volume for each item, in which the follower's container keeps that key's files.
-//! The `Plan` lists the ConfigMaps and applications of one mesh.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +26,6 @@ pub(crate) struct ListedPod {
     // Identity.
     pub(crate) uid: String,
     pub(crate) created: Timestamp,
-    /// The pod's workload and pod template.
     pub(crate) revision: Revision,
     /// Whether the containers are meant to end, as those of a Job are. Such a pod takes no part in a rollout.
     pub(crate) runs_to_completion: bool,
@@ -49,19 +44,16 @@ pub(crate) struct ListedPod {
     pub(crate) is_running: bool,
     /// Whether the phase is `Failed`. Only a rollout looks at such a pod.
     pub(crate) has_failed: bool,
-    /// When the application's containers have started, crashed and turned unready.
     pub(crate) vitals: Vitals,
-    /// Since when the pod is down, and whether its node is to blame.
     pub(crate) availability: Availability,
     /// Whether the kubelet is stopping a container that has failed its liveness probe. At first only an event shows
     /// that, so `of` leaves this false. `rollout/hanging.rs` sets it, just before a step of a rollout passes.
     pub(crate) is_hanging: bool,
-    /// Whether the *follower*, the injected container that writes the files, last ended for lack of memory.
+    /// Whether the follower's container last ended for lack of memory.
     pub(crate) follower_was_oom_killed: bool,
 }
 
 impl ListedPod {
-    /// Extracts the facts from a pod of `application`.
     pub(super) fn of(pod: &Pod, plan: &Plan, application: &PlannedApplication) -> Self {
         let annotation = pod.annotations().get(labels::SIDECAR_STATUS).cloned().unwrap_or_default();
         let restart_policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
@@ -104,17 +96,13 @@ fn volume_uses(
     for (index, entry) in application.entries.iter().enumerate() {
         // A pod from an earlier spec may lack the item, or have it at another position.
         let Some(index_in_pod) = entry.index_in(annotation) else { continue };
-        // An item has a takeover if its files replace a ConfigMap volume of the pod.
         let takeover = application.takeovers.iter().find(|takeover| takeover.entry == index);
-        // The warnings depend on what protects the pod from a broken version: a rollout, or `notify`, which lets the
-        // program refuse a version.
         let safeguards = Safeguards { has_rollout: plan.has_rollout(&entry.key), can_refuse: entry.notify };
         let mut volume = VolumeUse::of(&json, index_in_pod, takeover, safeguards);
         // Jobs get the stable version and are never canaries, so the warnings about rollouts don't apply.
         if safeguards.has_rollout && !Revision::of(pod).is_job() {
             volume.warnings.extend(rollout_warnings(&json, index_in_pod, safeguards));
         }
-        // Warns if injection has overridden `shareProcessNamespace: false`, so that the program can be signalled.
         volume.warnings.extend(overridden_isolation(&json));
         uses.insert(entry.key.clone(), volume);
     }

@@ -3,11 +3,6 @@
 //! The status and the rollouts are both computed from [`Observed`]. Whole pods would take too much memory there, so
 //! each pod is reduced to a [`ListedPod`] as it arrives.
 //!
-//! The operator writes each ConfigMap to a *key* of the mesh. In each pod, a *follower* container writes that key to
-//! files, and says in a *report*, another value in the mesh, which version it has applied. A *rollout* tries a changed
-//! ConfigMap on a few pods first, and rolls the change back if it harms them. An *application* is the pods of one
-//! ServiceAccount.
-//!
 //! Reports alone are not enough: a broken pod sends none, and a program can accept a version and then crash on it. So
 //! the operator also watches the pods, and most modules here read facts from them.
 //!

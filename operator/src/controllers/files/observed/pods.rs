@@ -1,12 +1,7 @@
 //! Watches and lists the pods of one application.
 //!
-//! Each pod reports to the mesh which version of its files it has. Those reports cannot show that all pods have a
-//! version, because a broken pod sends none. The operator's general cache of pods does not help: it has only metadata,
-//! without the ServiceAccount or the phase. So each application with files has its own watch, which selects pods by the
-//! mesh's label and the ServiceAccount.
-//!
-//! An *application* is the pods of one ServiceAccount. The `Plan` names the mesh, and the ConfigMaps and applications
-//! that the operator looks after there.
+//! The operator's general cache of pods has only metadata, without the ServiceAccount or the phase. So each application
+//! with files has its own watch, which selects pods by the mesh's label and the ServiceAccount.
 
 use std::convert::Infallible;
 
@@ -31,8 +26,7 @@ const PODS_PER_PAGE: u32 = 50;
 /// The API server refuses a selector with a longer label value.
 const MAX_LABEL_VALUE: usize = 63;
 
-/// Keeps the application's pods in `observed` up to date, until the future is dropped. The status of files and the
-/// rollouts of ConfigMaps are computed from `observed`.
+/// Keeps the application's pods in `observed` up to date, until the future is dropped.
 pub(crate) async fn keep_listed(
     cluster: &kube::Client,
     plan: &Plan,
@@ -88,7 +82,6 @@ pub(crate) async fn list(cluster: &kube::Client, plan: &Plan, application: &Plan
 /// Selects the application's pods that ask for this mesh and have not succeeded. Failed pods are included, because a
 /// rollout must notice a canary that has failed.
 fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
-    // A pod asks for a mesh with the label `SIDECAR`, whose value is NAME.NAMESPACE of the OverlayNode.
     let mut label_values = vec![format!("{}.{}", plan.node.name, plan.namespace())];
     // Pods in the namespace of the mesh may name it with or without that namespace.
     if application.namespace == plan.namespace() {
@@ -103,7 +96,7 @@ fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
         .page_size(PODS_PER_PAGE)
 }
 
-/// Adds, replaces or removes `pod` in `pods`. A `ListedPod` keeps only the facts that the operator needs.
+/// Adds, replaces or removes `pod` in `pods`.
 fn update(pods: &mut Pods, pod: &Pod, plan: &Plan, application: &PlannedApplication) {
     // A terminating pod no longer counts, because its program may refuse any version while it stops.
     if is_terminating(pod) {

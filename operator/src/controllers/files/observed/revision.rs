@@ -4,8 +4,8 @@
 //! is still good. The operator may not read Deployments, so it tells old from new by the pods alone: within a workload,
 //! the pod template that has appeared last *supersedes* the others. A *revision* is one pod template of one workload.
 //!
-//! The status of a ConfigMap does not count the failure of a superseded pod against the new files. A rollout, which
-//! tries new files in a few pods first, prefers pods that are not superseded as these canaries.
+//! The status of a ConfigMap does not count the failure of a superseded pod against the new files. A rollout prefers
+//! pods that are not superseded as canaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 

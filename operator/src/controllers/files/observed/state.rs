@@ -1,24 +1,8 @@
-//! The state that the parts of a *bridge*, the task that syncs the ConfigMaps of one mesh, share through a watch channel.
-//!
-//! The *parts* are the writers of ConfigMaps, the surveys, the watches of pods, and the directors. The mesh's status
-//! is computed from their results, and directors decide from them.
+//! The state that the parts of a bridge share through a watch channel.
 //!
 //! Each part writes its own items, at its own pace. For example, `sources` may already have a new version of a
 //! ConfigMap while `keys` still has the pods' reports about the previous version. A reader that combines both must
 //! check that they match: see [`Written::is_ahead_of`].
-//!
-//! Terms:
-//!
-//! - A *key* names a value in the mesh. A `TopicFilter` is a key or a prefix of keys.
-//! - An *application* is an item of `spec.sidecar.applications`: the pods of one ServiceAccount.
-//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has.
-//! - A *survey* reads keys, and the reports about them, from the mesh.
-//! - A *target* is a small value in the mesh that tells followers which version to have.
-//! - A *director* runs the rollout of one ConfigMap. The *new version* has a key of its own, and a few pods try it
-//!   first. Each `Decision` of the director includes the rollout's `State`, which is saved in the stable copy.
-//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
-//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
-//!   `newTemplates: Latest` needs it.
 
 use std::collections::BTreeMap;
 
@@ -75,10 +59,10 @@ pub(crate) struct ObservedRollout {
     pub(crate) failure: Option<String>,
     /// Says that the stable version was lost.
     pub(crate) warning: Option<&'static str>,
-    /// Whether the list of templates is still unknown, because the rollout's state is new or was restored. No target is
+    /// Whether the template list is still unknown, because the rollout's state is new or was restored. No target is
     /// written meanwhile: a target without the list would move the pods of new templates back to the stable version.
     pub(crate) awaits_list: bool,
-    /// Why the list of templates cannot be written.
+    /// Why the template list cannot be written.
     pub(crate) list_failure: Option<String>,
 }
 

@@ -10,8 +10,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use crate::build::names;
 use crate::k8s::pods::condition;
 
-/// The state of a pod's own containers. This leaves out readiness gates, the sidecar, and the *follower*: the injected
-/// container that writes the files.
+/// The state of a pod's own containers. This leaves out readiness gates, the sidecar and the follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Vitals {
     /// The latest start time among the running containers. None if no container runs.

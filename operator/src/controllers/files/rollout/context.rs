@@ -1,9 +1,5 @@
 //! The clients and the shared state that all parts of one rollout use.
 //!
-//! A *rollout* tries each new version of a user's ConfigMap on a few pods first. Meanwhile, the other pods keep the
-//! *stable version*, the last one that was rolled out successfully. The operator saves that version in a ConfigMap of
-//! its own, the *stable copy*, which pods mount instead of the user's ConfigMap.
-//!
 //! Each ConfigMap that is written to a single key has a context, even if the spec has no `rollout` for it. The user may
 //! have turned `rollout` off while pods still mount the stable copy, which must then follow the user's ConfigMap.
 
@@ -15,20 +11,18 @@ use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::files::sync::config_maps::ConfigMaps;
 
-/// What the rollout of one ConfigMap borrows from `bridge.rs`, the task in which the operator is a client of the mesh.
+/// What the rollout of one ConfigMap borrows from its bridge.
 pub(crate) struct RolloutContext<'a> {
     /// Lists the applications' pods and their events, in any namespace.
     pub cluster: &'a kube::Client,
     /// Reads and writes the ConfigMaps in the mesh's namespace.
     pub config_maps: &'a ConfigMaps,
-    /// The ConfigMaps that the OverlayNode's spec wants in the mesh, and the applications whose pods follow keys.
     pub plan: &'a Plan,
-    /// The name, the key and the settings of the user's ConfigMap. Its `rollout` is None if the spec has none.
+    /// The name, the key and the settings of the user's ConfigMap.
     pub config_map: &'a PlannedConfigMap,
     /// A client of the mesh's key-value store. If the stable copy is lost, its files may still be read from the key.
     pub values: Values,
-    /// The latest knowledge about the mesh's keys and pods. The rollout publishes its decisions here. Other tasks read
-    /// them to compute the status, and to tell the pods which version to use.
+    /// The latest knowledge about the mesh's keys and pods. The rollout publishes its decisions here.
     pub observed: &'a watch::Sender<Observed>,
 }
 
@@ -41,9 +35,7 @@ impl RolloutContext<'_> {
         &self.config_map.destination
     }
 
-    /// Whether the rollout has `newTemplates: Latest`, with which pods of a changed pod template start with the user's
-    /// ConfigMap, since a new image may not start with the old files. The operator then keeps a further ConfigMap,
-    /// which lists the pod templates that start with the stable version.
+    /// Whether the rollout has `newTemplates: Latest`.
     pub(super) fn starts_with_latest(&self) -> bool {
         self.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
     }

@@ -1,11 +1,4 @@
 //! Collects the facts about a rollout, and gets the next decision from the [`Judge`], a state machine without I/O.
-//!
-//! The user's ConfigMap (`desired`) requests a version. If that is not the *stable* version, the last one that was
-//! rolled out successfully, it is tried in steps. A *step* gives the new version to more pods, and *passes* if they
-//! stay healthy for some time.
-//!
-//! The *latest* version is the requested one. A *report* says whether a pod has applied a version. *Partners* are other
-//! rollouts that change files in the same pods. They advance together, since their versions may need each other.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +15,8 @@ use crate::controllers::files::observed::{Pods, pods};
 
 /// The judge of one rollout, and its clock.
 ///
-/// The *director*, the task that runs the rollout, calls [`Self::decide_and_confirm`], saves the decision's state, and
-/// passes that state to the next call. It calls [`Self::reset_timers`] if errors have prevented decisions for a while.
+/// The director calls [`Self::decide_and_confirm`], saves the decision's state, and passes that state to the next call.
+/// It calls [`Self::reset_timers`] if errors have prevented decisions for a while.
 pub(super) struct Decider {
     judge: Judge,
     /// The judge gets each time as a `Duration` since this instant.
@@ -43,8 +36,7 @@ impl Decider {
 
     /// Decides by the watched pods. If a step would pass, decides again with fresh data from the API server.
     ///
-    /// `desired` is None if the user's ConfigMap is missing. The error `Edited` means that the ConfigMap's request has
-    /// changed since `desired` was read. The director then starts over.
+    /// The error `Edited` means that the ConfigMap's request has changed since `desired` was read.
     pub(super) async fn decide_and_confirm(
         &mut self,
         context: &RolloutContext<'_>,
@@ -52,14 +44,12 @@ impl Decider {
         desired: Option<&Desired>,
     ) -> Result<Decision, RolloutError> {
         // Deleting the ConfigMap withdraws its new version: a missing ConfigMap counts as a request for the stable
-        // version. The exception is `newTemplates: Latest`, which `starts_with_latest` tests. Pods of a changed
-        // template then start with the user's ConfigMap, so they may need the new version, and the user may only be
-        // replacing the ConfigMap.
+        // version. The exception is `newTemplates: Latest`. Pods of a changed template then start with the user's
+        // ConfigMap, so they may need the new version, and the user may only be replacing the ConfigMap.
         let if_missing = match state.new_version() {
             Some(new_version) if context.starts_with_latest() => new_version,
             _ => state.stable(),
         };
-        // A request has the hash of the files, and the annotations that skip or retry a rollout.
         let requested = request(desired, if_missing);
         let resource_version = desired.map(|desired| desired.resource_version.as_str());
         // Deciding advances the judge's timers, so keep a copy from which to decide again.
@@ -97,19 +87,16 @@ impl Decider {
             let state = State::new(request.content, request);
             return Decision { state, outcome: Outcome::Stable, has_passed: false };
         };
-        // The key in the mesh that the pods follow. It has the stable version.
         let key = &config_map.destination;
         let observed = context.observed.borrow();
 
         // The judge must know when its facts are incomplete, so that it waits. The mesh may not have the latest version
-        // yet, or the state of a partner may be unknown. The judge gets the reason as `doubt`.
+        // yet, or the state of a partner may be unknown.
         let reports = latest_reports::reports_about_latest(plan, key, resource_version, &observed);
         let reason_to_wait = match &reports {
             Err(no_reports) => Some(no_reports.to_string()),
             Ok(_) => partners::reason_to_wait(plan, key, &observed),
         };
-        // Describe each pod from its state in Kubernetes and its report. The report is compared with both the latest
-        // and the stable version. `pods` is None until the pods of all applications are listed.
         let evidence = evidence::RolloutEvidence {
             plan,
             config_map,
@@ -129,8 +116,7 @@ impl Decider {
     }
 }
 
-/// Lists the pods that follow the key, by application, and marks those that have failed a liveness probe. A pod's
-/// status shows that failure only after the grace period, so `hanging::mark` reads the kubelet's events.
+/// Lists the pods that follow the key, by application, and marks those that have failed a liveness probe.
 async fn list_pods(context: &RolloutContext<'_>) -> kube::Result<BTreeMap<String, Pods>> {
     let RolloutContext { cluster, plan, .. } = *context;
     let mut listed = BTreeMap::new();

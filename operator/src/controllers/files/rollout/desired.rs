@@ -1,17 +1,11 @@
 //! Reads the user's ConfigMap, which says which version the pods should get.
 //!
-//! A *version* is one state of the ConfigMap's files, and is named by their hash, an `ObjectName`. A rollout tries a
-//! new version on canary pods. If it passes, it becomes *stable*, and the operator copies its files into a ConfigMap of
-//! its own, the *stable copy*.
-//!
 //! A rollout can take hours, and a mesh can have many. So [`Desired`] keeps only the hash of the files. When a version
 //! becomes stable, [`read_files`] reads the ConfigMap again, and checks that the hash is still the same.
 //!
 //! The ConfigMap's *request* is that hash (`content`), with the hashes of two annotations. A new value of
 //! `skip-rollout` makes the version stable at once, and a new value of `retry-rollout` tries a failed version again.
 //! The rollout's saved state has the hashes of earlier values, and so can tell which value is new.
-//!
-//! A *permit* limits how many whole ConfigMaps the operator has in memory at once.
 
 use std::collections::BTreeMap;
 
@@ -47,9 +41,6 @@ impl Desired {
 }
 
 /// Returns the request of the user's ConfigMap. If that is missing, returns a request for the version `if_missing`.
-///
-/// Callers usually pass the stable version, so deleting the ConfigMap withdraws its new version. With
-/// `newTemplates: Latest`, the decider passes the new version instead, because pods of a new template may need it.
 pub(super) fn request(desired: Option<&Desired>, if_missing: ObjectName) -> Request {
     desired.map_or(Request { content: if_missing, skip: None, retry: None }, |desired| desired.request.clone())
 }
@@ -57,8 +48,7 @@ pub(super) fn request(desired: Option<&Desired>, if_missing: ObjectName) -> Requ
 /// Reads the files of the ConfigMap, and fails unless their hash is `content`. The caller holds a permit until it has
 /// written the files to the stable copy.
 ///
-/// The error `Edited` means that the ConfigMap was changed or deleted since `Desired::read`. That counts as no failure:
-/// the rollout's task starts over with a new read.
+/// The error `Edited` means that the ConfigMap was changed or deleted since `Desired::read`.
 pub(super) async fn read_files(context: &RolloutContext<'_>, content: ObjectName) -> Result<Files, RolloutError> {
     match read_whole(context).await? {
         Some((desired, files)) if desired.request.content == content => Ok(files),

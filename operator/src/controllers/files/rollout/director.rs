@@ -1,27 +1,14 @@
-//! The *director* runs the rollout of one ConfigMap: it reads the ConfigMaps, gets a decision from the [`Decider`], and
-//! saves it in the *stable copy*, the operator's ConfigMap with the last version that was rolled out successfully.
+//! The director's loop: reads the ConfigMaps, gets a decision from the [`Decider`], and saves it in the stable copy.
 //!
 //! The operator may stop at any moment. If canaries got a new version before that was saved, for example, the next
 //! leader would not know which pods to judge. So the director saves each decision first, and only then publishes it in
-//! [`Observed`], the state that this mesh's tasks share. Other tasks pass the decision on from there, to the pods
-//! through the mesh, and to the OverlayNode's status.
+//! [`Observed`]. Other tasks pass the decision on from there, to the pods through the mesh, and to the OverlayNode's
+//! status.
 //!
 //! There are three nested loops. `run` retries after errors, `direct` reads the ConfigMaps again after each change, and
 //! `keep_deciding` decides while they stay the same.
 //!
 //! If `rollout` has been turned off, the copy simply follows the user's ConfigMap, because pods may still mount it.
-//!
-//! Terms:
-//!
-//! - `desired` describes the user's ConfigMap, with the hash of its files. It is None if that ConfigMap is missing.
-//! - The `State` is the rollout's progress: the stable version, the new version, its canaries, and whether it has
-//!   failed. The stable copy holds the state beside the files.
-//! - `copy.stored` is the stable copy as it was last read or written. It is None if the copy is missing.
-//! - A *report* is a value in the mesh in which a pod says which version it has applied.
-//! - A *step* gives the new version to more pods, the canaries, and passes if they stay healthy for some time.
-//! - With the setting `newTemplates: Latest`, pods of a changed pod template start with the user's ConfigMap. The *list
-//!   of templates* is a ConfigMap that names the other pod templates, which start with the stable copy.
-//!   `starts_with_latest` tests for that setting.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -47,7 +34,7 @@ use crate::controllers::files::timing::{
 };
 use crate::controllers::problem::quote;
 
-/// Why the director reads the ConfigMaps. After `Timer`, it may skip the list of templates.
+/// Why the director reads the ConfigMaps. After `Timer`, it may skip the template list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadCause {
     /// The director starts, or a ConfigMap has changed.
@@ -57,8 +44,6 @@ enum ReadCause {
 }
 
 /// The subscriptions that wake the director.
-///
-/// `other_than` waits until a ConfigMap's `resourceVersion` differs from the given one. None means a missing ConfigMap.
 struct Watches {
     /// The changes of the user's ConfigMap.
     edits: ConfigMapChanges,
@@ -69,12 +54,9 @@ struct Watches {
 
 /// The task that runs one ConfigMap's rollout.
 pub(crate) struct Director<'a> {
-    /// The clients, the shared state, and the spec's settings for the user's ConfigMap.
     context: RolloutContext<'a>,
-    /// Reads and writes the stable copy.
     copy: OwnedConfigMap,
     list: TemplateListWriter,
-    /// Remembers enough to restore the stable copy if somebody deletes or edits it.
     recovery: Recovery,
     decider: Decider,
     /// The number of errors since the last successful decision.
@@ -120,7 +102,6 @@ impl<'a> Director<'a> {
 
     /// Restarts the step, and publishes an error that retries have not cured.
     fn handle_lasting_failure(&mut self, error: &RolloutError) {
-        // The pods' health was unknown meanwhile, so the step's time begins again.
         self.decider.reset_timers();
         // If the copy is still missing, new pods now mount the user's ConfigMap, so that they can start. Before
         // the first successful read, it is unknown whether the copy is missing.
@@ -168,10 +149,10 @@ impl<'a> Director<'a> {
         }
     }
 
-    /// Creates or restores the stable copy if needed, reads the list of templates, and returns the saved state.
+    /// Creates or restores the stable copy if needed, reads the template list, and returns the saved state.
     async fn prepare(&mut self, desired: Option<&Desired>, cause: ReadCause) -> Result<State, RolloutError> {
-        // The OverlayNode and the user's ConfigMap own the copy. Either has a new UID if it was created again.
-        // `plan_owners` only notes the owners. A new copy is created with them, and `correct_owners` mends an old one.
+        // An owner of the copy has a new UID if it was created again. `plan_owners` only notes the owners. A new copy
+        // is created with them, and `correct_owners` mends an old one.
         self.copy.plan_owners(&self.context, desired);
         let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
         self.publish_whether_copy_exists();
@@ -209,7 +190,7 @@ impl<'a> Director<'a> {
                 return Ok(ReadCause::Timer);
             }
 
-            // Wake only for inputs that can change the decision. After a rollback without a list of templates, for
+            // Wake only for inputs that can change the decision. After a rollback without a template list, for
             // example, only the message can change, and only when pods do.
             let depends_on_time = is_in_step || (starts_with_latest && has_new_version) || must_retry_list;
             let depends_on_pods = starts_with_latest || has_new_version;
@@ -232,7 +213,6 @@ impl<'a> Director<'a> {
 
     /// Makes one decision, saves it, and publishes it. Returns the saved state.
     async fn advance(&mut self, state: &State, desired: Option<&Desired>) -> Result<State, RolloutError> {
-        // Before a step passes, the decider confirms it with live reads, since a lagging watch could hide a crash.
         let decision = self.decider.decide_and_confirm(&self.context, state, desired).await?;
 
         let next = decision.state.clone();
@@ -247,7 +227,6 @@ impl<'a> Director<'a> {
         let list = next.template_list();
         let awaits_list = self.context.starts_with_latest() && list.is_none();
         if !awaits_list {
-            // Without `newTemplates: Latest`, `list` is None, which empties a list that is left over.
             self.list.update(&self.context, list).await;
         }
 
@@ -255,10 +234,7 @@ impl<'a> Director<'a> {
             decision: Some(decision),
             resource_version: desired.map(|desired| desired.resource_version.clone()),
             failure: desired.is_none().then(|| MISSING.to_owned()),
-            // Set if the stable version was lost, and the user's ConfigMap has become stable without canaries.
             warning: self.recovery.warning,
-            // While this is set, the pods are not told the decision. Without the list, pods of new templates would go
-            // back to the stable version.
             awaits_list,
             list_failure: self.list.failure(),
         });

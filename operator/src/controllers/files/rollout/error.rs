@@ -1,10 +1,7 @@
 //! The errors of a rollout. The status prints each message after the name of the user's ConfigMap, so "it" means that
 //! ConfigMap.
 //!
-//! A *rollout* tries each change of that ConfigMap on a few pods first, and rolls a harmful change back. The *stable*
-//! version is the last one that was rolled out successfully. The *director* is the task that runs one ConfigMap's
-//! rollouts. After an error, the director pauses and starts over. The status shows an error only after
-//! repeated failures.
+//! After an error, the director pauses and starts over. The status shows an error only after repeated failures.
 
 use std::fmt;
 
@@ -20,10 +17,7 @@ use crate::controllers::problem::describe;
 /// Which of the operator's two ConfigMaps for a rollout is meant.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// Has the last version that was rolled out successfully, and the state of the rollout.
     StableCopy,
-    /// Names the pod templates that start with that version. With `newTemplates: Latest`, the pods of other templates
-    /// start with the version in the user's ConfigMap.
     TemplateList,
 }
 
@@ -36,7 +30,7 @@ impl fmt::Display for Purpose {
     }
 }
 
-/// Why the director cannot go on. `describe` turns an error of the API server into text for the status.
+/// Why the director cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RolloutError {
     /// The stable copy has to be created or restored, and the user's ConfigMap, which is needed for that, is missing.

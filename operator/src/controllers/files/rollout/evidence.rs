@@ -1,15 +1,4 @@
 //! Turns the watched pods and their reports into the facts for a rollout's decision. Performs no I/O.
-//!
-//! A rollout moves pods from the *stable* version, the last one that was rolled out successfully, to the *latest*
-//! version, which is in the user's ConfigMap. Each pod's *follower*, the injected container that writes the files,
-//! writes a *report* about the version that it has. A version is identified by its hash, an `ObjectName`.
-//!
-//! An *application* is the pods of one ServiceAccount. The items of its `files` name the keys that its pods follow. A
-//! *workload* is the pods of one Deployment or other controller.
-//!
-//! A new pod normally starts with the stable version. With the setting `newTemplates: Latest`, the pod of a changed pod
-//! template starts with the latest version, so that a program and its files can change together. Its report then has
-//! that version as `initial`, and as `pinned` while the pod keeps it instead of the stable version.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,9 +17,8 @@ use crate::controllers::files::plan::{Plan, PlannedApplication, PlannedConfigMap
 
 /// The inputs from which the facts about pods are computed.
 pub(super) struct RolloutEvidence<'a> {
-    /// All ConfigMaps and applications of the mesh.
     pub(super) plan: &'a Plan,
-    /// The ConfigMap that is rolled out. Its `destination` is the key in the mesh that pods follow.
+    /// The ConfigMap that is rolled out.
     pub(super) config_map: &'a PlannedConfigMap,
     pub(super) latest: ObjectName,
     /// The pods' reports, compared with the latest version: each `state` says whether the pod has applied or refused
@@ -78,15 +66,13 @@ impl RolloutEvidence<'_> {
     fn pods_of(&self, application: &PlannedApplication, listed: &Pods) -> Vec<Pod> {
         let about_latest = reports_by_name(self.about_latest, &application.name);
         let about_stable = reports_by_name(self.about_stable, &application.name);
-        // A revision is one pod template of a workload, and is superseded once the workload has pods of a later one.
-        // The closure says that no revision is stuck: a later revision counts even if its pods never start.
+        // No revision is stuck here: a later revision counts even if its pods never start.
         let live = listed.values().filter(|pod| !pod.has_failed);
         let superseded = superseded(live.map(|pod| (&pod.revision, pod.created)), |_| false);
 
         let mut pods = Vec::new();
         // Pods that are meant to end, such as those of a Job, take no part in a rollout.
         for (name, pod) in listed.iter().filter(|(_, pod)| !pod.runs_to_completion) {
-            // A follower reports under its pod's name, shortened to fit into a key.
             let follower = follower_name(name);
             let reporting = ReportingPod {
                 name,
@@ -145,14 +131,13 @@ impl RolloutEvidence<'_> {
 
     /// Finds out from a pod's mounts whether its program can get the latest version.
     fn delivery(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Delivery {
-        // `uses` says how the containers mount the files of each key that was injected into the pod.
         let Some(volume) = pod.uses.get(&self.config_map.destination) else {
             // The pod is older than the present item for this key in the application's `files`. If it reports, it
             // follows the key through an earlier item.
             return if report.is_some() { Delivery::ByFollower } else { Delivery::Never };
         };
-        // `is_unmounted` means that no program sees the follower's files. A program can then get the latest version
-        // only at its start, from a `subPath` mount of the ConfigMap.
+        // A program that doesn't see the follower's files can get the latest version only at its start, from a
+        // `subPath` mount of the ConfigMap.
         if !volume.is_unmounted {
             return Delivery::ByFollower;
         }
@@ -161,8 +146,7 @@ impl RolloutEvidence<'_> {
         if volume.has_sub_path && started_with_latest { Delivery::AtStart } else { Delivery::Never }
     }
 
-    /// Whether the pod was created with `newTemplates: Latest`. Only such pods mount the *list of templates*:
-    /// the operator's ConfigMap that says which pod templates start with the stable version.
+    /// Whether the pod was created with `newTemplates: Latest`. Only such pods mount the template list.
     fn mounts_latest(&self, pod: &ListedPod) -> bool {
         pod.rollout_volumes.contains(&self.plan.template_list(self.config_map))
     }
@@ -174,7 +158,6 @@ impl RolloutEvidence<'_> {
 /// with a `last_crash` counts as running, so that it can get the corrected version.
 fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
     if pod.availability.has_lost_node {
-        // The pod's node is unreachable or shuts down.
         Phase::Lost
     } else if pod.has_failed {
         Phase::Failed
@@ -184,7 +167,6 @@ fn phase(pod: &ListedPod, about_stable: Option<&FollowerStatus>) -> Phase {
         let is_blocked = about_stable.is_some_and(|report| report.state == FollowerState::Refused);
         if is_blocked { Phase::Blocked } else { Phase::Pending }
     } else if pod.vitals.is_starting() {
-        // The program has neither become ready nor crashed yet.
         Phase::Starting
     } else {
         Phase::Running

@@ -4,8 +4,7 @@
 //! example, a deadlocked canary could look healthy until more pods get its version. The event `Killing` comes at once,
 //! so the operator reads those events before a rollout goes on to more pods.
 //!
-//! A *canary* is a pod that tries a new version of a ConfigMap before the other pods do. A hanging pod does not count
-//! as healthy, and a hanging canary counts as evidence against the new version.
+//! A hanging pod does not count as healthy, and a hanging canary counts as evidence against the new version.
 
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;
@@ -19,10 +18,7 @@ use crate::k8s::paging::Pages;
 const EVENTS_PER_PAGE: u32 = 200;
 
 /// Sets `is_hanging` in those of `pods` that hang. `pods` has the pods of one application in `namespace`, by name.
-///
-/// `decider` calls this on freshly listed pods when a step of a rollout is about to pass, and then decides again.
 pub(super) async fn mark(cluster: &kube::Client, namespace: &str, pods: &mut Pods) -> kube::Result<()> {
-    // `liveness_delay` is the time that a pod's slowest liveness probe needs to fail, and zero without such a probe.
     // If no pod has a probe, none can hang, and the events need not be read.
     let has_liveness_probe = pods.values().any(|pod| !pod.vitals.liveness_delay.is_zero());
     if !has_liveness_probe {
@@ -55,6 +51,6 @@ fn failed_liveness_at(event: &Event) -> Option<Timestamp> {
     // The kubelet writes "Container NAME failed liveness probe", or "Init container NAME …" for a sidecar.
     let (subject, _) = event.message.as_ref()?.split_once(" failed liveness probe")?;
     let container = subject.rsplit(' ').next()?;
-    // `is_own` excludes the two containers that we inject. Their failures say nothing about the application's files.
+    // Failures of the injected containers say nothing about the application's files.
     is_own(container).then_some(event.last_timestamp.as_ref()?.0)
 }

@@ -4,10 +4,6 @@
 //! again, for example, only the running pods remember. Each pod reports the stable and the failed version that the
 //! operator has last announced, and the version with the most reports wins. A pod may never report, so the wait for
 //! reports has a timeout, `REPORT_TIMEOUT`.
-//!
-//! The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
-//! [`SelectionReport`] is the part of a pod's report that has the two announced versions. A version is identified by
-//! its hash, an `ObjectName`. The caller is `Recovery`, which restores the copy.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +34,6 @@ pub(super) enum EarlierCopy {
 /// The results of earlier rollouts, as far as they are known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KnownVersions {
-    /// The last version that was rolled out successfully.
     pub(super) stable: Option<ObjectName>,
     /// The version that was being tried, and may have become stable since.
     pub(super) new_version: Option<ObjectName>,
@@ -66,7 +61,6 @@ impl KnownVersions {
     pub(super) async fn of_pods(context: &RolloutContext<'_>, copy: EarlierCopy) -> Option<Self> {
         let have_answered =
             |observed: &Observed| reports(context, copy, observed).is_some_and(|reports| is_conclusive(&reports));
-        // Other tasks keep `observed` up to date with the pods, their reports, and the operator's writes to the mesh.
         let mut observed = context.observed.subscribe();
         // With `Unknown` and no reports, the caller takes the user's ConfigMap as stable, although it may be untried.
         // An outage must not cause that, so the timeout starts only once the mesh works, and pods can report.
@@ -93,8 +87,7 @@ impl KnownVersions {
 
 /// Whether the mesh has accepted a write of the user's ConfigMap.
 fn has_reached_mesh(context: &RolloutContext<'_>, observed: &Observed) -> bool {
-    // A rollout has two keys in the mesh: `context.key()` is written from the stable copy, and the key of the new
-    // version from the user's ConfigMap. The copy is missing, so only the second key can show a write.
+    // The copy is missing, so only the key of the new version can show a write.
     let Some(key) = context.plan.new_version_key(context.key()) else { return false };
     observed.sources.get(&TopicFilter::from(&key)).is_some_and(|source| source.written.is_some())
 }
@@ -114,9 +107,7 @@ fn reports(
             // A pod with the copy among its volumes proves that the copy has existed. Without any such trace,
             // `rollout` has just been turned on.
             let has_had_rollout = copy == EarlierCopy::Existed || pod.rollout_volumes.contains(&copy_name);
-            // `uses` has the keys whose files were injected into the pod. The pod reports on no other key.
             if pod.is_running && has_had_rollout && pod.uses.contains_key(context.key()) {
-                // A pod reports under its own name, which `follower_name` shortens to fit into a key.
                 reports.push(by_name.get(follower_name(name).as_str()).map(|report| report.selection));
             }
         }

@@ -1,17 +1,10 @@
 //! Decides whether the pods' reports are about the version that the user has asked for. Performs no I/O.
 //!
-//! The *latest* version is the version in the user's ConfigMap. Reports lag behind it. For example, just after the user
-//! has corrected a bad version, the canaries still report a refusal, which must not roll back the correction. So
-//! reports count only once the operator has written the latest version to the mesh, and has read it back.
+//! Reports lag behind the user's ConfigMap. For example, just after the user has corrected a bad version, the canaries
+//! still report a refusal, which must not roll back the correction. So reports count only once the operator has written
+//! the latest version to the mesh, and has read it back.
 //!
-//! A *report* says whether a pod has applied a version. *Canaries* are the pods that try the latest version first. The
-//! others keep the *stable* version, the last one that was rolled out successfully.
-//!
-//! The operator uses two keys in the mesh. The ConfigMap's own key has the stable version, and the *new version key*
-//! has the latest version, for the canaries. One task writes the new version key, and another task watches that key and
-//! its reports. Both put their results into `Observed`, and this module compares the two results.
-//!
-//! `decider.rs` calls this module when it judges a rollout. An error is a reason for the rollout to wait.
+//! An error is a reason for the rollout to wait.
 
 use overlay_client::TopicFilter;
 use overlay_files::status::FollowerStatus;
@@ -33,7 +26,6 @@ pub(super) enum NoReports {
 /// Returns the reports about this `resource_version` of the user's ConfigMap.
 ///
 /// `resource_version` is None if the ConfigMap is missing, and then matches no write. `key` is the ConfigMap's own key.
-/// `plan` lists the ConfigMaps of the mesh, and the keys that its applications *follow*, that is, get as files.
 pub(super) fn reports_about_latest<'a>(
     plan: &Plan,
     key: &TopicFilter,
@@ -44,21 +36,15 @@ pub(super) fn reports_about_latest<'a>(
     if !plan.followed_keys().contains(key) {
         return Ok(&[]);
     }
-    // `key` keeps the stable version, so the latest version goes to a second key. `source` is the result of the
-    // operator's write to that key, and `read_back` is what the operator sees there. Each is missing until its task
-    // has a first result.
     let new_version_key = TopicFilter::from(&plan.new_version_key(key).ok_or(NoReports::NotWritten)?);
     let source = observed.sources.get(&new_version_key).ok_or(NoReports::NotWritten)?;
     let read_back = observed.keys.get(&new_version_key).ok_or(NoReports::NotWritten)?;
-    // `failure` says why the last write has failed. `doubt` says why the value may be stale, or reports may be missing.
     if let Some(trouble) = source.failure.as_ref().or(read_back.doubt.as_ref()) {
         return Err(NoReports::MeshTrouble(trouble.clone()));
     }
 
-    // The write must come from this `resource_version`, and the mesh must show that write and not an earlier one.
-    // `stamp` is the `resourceVersion` that was written, and `contents` has the hash of the written files.
-    // Equal hashes are not enough, since an earlier write may have had the same files. `is_ahead_of` is true while the
-    // operator still sees the write that this one has replaced.
+    // The write must come from this `resource_version`, and the mesh must show that write and not an earlier one. Equal
+    // hashes are not enough, since an earlier write may have had the same files.
     let written = source.written.as_ref().ok_or(NoReports::NotWritten)?;
     let is_latest = resource_version == Some(written.stamp.as_str());
     let is_read_back = !written.is_ahead_of(&new_version_key, read_back)

@@ -1,18 +1,15 @@
-//! Carries out the rollout of a ConfigMap: a few pods, the *canaries*, try each new version before all pods get it.
+//! Carries out the rollout of a ConfigMap.
 //!
-//! `overlay_files::rollout` makes the decisions, and this folder does the I/O for them. The *stable version* is the
-//! last version that was rolled out successfully. An edit overwrites it in the user's ConfigMap, so the operator keeps
-//! it in a ConfigMap of its own, the *stable copy*, together with the state of the rollout.
+//! `overlay_files::rollout` makes the decisions, and this folder does the I/O for them. An edit overwrites the stable
+//! version in the user's ConfigMap, so the operator keeps that version in the stable copy, together with the state of
+//! the rollout.
 //!
 //! ```text
 //! user's ConfigMap ──┬── sync ──▶ key of the new version ──▶ canaries
 //!                    └─ director ─▶ stable copy ── sync ──▶ key and target ──▶ all pods
-//!                          ▲             └──▶ kubelets, with the list of templates ──▶ new pods
+//!                          ▲             └──▶ kubelets, with the template list ──▶ new pods
 //!                  pods and reports
 //! ```
-//!
-//! `sync`, the folder beside this one, writes a ConfigMap to a key of the mesh. The *target* is a small value in the
-//! mesh that tells pods which version they should have. Their *reports* say which version they have applied.
 //!
 //! The *director* is the task that runs the rollout of one ConfigMap. After an edit:
 //!
@@ -21,9 +18,9 @@
 //! 3. If the canaries stay healthy, the director saves the new version in the stable copy, from which it reaches all
 //!    pods. If a canary fails, the canaries return to the stable version.
 //!
-//! A new pod starts with the stable copy, which its kubelet mounts. With `newTemplates: Latest`, that holds only if its
-//! pod template is in the *list of templates*, another ConfigMap of the operator. Other pods start with the user's
-//! ConfigMap, because a new release of a program may not start with the old files.
+//! In this folder, `desired` describes the user's ConfigMap, and `stored` one of the operator's as it was last read or
+//! written. Either is None if that ConfigMap is missing. A *step* gives the new version to more canaries, and *passes*
+//! if they stay healthy for some time.
 //!
 //! | Module | Does |
 //! | --- | --- |

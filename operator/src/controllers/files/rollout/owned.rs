@@ -1,5 +1,4 @@
-//! Reads and writes a ConfigMap that the operator keeps for a rollout: the copy of the stable version, or the list of
-//! templates.
+//! Reads and writes a ConfigMap that the operator keeps for a rollout: the stable copy, or the template list.
 //!
 //! Pods mount these ConfigMaps. If deleting the OverlayNode deleted the stable copy, for example, those pods would lose
 //! their volume's source. But the operator has no permission to delete ConfigMaps later. So each has two owners, the
@@ -7,17 +6,8 @@
 //!
 //! The user's labels are not copied, so that Argo CD and Flux don't prune the operator's ConfigMaps.
 //!
-//! Terms:
-//!
-//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully.
-//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
-//!   `newTemplates: Latest` needs it.
-//! - A *permit* limits how many whole ConfigMaps the operator has in memory at once. Each request here holds one until
-//!   the response is reduced to a `StoredConfigMap`, which keeps no file contents.
-//! - The `State` of a rollout names the stable, the new and the failed version. It is JSON in the annotation `STATE`
-//!   of the stable copy.
-//! - In a `RolloutContext`, `config_map` describes the user's ConfigMap, `plan` the OverlayNode, and `config_maps` is
-//!   the client for the API server.
+//! To bound the memory, each request holds a permit until the response is reduced to a `StoredConfigMap`, which keeps
+//! no file contents.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +33,7 @@ const COPY_OF: &str = "overlay.rustyonions.io/copy-of";
 
 /// The ConfigMap as it was last read or written. Somebody may have edited it.
 pub(super) struct StoredConfigMap {
-    /// The saved state of the rollout. None if it is missing or damaged, and in a list of templates.
+    /// The saved state of the rollout. None if it is missing or damaged, and in a template list.
     pub(super) state: Option<State>,
     /// The hash of the files.
     pub(super) content: ObjectName,
@@ -81,13 +71,13 @@ pub(super) enum NewFiles<'a> {
         files: Files,
         _reservation: Permit<'a>,
     },
-    /// Files that the operator has generated: the list of templates.
+    /// Files that the operator has generated: the template list.
     Generated(Files),
 }
 
 /// A handle to one of the operator's ConfigMaps. Call [`Self::read`] before the first write, and after a failure.
 pub(super) struct OwnedConfigMap {
-    /// Whether this is the stable copy or the list of templates, for error messages.
+    /// Whether this is the stable copy or the template list, for error messages.
     purpose: Purpose,
     pub(super) name: String,
     /// Whether any read has succeeded. Only then does None in `stored` mean that the ConfigMap is missing.
@@ -120,7 +110,7 @@ impl OwnedConfigMap {
 
     /// Notes the owners for the next [`Self::save`] that creates the ConfigMap, and for [`Self::correct_owners`].
     ///
-    /// `desired` describes the user's ConfigMap. Without it, the OverlayNode is the only planned owner.
+    /// Without `desired`, the OverlayNode is the only planned owner.
     pub(super) fn plan_owners(&mut self, context: &RolloutContext<'_>, desired: Option<&Desired>) {
         let plan = context.plan;
         self.owners = vec![json!({ "apiVersion": API_VERSION, "kind": KIND, "name": plan.node.name, "uid": plan.uid })];
@@ -132,7 +122,7 @@ impl OwnedConfigMap {
 
     /// Writes the state and the files in one request. Fails if the ConfigMap has changed since it was read.
     ///
-    /// Creates the ConfigMap if it is missing. `state` is None for a list of templates.
+    /// Creates the ConfigMap if it is missing. `state` is None for a template list.
     pub(super) async fn save(
         &mut self,
         context: &RolloutContext<'_>,

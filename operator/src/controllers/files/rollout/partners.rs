@@ -1,14 +1,6 @@
-//! Finds the *partners* of a rollout: the other rollouts that change files in the same pods. Performs no I/O.
+//! Finds the partners of a rollout: the other rollouts that change files in the same pods. Performs no I/O.
 //!
-//! A commit may change two ConfigMaps whose new versions work only together. If the first became stable while the
-//! second was still on its canaries, most pods would get a combination that nobody has tried. So partners advance
-//! together, and a rollout waits while the state of a possible partner is unknown.
-//!
-//! `decider.rs` calls both public functions, and passes the results to the *judge*, which decides a rollout's steps.
-//!
-//! A rollout is identified by its `key` in the mesh, which is the `destination` of its ConfigMap. `Plan` lists the
-//! ConfigMaps that the spec asks for. `Observed` has what the operator's tasks have seen: the pods, their reports, and
-//! the saved state of each rollout. A pod's `uses` has the keys whose files were injected into that pod.
+//! Partners advance together, so a rollout waits while the state of a possible partner is unknown.
 
 use std::collections::BTreeSet;
 
@@ -44,9 +36,8 @@ fn partner_keys<'a>(key: &'a TopicFilter, observed: &'a Observed) -> BTreeSet<&'
     let is_changing = |other: &TopicFilter| {
         other == key || observed.rollout_state(other).is_some_and(|state| state.new_version().is_some())
     };
-    // A combination is the set of changing keys that one pod mounts. Replicas have the same combination.
-    // Pods that are meant to end, such as those of a Job, take no part in a rollout, and a failed pod runs no program.
-    // `is_unmounted` means that the pod gets the key's files, but no program sees them.
+    // A combination is the set of changing keys that one pod mounts. Replicas have the same combination. Pods that are
+    // meant to end, such as those of a Job, take no part in a rollout, and a failed pod runs no program.
     let mut combinations = BTreeSet::new();
     for pod in observed.all_pods().filter(|pod| !pod.runs_to_completion && !pod.has_failed) {
         let mounted = pod.uses.iter().filter(|(key, volume)| !volume.is_unmounted && is_changing(key));
@@ -66,8 +57,8 @@ fn partner_keys<'a>(key: &'a TopicFilter, observed: &'a Observed) -> BTreeSet<&'
 /// rollout's new version.
 pub(super) fn reason_to_wait(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Option<String> {
     for other in plan.config_maps.iter().filter(|other| other.rollout.is_some() && other.destination != *key) {
-        // A rollout's state is saved in the operator's copy of its stable version. Without a copy, there is no state to
-        // wait for. `has_copy` lacks the key until the operator has looked for the copy, which counts as unknown.
+        // Without a stable copy, there is no saved state to wait for. `has_copy` lacks the key until the operator has
+        // looked for the copy, which counts as unknown.
         let has_no_copy = observed.has_copy.get(&other.destination) == Some(&false);
         let is_unknown = observed.rollout_state(&other.destination).is_none() && !has_no_copy;
         let has_both = |pod: &ListedPod| pod.uses.contains_key(key) && pod.uses.contains_key(&other.destination);

@@ -1,30 +1,14 @@
-//! Creates or restores the *stable copy*: the operator's ConfigMap with the *stable* version, which is the last one
-//! that was rolled out successfully.
+//! Creates or restores the stable copy.
 //!
 //! The copy may have been deleted, edited, or overwritten with an old export, and the OverlayNode may have been created
 //! again without its status. For example, version B is rolled back to A, and then somebody deletes the copy. The user's
 //! ConfigMap still has B, so simply copying it again would bring B to all pods.
 //!
-//! So recovery first decides which version is stable, by the table in `stable_version.rs`. If the user has turned off
-//! or skipped the rollout, that is the user's ConfigMap. Otherwise it is the version in the operator's memory or in the
-//! status. If the operator has no such record, it asks the running pods, whose reports name the stable and the
-//! rolled-back version. A pod may never report, so this wait has a timeout, `REPORT_TIMEOUT`.
+//! So recovery first decides which version is stable, by the table in `stable_version.rs`.
 //!
 //! Then recovery looks for the files. A version is named by the hash of its files, so it can be known although the
-//! files are lost. A *substitute* then becomes stable: the version in an intact copy, or else the user's ConfigMap.
-//!
-//! Terms:
-//!
-//! - The *new* version is the one that canaries try. The *failed* version is the one that was rolled back.
-//! - `stored` is the copy as it was read, with the saved [`State`] of the rollout. It is *intact* if its files are that
-//!   state's stable version. `stored` is None if the copy is missing.
-//! - `desired` is the user's ConfigMap, which has the *latest* version. It is None if that ConfigMap is missing.
-//! - A `Request` is what the user's ConfigMap asks for: its version (`content`), and the hashes of its annotations
-//!   `skip-rollout` and `retry-rollout`. `request(desired, version)` returns it. Only if the ConfigMap is missing does
-//!   that function use `version`, for a request without annotations.
-//! - By giving `skip-rollout` a new value, the user makes the latest version stable at once, without canaries. The
-//!   annotation stays on the ConfigMap, so a `State` lists the values that are old. `State::new` counts the value in
-//!   its request as old.
+//! files are lost. A *substitute* then becomes stable: the version in an intact copy, or else the user's ConfigMap. A
+//! copy is *intact* if its files are the stable version of its saved [`State`].
 
 use overlay_client::ObjectName;
 use overlay_files::rollout::{Request, State};
@@ -83,7 +67,6 @@ impl Recovery {
         }
 
         let stable = self.learn_stable_version(context, stored, desired).await.ok_or(RolloutError::Missing)?;
-        // Look for the files in the copy, in the user's ConfigMap and in the mesh.
         let found = stable_files::find(context, stable, stored, desired).await?;
         let (state, files) = match found {
             Some(files) => (self.restored_state(stable, stored, desired), files),
@@ -136,12 +119,8 @@ impl Recovery {
         match sources.stable_version()? {
             StableVersion::Decided(stable) => Some(stable),
             StableVersion::AskPods { fallback } => {
-                // `fallback` applies if the pods name no stable version. It is the version of a copy that comes from
-                // another OverlayNode, as from a backup, or else the user's ConfigMap.
-                //
-                // `EarlierCopy` says when the timeout for the reports starts: with `Existed` at once, and with
-                // `Unknown` only when the mesh works. Without a copy, `fallback` is the user's ConfigMap, and an outage
-                // of the mesh must not make that stable untried.
+                // Without a copy, `fallback` is the user's ConfigMap, and an outage of the mesh must not make that
+                // stable untried.
                 let copy = if stored.is_some() { EarlierCopy::Existed } else { EarlierCopy::Unknown };
                 self.known = KnownVersions::of_pods(context, copy).await.unwrap_or_default();
                 Some(self.known.stable.unwrap_or(fallback))
@@ -158,8 +137,6 @@ impl Recovery {
     }
 
     /// Chooses a replacement for a stable version whose files are lost. Sets `warning` if that is the user's ConfigMap.
-    ///
-    /// Also returns where the files come from: `Unchanged` keeps the copy's, and `OfUser` copies the user's ConfigMap.
     async fn adopt_substitute(
         &mut self,
         context: &RolloutContext<'_>,
@@ -188,7 +165,7 @@ impl Recovery {
     /// `RolledBack` while the rollout may still go on, for example once pods with a new image replace the failed ones.
     async fn learn_failed_version(&mut self, context: &RolloutContext<'_>) {
         if self.last_state.is_none() && self.known.failed.is_none() {
-            // A stable version was lost, so a copy has existed. The timeout for the reports therefore starts at once.
+            // A stable version was lost, so a copy has existed.
             let reported = KnownVersions::of_pods(context, EarlierCopy::Existed).await;
             self.known.failed = reported.and_then(|reported| reported.failed);
         }

@@ -1,10 +1,6 @@
-//! Finds the files of the *stable* version, the last one that was rolled out successfully.
+//! Finds the files of the stable version, when the stable copy is missing or was edited.
 //!
-//! The operator keeps that version in a ConfigMap of its own, the *stable copy*. If the copy is missing or was edited,
-//! `ensure_copy` first learns which version is stable, and then calls `find` for the files to write to the copy.
-//!
-//! A version is named by the hash of its files, which is an `ObjectName` and is called `content`. So every source with
-//! the right hash has the same files.
+//! A version is named by the hash of its files. So every source with the right hash has the same files.
 
 use futures::TryStreamExt;
 use hyper::body::Bytes;
@@ -18,9 +14,8 @@ use super::owned::{NewFiles, StoredConfigMap};
 /// Looks for the version `stable` in the copy (`stored`), the user's ConfigMap (`desired`) and the mesh, in that order.
 /// Either ConfigMap may be missing.
 ///
-/// The result tells the write of the copy where to take the files from: `Unchanged` keeps the copy's files, `OfUser`
-/// reads the user's ConfigMap again, and `OfMesh` holds the downloaded files. None means that the files are lost, and
-/// the caller then makes another version the stable one. After an error, the files may still exist.
+/// None means that the files are lost, and the caller then makes another version the stable one. After an error, the
+/// files may still exist.
 pub(super) async fn find<'a>(
     context: &RolloutContext<'a>,
     stable: ObjectName,
@@ -50,11 +45,10 @@ async fn download_stable<'a>(
         Err(ValueError::Unknown(_)) => return Ok(None),
         read => read?,
     };
-    // The files of a ConfigMap are stored as one tar archive of type `FOLDER_TYPE`. `content_name` is its hash.
     let stable_value = value.filter(|value| value.content_type() == Some(FOLDER_TYPE) && content_name(value) == stable);
     let Some(value) = stable_value else {
-        // A *doubt* says why the daemon that answered is not current. That daemon may yet receive the version, so the
-        // caller must retry. Only the answer of a current daemon shows that the files are lost.
+        // A daemon that is not current may yet receive the version, so the caller must retry. Only the answer of a
+        // current daemon shows that the files are lost.
         return match daemon_state.doubt() {
             Some(doubt) => Err(ValueError::Unavailable(doubt.to_string())),
             None => Ok(None),

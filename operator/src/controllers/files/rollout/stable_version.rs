@@ -1,12 +1,8 @@
 //! Decides which version is stable when the stable copy cannot be trusted. Performs no I/O.
 //!
-//! The *stable* version is the last one that was rolled out successfully, and the *stable copy* is the operator's
-//! ConfigMap with that version. The copy also holds the rollout's saved `State`. A version is named by the hash of its
-//! files (`content`).
-//!
-//! *Recovery* (`recovery.rs`) asks this module when the copy is missing, was edited, or has an unexpected version.
-//! Simply taking the user's ConfigMap would be wrong: it may have a version that is untried or was rolled back, and all
-//! pods get the stable version. The first row that applies decides:
+//! `recovery.rs` asks this module when the copy is missing, was edited, or has an unexpected version. Simply taking the
+//! user's ConfigMap would be wrong: it may have a version that is untried or was rolled back, and all pods get the
+//! stable version. The first row that applies decides:
 //!
 //! | Case | Stable version |
 //! | --- | --- |
@@ -67,7 +63,7 @@ impl VersionSources<'_> {
         if let Some(known) = self.known_stable {
             return Some(StableVersion::Decided(known));
         }
-        // The pods are asked next. If they name no version, the copy's owner decides whether the copy is used.
+        // If the pods name no version, the copy's owner decides whether the copy is used.
         //
         // If this OverlayNode owns the copy but its status names no stable version, the ConfigMap was out of the spec
         // for a while. The copy may then have any age, and is ignored. An OverlayNode that was created again, as from a
@@ -85,7 +81,7 @@ impl VersionSources<'_> {
         Some(copy.state.as_ref().map_or(copy.content, State::stable))
     }
 
-    /// Whether the user has given the annotation `skip-rollout` a new value. A state lists the values that are old.
+    /// Whether the user has given the annotation `skip-rollout` a new value.
     fn is_skipped(&self, request: &Request) -> bool {
         // Prefer the state in memory. The copy's state counts only if it has the known stable version. Otherwise the
         // copy may be an old export, which lacks the later values, so that a used value would look new.

@@ -1,11 +1,6 @@
-//! Writes the *list of templates*: the ConfigMap that names the pod templates which start with the stable version.
+//! Writes the template list.
 //!
-//! The *stable version* is the last version of the user's ConfigMap that was rolled out successfully. The *director*,
-//! the task that runs the rollout of one ConfigMap, derives the list from its state after each decision.
-//!
-//! A release may change the image and the files together, and the new image may not start with the old files. With
-//! `newTemplates: Latest`, each pod mounts this list, and a pod whose template is not listed starts with the user's
-//! ConfigMap.
+//! The director derives the list from its state after each decision.
 //!
 //! Without a list, new pods start with the stable version. That is no reason to keep changes from the running pods. So
 //! a failed write is only a warning, and does not stop the rollout.
@@ -21,7 +16,6 @@ use crate::k8s::config_map;
 
 /// Keeps the ConfigMap with the list up to date. Call [`Self::read`] first, and again to retry after a failure.
 pub(super) struct TemplateListWriter {
-    /// The operator's ConfigMap with the list. Its field `stored` is the result of the last read or write.
     config_map: OwnedConfigMap,
     state: ListState,
 }
@@ -61,9 +55,6 @@ impl TemplateListWriter {
     }
 
     /// Reads the ConfigMap, and corrects its owners.
-    ///
-    /// The owners are the OverlayNode and the user's ConfigMap, so Kubernetes deletes the list only when both are gone.
-    /// `desired` describes the user's ConfigMap, and is None if that is missing.
     pub(super) async fn read(
         &mut self,
         context: &RolloutContext<'_>,
@@ -100,7 +91,6 @@ impl TemplateListWriter {
             files.insert(TemplateList::FILE.to_owned(), serde_json::json!(list).to_string().into());
         }
         let is_current = match &self.config_map.stored {
-            // `content` is the hash of a ConfigMap's files.
             Some(stored) => stored.content == config_map::content(&files)?,
             // A missing ConfigMap is not created only to be empty.
             None => files.is_empty(),

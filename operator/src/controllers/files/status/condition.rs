@@ -3,13 +3,8 @@
 //! A condition has only one reason. If one key is pending and a pod has refused another key, for example, the user must
 //! see the refusal. So failures come before states that end by themselves.
 //!
-//! The status has two lists, one for each half of the delivery:
-//!
-//! - `config_maps` says whether the operator has written each ConfigMap to its key in the mesh.
-//! - `files` says, for each key, whether the pods have applied its current version. A pod's program may *refuse* it.
-//!
-//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back. `trial()` is
-//! None if another failure, such as a failed write, has replaced the rollout's message in the ConfigMap's status.
+//! A ConfigMap's `trial()` is None if another failure, such as a failed write, has replaced the rollout's message in
+//! the ConfigMap's status.
 
 use super::summary::FilesStatus;
 use crate::api::{ConfigMapState, FileState, RolloutState, ways_on};
@@ -25,14 +20,12 @@ impl FilesStatus {
         if let Some(file) = file_in(FileState::Refused) {
             return Some(Problem { reason: Reason::FilesRefused, message: file.summary() });
         }
-        // A rollback also makes the ConfigMap `Failed`, so test for it first. `ways_on` lists the user's remedies:
-        // revert or correct the ConfigMap, or retry or skip the rollout.
+        // A rollback also makes the ConfigMap `Failed`, so test for it first.
         if let Some(config_map) = rollout_in(RolloutState::RolledBack) {
             let message = format!("{}. To go on, {}", config_map.problem(), ways_on());
             return Some(Problem { reason: Reason::FilesRolledBack, message });
         }
-        // `unhealthy` counts the pods that crash or are unready since the key changed. They leave the key `Pending`,
-        // but are a failure.
+        // Unhealthy pods leave the key `Pending`, but are a failure.
         if let Some(file) = self.files.iter().find(|file| file.unhealthy > 0) {
             return Some(Problem { reason: Reason::FilesUnhealthy, message: file.summary() });
         }

@@ -1,15 +1,5 @@
 //! Computes a key's state and pod counts, for its item of `status.files`. Performs no I/O.
 //!
-//! The input is the pods that *follow* the key: they keep files equal to its value. `pod_state.rs` has given each pod a
-//! state for the key's present version. From best to worst, those states are:
-//!
-//! - `Applied`: the pod has the version, and nothing speaks against it.
-//! - `Pending`: the pod's program does not have the version yet, or its health is not known yet.
-//! - `Unhealthy`: the program has crashed or turned unready, probably because of the version.
-//! - `Refused`: the pod reports that the version was refused.
-//!
-//! The last two are *failures*. A *doubt* is a reason why the key may not be applied, whatever these pods say.
-//!
 //! The first row that applies decides the key's state. The first two rows ignore pods that a rolling update is
 //! replacing. `behind` and `message` are fields of the status.
 //!
@@ -39,8 +29,8 @@ pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option
     };
     let total = count(|_| true);
     let applied = count(|pod| pod.state == PodFileState::Applied);
-    // `can_refuse` means that the pod's program is notified of each version, and answers. Without that, `Applied` does
-    // not show that the program accepts the files, so the status also counts such pods separately.
+    // Unless the program can refuse, `Applied` does not show that it accepts the files, so the status also counts such
+    // pods separately.
     let unasked = count(|pod| pod.state == PodFileState::Applied && !pod.can_refuse);
     // This count includes pods that are being replaced. `is_refused`, which decides the state, leaves them out.
     let refused = count(|pod| pod.state == PodFileState::Refused);
@@ -62,7 +52,6 @@ pub(super) fn add_up(key: &TopicFilter, mut pods: Vec<CountedPod>, doubt: Option
     // Name the worst pods, and prefer those that will stay. With a message, the pods are not the cause.
     pods.sort_by_key(|pod| (pod.is_being_replaced, Reverse(pod.state)));
     let named = if message.is_none() { MAX_NAMED_PODS } else { 0 };
-    // A pod's `behind` has its name and the reason. It is None if the pod has applied the version.
     let behind = pods.into_iter().filter_map(|pod| pod.behind).take(named).collect();
     // The caller in `file.rs` fills in `content`, `warnings` and `last_change`.
     FileStatus {

@@ -3,13 +3,6 @@
 //! If fifty pods refuse a version one after the other, the message changes fifty times, but the user needs one event.
 //! So events come from comparing states, versions and steps with the stored status. For the same reason, a new leader
 //! repeats no event.
-//!
-//! The status has two lists. `config_maps` says whether each ConfigMap was written to the mesh, and where its rollout
-//! stands. `files` says for each key whether the pods have applied its version.
-//!
-//! A *rollout* tries a new version (`candidate`) on canary pods, in numbered steps. If the canaries stay healthy, that
-//! version becomes the `stable` version, which all pods get. Otherwise it is rolled back. A ConfigMap's *trial* is its
-//! rollout while a new version waits, is on canaries, or was rolled back.
 
 use kube::runtime::events::EventType;
 
@@ -40,19 +33,15 @@ impl FilesStatus {
     pub(crate) fn events_since(&self, previous: &Self) -> Vec<Event> {
         let mut events = Vec::new();
         for current in &self.config_maps {
-            // `target` is the key or prefix to which the ConfigMap is written.
             let before = previous.config_maps.iter().find(|before| before.target == current.target);
             if is_unwritable(current) && !before.is_some_and(is_unwritable) {
                 events.push(Event::warning("ConfigMapNotWritten", current.problem()));
             }
             events.extend(before.and_then(|before| rollout_event(current, before)));
         }
-        // A key's *verdict* is its state without counts and messages. Skip a key with the same version and verdict.
         for current in self.files.iter().filter(|current| !previous.has_same_verdict(current)) {
             match current.state {
                 FileState::Refused => events.push(Event::warning("FilesRefused", current.summary())),
-                // Pods that crash or are unready since the change have no `FileState` of their own. They leave the key
-                // pending.
                 FileState::Pending if current.unhealthy > 0 => {
                     events.push(Event::warning("FilesUnhealthy", current.summary()))
                 }
@@ -79,10 +68,8 @@ fn rollout_event(config_map: &ConfigMapStatus, before: &ConfigMapStatus) -> Opti
     // The first stable version is the ConfigMap as it already was, so nothing was rolled out.
     let is_new_stable = before.stable.is_some() && current.stable != before.stable;
     match (current.state, &current.message) {
-        // `Observing` means that canaries have the new version, and that the operator watches their health.
         (RolloutState::Observing, Some(text)) if is_new_stage => Some(Event::normal("RolloutStep", note(text))),
         (RolloutState::RolledBack, Some(text)) if is_new_stage => {
-            // `ways_on` lists the user's options: correct the ConfigMap, retry the rollout, or skip it.
             Some(Event::warning("RolledBack", format!("{}. To go on, {}", note(text), ways_on())))
         }
         // A stable rollout has a message only if the previous stable version was lost.

@@ -1,15 +1,9 @@
 //! Computes one item of `status.files`: how many pods have applied the value of a key. Performs no I/O.
 //!
-//! An application *follows* a key if its `files` list the key. Each of its pods then writes a *report* to the mesh,
-//! which says which version the pod has applied or refused. This file matches those reports with the pods that
-//! Kubernetes lists.
+//! It matches the followers' reports with the pods that Kubernetes lists.
 //!
 //! A *doubt* is a reason why the key may not be applied, whatever the counts say: for example, the pods could not be
 //! listed. A doubt keeps the key pending, and becomes its message.
-//!
-//! A *failure* is a pod's refusal of a version, or its bad health with it. The field `lastChange` of the status
-//! remembers the failure until a pod of the same application works with that version. Otherwise, deleting the only pod
-//! after its crash would leave "0 of 0 pods", which looks like success.
 
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::TopicFilter;
@@ -34,7 +28,7 @@ struct Tally {
 
 impl Tally {
     /// Adds an application's pods. `known_failure` is its failure in the previous status. A pod that fails now replaces
-    /// that failure, and a pod that works with the version *disproves* it, so that it is dropped.
+    /// that failure, and a pod that works with the version disproves it, so that it is dropped.
     fn add_counted(&mut self, application: &str, known_failure: Option<&FileFailure>, pods: Vec<CountedPod>) {
         if let Some(failure) = history::failure_to_remember(application, known_failure, &pods) {
             if self.doubt.is_none() {
@@ -54,9 +48,6 @@ impl Tally {
 
 /// The status of `key`. `previous` is its `lastChange` in the previous status: the last version of the key, the time of
 /// its write, and the failures on it.
-///
-/// `plan` lists the ConfigMaps and applications of the OverlayNode. `observed` has the operator's latest view of the
-/// keys, the reports and the pods.
 pub(super) fn file_status(
     plan: &Plan,
     key: &TopicFilter,
@@ -64,9 +55,7 @@ pub(super) fn file_status(
     previous: Option<&FileChange>,
     now: Timestamp,
 ) -> FileStatus {
-    // The value is present in the right version, absent, or neither: for example, no daemon has answered, or the mesh
-    // does not show the operator's last write yet. Reports count only in the first case, since they could otherwise be
-    // about an old version.
+    // Reports count only if the right version is present, since they could otherwise be about an old version.
     let value = key_value(plan, key, observed);
     let is_absent = matches!(value, KeyValue::Absent(_));
     let present = value.present();
@@ -80,7 +69,6 @@ pub(super) fn file_status(
     let mut tally = Tally { pods: Vec::new(), failures: Vec::new(), doubt: value.doubt() };
     let mut is_needed = false;
     for application in &plan.applications {
-        // `entry` is the item of the application's `files` for this key. Without one, the key is not followed.
         let Some(entry) = application.entry(key) else { continue };
         // This application can do without the key, so its pods have nothing to apply and are not counted.
         if is_absent && entry.optional {

@@ -1,9 +1,5 @@
 //! Maintains `lastChange` of a key: when its version came, and which applications have failed on it. Performs no I/O.
 //!
-//! Pods get the value of a key in the mesh as files. A *version* is one state of those files, named by their hash,
-//! `content`. `lastChange` is a field of the key's item in `status.files`, and its type is `FileChange`. `file.rs`
-//! builds that item: it calls `last_change` for the key, and then `failure_to_remember` for each application.
-//!
 //! Counting the present pods is not enough. For example, if the only pod crashes on a version and is then deleted, "0
 //! of 0 pods" would look like success. So a failure is remembered until another pod disproves it, or the version
 //! changes. `lastChange` is a part of the status, so it outlasts the pods, the mesh and the operator.
@@ -37,7 +33,6 @@ pub(super) fn last_change(previous: Option<&FileChange>, present: Option<&KeySta
 /// Describes the last write of `value`. Its time is cut to whole seconds, like the times in a pod's status.
 /// None if the key is absent or unknown.
 fn latest_write(value: &KeyStatus) -> Option<FileChange> {
-    // The field `version` is the mesh's timestamp of the write. The version of the files is `content`, their hash.
     let written_at = value.version?;
     let seconds = i64::try_from(written_at.unix_ms() / 1_000).ok()?;
     let time = Time(Timestamp::from_second(seconds).ok()?);
@@ -47,7 +42,6 @@ fn latest_write(value: &KeyStatus) -> Option<FileChange> {
 /// Returns the failure to remember for an application with these `pods`. None if it has not failed, or has recovered.
 ///
 /// A pod that fails now replaces the `remembered` failure. Otherwise, that failure stays until a pod disproves it.
-/// `pod_state` has already judged each pod: its `state` is `Applied`, `Pending`, `Unhealthy` or `Refused`.
 pub(super) fn failure_to_remember(
     application: &str,
     remembered: Option<&FileFailure>,

@@ -3,13 +3,8 @@
 //! `overlay-operator wait` relies on one rule: if the status says that a version of a ConfigMap is written, the counts
 //! of its keys are about that version.
 //!
-//! The *survey*, which reads the key and the pods' reports from the mesh, sees a write a little late. Just after an
-//! edit, for example, it still shows that all pods have applied the key, but that is about the old version. So no
-//! report counts until the survey shows the written version.
-//!
-//! A ConfigMap's `destination` is either one key for the whole ConfigMap, or a prefix under which each of its entries
-//! gets a key. A key's `content` is the hash of its value. The survey has a `doubt` if the value may be old, or if
-//! reports may be missing.
+//! The survey sees a write a little late. Just after an edit, for example, it still shows that all pods have applied
+//! the key, but that is about the old version. So no report counts until the survey shows the written version.
 
 use overlay_client::TopicFilter;
 use overlay_core::counts::Cause;
@@ -53,9 +48,6 @@ impl<'a> KeyValue<'a> {
 }
 
 /// Classifies the value of `key`, which pods follow.
-///
-/// `plan` lists the ConfigMaps that the spec wants in the mesh. `observed.keys` has the survey's results, and
-/// `observed.sources` has the last write of each ConfigMap that the mesh has accepted.
 pub(super) fn key_value<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observed) -> KeyValue<'a> {
     let Some(surveyed) = observed.keys.get(key) else { return KeyValue::Unsure(NO_ANSWER.to_owned()) };
 
@@ -63,8 +55,7 @@ pub(super) fn key_value<'a>(plan: &Plan, key: &TopicFilter, observed: &'a Observ
     let config_map = plan.config_maps.iter().find(|config_map| config_map.destination.covers(key));
     let written = config_map.and_then(|config_map| observed.sources.get(&config_map.destination)?.written.as_ref());
     if let (Some(PlannedConfigMap { name, .. }), Some(written)) = (config_map, written) {
-        // `contents` has the hash of each key that was written. Under a prefix, pods may follow a key that is not among
-        // them.
+        // Under a prefix, pods may follow a key that was not written.
         let Some(expected) = written.contents.get(key.as_str()) else {
             return KeyValue::Absent(format!("ConfigMap {name} has no entry for this key"));
         };

@@ -1,14 +1,12 @@
 //! Computes the part of an OverlayNode's status that is about ConfigMaps and files. Performs no I/O.
 //!
-//! The operator writes each ConfigMap to a *key* of the mesh. In each pod, a *follower* writes the key's value to
-//! files, and reports which *version*, or state of those files, it has applied. A deployment pipeline therefore has two
-//! questions:
+//! A deployment pipeline has two questions:
 //!
 //! - Has the mesh got my ConfigMap? `status.configMaps` answers that, with one item for each ConfigMap.
 //! - Have all pods applied it? `status.files` answers that, with one item for each key.
 //!
-//! The input is `Observed`, the operator's knowledge of the ConfigMaps, pods and reports. The controller of the mesh
-//! writes the result, together with the rest of the status. Start with `summary`.
+//! The input is `Observed`. The controller of the mesh writes the result, together with the rest of the status. Start
+//! with `summary`.
 //!
 //! | Module | Does |
 //! | --- | --- |

@@ -1,9 +1,8 @@
 //! Whether one pod has applied the present version of a key's files, and if not, why.
 //!
-//! The OverlayNode's status counts the pods that have applied a version. The pod's *follower*, the container that
-//! writes the files, reports whether the user's *program* has the version. That report is not enough: for example, the
-//! program may crash just afterwards. So `pod_state.rs` checks the pod's health, its report and its mounts, and each
-//! check can raise an *objection*. The objection with the worst state decides.
+//! The follower's report is not enough: for example, the program may crash just afterwards. So `pod_state.rs` checks
+//! the pod's health, its report and its mounts, and each check can raise an *objection*. The objection with the worst
+//! state decides.
 
 /// The state of one version in one pod, from best to worst. The derived order is used to find the worst objection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,9 +1,6 @@
 //! Decides when a new [`FilesStatus`] is published. Performs no I/O.
 //!
-//! `FilesStatus` is the part of an OverlayNode's status about ConfigMaps and files. Its `config_maps` say whether the
-//! operator has written each ConfigMap to the mesh. Its `files` say for each key whether the pods have applied the
-//! key's version, whose hash is `content`. The caller computes the status after each change, and offers it to
-//! `try_publish`.
+//! The caller computes the status after each change, and offers it to `try_publish`.
 //!
 //! A thousand pods report one change within seconds, and each report changes a count. That must not cause a thousand
 //! writes to the API server. Deployment pipelines wait only for a *verdict*: a ConfigMap is written or has failed, all
@@ -14,9 +11,7 @@
 //! Such a *relapse* holds back the whole status for up to 3 s, the *grace*, so that the OverlayNode's condition doesn't
 //! flap and the status stays consistent.
 //!
-//! A *rollout* tries a new version in *steps*, each of which gives it to more pods, the *canaries*, and observes them.
-//! A ConfigMap's *trial* is its rollout while a new version waits, is on canaries, or was rolled back. The trial's
-//! *stage* is its state, its step and the ConfigMap's `resourceVersion`.
+//! The *stage* of a rollout is its state, its step and the ConfigMap's `resourceVersion`.
 
 use std::time::Duration;
 
@@ -93,7 +88,6 @@ impl Pacing {
         let files = || status.files.iter().zip(&self.published.files);
         let mut config_maps = status.config_maps.iter().zip(&self.published.config_maps);
         let has_new_stage = config_maps.any(|(current, before)| is_new_stage(current, before));
-        // `last_change` has the hash and time of the latest content, and the applications that have failed on it.
         let has_new_change = files().any(|(current, before)| current.last_change != before.last_change);
         let is_pending_again =
             files().any(|(current, before)| before.state == FileState::Applied && current.state == FileState::Pending);
@@ -103,11 +97,9 @@ impl Pacing {
     /// Whether `status` has an unpublished verdict. The end of a refusal counts too, because a stale refusal would fail
     /// the next pipeline.
     fn has_new_verdict(&self, status: &FilesStatus) -> bool {
-        // Unhealthy pods crash or are unready since the change. They leave the key pending, but are a failure.
         let mut decided = status.files.iter().filter(|file| file.state != FileState::Pending || file.unhealthy > 0);
         // A key that was refused and is pending now is not among `decided`, so it needs a check of its own.
         let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
-        // `has_same_verdict` compares the version and outcome of a key, and whether it has pods, but no exact counts.
         self.has_new_config_map(status)
             || decided.any(|file| !self.published.has_same_verdict(file))
             || refused_before.any(|file| !status.has_same_verdict(file))

@@ -1,18 +1,7 @@
 //! Decides whether a key's version is to blame for the crashes or the unreadiness of a pod. Performs no I/O.
 //!
 //! The *change* is the write that gave the key this version. Trouble after it may have another cause, such as a bad
-//! node. So a pod is compared with its *replicas*: the pods of the same *revision*, one pod template of one workload.
-//!
-//! `Health` relates the state of one pod to the time of the change:
-//!
-//! - `Starting`, `NeverReady`: the program has started after the change and has not been ready since. With
-//!   `NeverReady`, its time to become ready is over.
-//! - `TurnedUnready`, `Crashing`: the program has failed soon after it got the version.
-//! - `StillCrashing`: like `Crashing`, but the pod was already unready before the change.
-//! - `OtherwiseUnready`: nothing bridges the unreadiness to the change. For example, it began earlier, or much later.
-//!
-//! The result is an `Objection`: a reason why the pod does not count as having applied the version. A *pending*
-//! objection means that it is too early to say, and an *unhealthy* one blames the version.
+//! node. So a pod is compared with its *replicas*: the pods of the same [`Revision`].
 
 use std::collections::BTreeMap;
 
@@ -36,8 +25,7 @@ pub(super) type HealthyRevisions<'a> = BTreeMap<&'a Revision, Option<Timestamp>>
 /// Call [`Self::healthy_revisions`] once, and pass its result to [`Self::judge`] for each pod.
 pub(super) struct HealthEvidence<'a> {
     pub(super) application: &'a str,
-    /// The item of the application's `files` that follows the key. Injection lists a pod's items in an annotation. A
-    /// pod that was created without this item does not get the key.
+    /// The item of the application's `files` that follows the key.
     pub(super) entry: &'a FileEntry,
     pub(super) pods: &'a Pods,
     /// The time of the change, and the applications whose pods have failed on it. None if the key has no value.
@@ -72,7 +60,6 @@ impl HealthEvidence<'_> {
     /// of a pod in a crash loop looks healthy until its own first crash.
     fn is_proven_healthy(&self, pod: &ListedPod) -> bool {
         let failure = self.change.and_then(|change| change.failure_of(self.application));
-        // `refused` is false if the earlier pod was unhealthy with the version, and true if that pod refused it.
         let is_suspect = failure.is_some_and(|failure| !failure.refused) && pod.vitals.has_just_started(self.now);
         self.health(pod) == Some(Health::Healthy) && !is_suspect
     }

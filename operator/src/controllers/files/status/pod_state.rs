@@ -1,22 +1,10 @@
 //! Decides for each pod of an application whether it has applied the version that a key has. Performs no I/O.
 //!
-//! The pod's *follower*, the container that writes the files, reports that. But its report is not enough. For example,
-//! the program may crash just after the follower has reported success, or may mount a file with `subPath` and never see
-//! the update.
+//! The follower's report is not enough. For example, the program may crash just after the follower has reported
+//! success, or may mount a file with `subPath` and never see the update.
 //!
 //! So the pod's health, its report and its mounts can each raise an [`Objection`]. The worst objection decides, and a
-//! pod without any has applied the version. From best to worst, the states are `Applied`, `Pending`, `Unhealthy` and
-//! `Refused`. The last two are *failures*, which are blamed on the version.
-//!
-//! A *revision* is one pod template of one workload. With a *rollout*, the key has the *stable* version, the last one
-//! that was rolled out successfully, while a few pods, the *canaries*, try a new version. Versions are named by their
-//! hash, `content`.
-//!
-//! A report's `selection` has the versions with which the pod has started:
-//!
-//! - `initial` was in the kubelet's own ConfigMap volume at the pod's start. A mount with `subPath` still has it.
-//! - `first` is the one that the follower gave to the init containers, if that was not `initial`.
-//! - `pinned` is one that the pod keeps instead of the stable version, because its template is new.
+//! pod without any has applied the version.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,7 +38,6 @@ pub(super) struct CountedPod {
 
 /// The inputs for judging one item of one application's `files`.
 pub(super) struct Evidence<'a> {
-    /// The mesh's ConfigMaps and applications, from its spec.
     pub(super) plan: &'a Plan,
     pub(super) application: &'a PlannedApplication,
     /// The item of `files`, which names the key.
@@ -78,11 +65,9 @@ impl Evidence<'_> {
             change: self.change,
             now: self.now,
         };
-        // A pod's trouble may have another cause than the version, so each pod is compared with its healthy replicas.
         let healthy = health.healthy_revisions();
 
         let mut counted = Vec::new();
-        // `has_failed` is the phase `Failed`: the pod has ended for good. A long pod name is shortened in its report.
         for (name, pod) in self.pods.iter().filter(|(_, pod)| !pod.has_failed) {
             let report = reports.get(follower_name(name).as_str()).copied();
             let objections =
@@ -124,9 +109,8 @@ impl Evidence<'_> {
 
     /// Objects if the program does not see the follower's updates, which the report cannot show.
     fn judge_mounts(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Objection> {
-        // `uses` says how the containers mount each injected key. `judge_report` objects if this key is not injected.
+        // `judge_report` objects if this key is not injected.
         let volume = pod.uses.get(&self.entry.key)?;
-        // An obstacle is a reason why the program gets no version that the operator can track, even after a restart.
         if let Some(obstacle) = &volume.obstacle {
             return Some(Objection::pending(obstacle));
         }
@@ -152,7 +136,7 @@ impl Evidence<'_> {
     fn excuse_new_version(&self, pod: &ListedPod, report: Option<&FollowerStatus>, objection: Objection) -> Objection {
         let Some(rollout) = self.rollout else { return objection };
         if rollout.is_canary(&pod.uid) {
-            // `failed` names the version that was rolled back. `is_canary` then holds for the canaries of that time.
+            // After a rollback, `is_canary` holds for the canaries of that time.
             return match rollout.failed() {
                 Some(_) => Objection::pending(format!("has tried the failed content, and {}", objection.reason)),
                 None => Objection::pending("is a canary of the new version"),
@@ -185,7 +169,6 @@ impl Evidence<'_> {
             let reason = "has too little memory for overlay-files: raise maxSize in files, and restart the pod";
             return Some(Objection::pending(reason));
         }
-        // The annotation records which items of `files` were injected when the pod was created.
         // A pod without this item of `files` may report about the same key in another folder. That does not count.
         if !self.entry.is_in(&pod.annotation) {
             return Some(Objection::pending(why_not_injected(&pod.annotation)));
@@ -196,7 +179,6 @@ impl Evidence<'_> {
         };
         let (state, situation) = match report.state {
             FollowerState::Applied => return None,
-            // `content` is the version that the pod has now.
             FollowerState::Refused if report.content.is_some() => (PodFileState::Refused, "keeps the previous version"),
             FollowerState::Refused => (PodFileState::Refused, "refuses it, and has no other version"),
             FollowerState::Pending => (PodFileState::Pending, "has not applied it yet"),
@@ -208,7 +190,6 @@ impl Evidence<'_> {
 
 /// The version that the pod's init containers have read.
 fn first_version(report: &FollowerStatus) -> Option<ObjectName> {
-    // `initial` was in the kubelet's volume at the pod's start. The follower sets `first` only if it differs.
     report.selection.first.or(report.selection.initial)
 }
 

@@ -2,13 +2,6 @@
 //!
 //! A pipeline may know nothing of rollouts, and only wait until its ConfigMap is `Written`. It must not go on while
 //! only the canaries have the new version. So a version counts as written only once it is stable and the key has it.
-//!
-//! A rollout gives a *new version* of the user's ConfigMap to a few pods, the canaries, in steps. If they stay healthy,
-//! that version becomes the *stable* one. The status calls the new version `candidate`.
-//!
-//! The *director* is the task that runs the rollout. Its `Decision` has the rollout's `state` (the versions and the
-//! step) and an `outcome`, which says where the rollout stands. The director saves the state in the *stable copy*, the
-//! operator's ConfigMap with the stable version.
 
 use overlay_files::rollout::{Decision, Outcome};
 use overlay_files::short_name;
@@ -19,8 +12,7 @@ use crate::controllers::files::observed::ObservedRollout;
 /// Returns the status of a ConfigMap with a rollout.
 ///
 /// The key is written from the stable copy, and `of_copy` is the status of that write. Its `resource_version` is not
-/// Kubernetes', but the `State::stamp` of the written state. The stamp changes whenever the key must be written again,
-/// for example with a new stable version.
+/// Kubernetes', but the `State::stamp` of the written state.
 ///
 /// `observed` is the director's latest result, if it has one. It has no decision while the stable copy can't be read or
 /// written. `previous` is this ConfigMap's item in the previous status.
@@ -73,7 +65,6 @@ fn decided(
     let step = format!("step {} of {}", state.step().unwrap_or_default(), settings.policy().steps.len() + 1);
     let mut observe_seconds = None;
     let (phase, message) = match outcome {
-        // `warning` says that the stable version was lost.
         Outcome::Stable => (RolloutState::Stable, observed.warning.map(str::to_owned)),
         Outcome::Waiting(reason) => (RolloutState::Waiting, Some(format!("{step}: {new_version} waits: {reason}"))),
         // `time` is the whole duration of the step. `overlay-operator wait` extends its default timeout with it.

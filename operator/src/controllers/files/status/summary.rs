@@ -1,11 +1,6 @@
 //! Assembles `status.configMaps` and `status.files`. Performs no I/O.
 //!
-//! The first list says for each ConfigMap whether the mesh has it. The second says for each key how many pods have
-//! applied it. Pipelines read both together, so both are computed from the same snapshot of [`Observed`].
-//!
-//! The `Plan` is what the spec asks for: ConfigMaps, each with its key or prefix in the mesh (its `destination`), and
-//! the keys that applications follow. `Observed` is what the operator has seen of its own writes, of the pods and their
-//! reports, and of rollouts. A *rollout* tries a new version of a ConfigMap on a few pods first.
+//! Pipelines read both lists together, so both are computed from the same snapshot of [`Observed`].
 
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::TopicFilter;
@@ -72,8 +67,8 @@ impl FilesStatus {
     pub(crate) fn unknown(plan: &Plan, previous: &Self, reason: &str) -> Self {
         // An empty `Observed` has no pods, so the time does not matter.
         let mut status = Self::compute(plan, &Observed::default(), previous, Timestamp::UNIX_EPOCH);
-        // A trial is an unfinished or failed rollout. Without observations, the only trials are the rollbacks that
-        // `compute` has kept from `previous`, so this filter spares their messages.
+        // Without observations, the only trials are the rollbacks that `compute` has kept from `previous`, so this
+        // filter spares their messages.
         for config_map in status.config_maps.iter_mut().filter(|config_map| config_map.trial().is_none()) {
             config_map.message = Some(reason.to_owned());
         }
@@ -83,8 +78,8 @@ impl FilesStatus {
         status
     }
 
-    /// Whether this status has the same version and the same [`Verdict`] for the key of `other`. `content` is the hash
-    /// of that version. Callers use this to notice a new outcome, which deserves an event or an early status update.
+    /// Whether this status has the same version and the same [`Verdict`] for the key of `other`. Callers use this to
+    /// notice a new outcome, which deserves an event or an early status update.
     pub(super) fn has_same_verdict(&self, other: &FileStatus) -> bool {
         let Some(own) = self.file(&other.key) else { return false };
         own.content == other.content && Verdict::of(own) == Verdict::of(other)
@@ -113,9 +108,7 @@ impl Verdict {
 
 /// The status of the write to the ConfigMap's key or prefix, without regard to a rollout.
 fn config_map_status(config_map: &PlannedConfigMap, observed: &Observed) -> ConfigMapStatus {
-    // `source` has the results of the operator's writes to the key. It is empty until the first result.
     let source = observed.sources.get(&config_map.destination).cloned().unwrap_or_default();
-    // A doubt is a reason why the mesh may no longer have the written version.
     let (state, message) = match (source.failure, source.doubt) {
         (Some(failure), _) => (ConfigMapState::Failed, Some(failure)),
         (None, Some(doubt)) => (ConfigMapState::Pending, Some(doubt)),

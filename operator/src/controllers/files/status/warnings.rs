@@ -1,11 +1,6 @@
 //! Collects the warnings about one key that pods follow, such as a mount that gets no updates. Performs no I/O.
 //!
-//! A pod *follows* a key of the mesh if a container in the pod keeps files equal to that key's value. The warnings go
-//! into the key's item of `status.files`, and don't change the key's state. A *workload* is a Deployment, StatefulSet
-//! or other controller of pods.
-//!
-//! With a *rollout*, a few pods of each workload, the *canaries*, try a new version of a ConfigMap first. The *stable*
-//! version is the last one that was rolled out successfully. The *latest* version is in the user's ConfigMap now.
+//! The warnings go into the key's item of `status.files`, and don't change the key's state.
 //!
 //! A hundred replicas have the same warning, and their names keep changing. So each warning appears once, and names a
 //! workload. Pods that come and go then cause no writes of the status.
@@ -23,24 +18,17 @@ const MAX_WARNINGS: usize = 5;
 const SINGLE_REPLICA: &str = "has one replica, which is its own canary, so a harmful change reaches all of it: run two";
 
 /// Returns at most [`MAX_WARNINGS`] warnings.
-///
-/// `plan` has the ConfigMaps and applications of the mesh's spec. `observed` has the operator's latest knowledge of
-/// each application's pods, and of each rollout.
 pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> Vec<String> {
     // Maps each warning to the first workload that has it. A pod without a controller stands for itself.
     let mut owners: BTreeMap<&str, &str> = BTreeMap::new();
-    // `has_failed` is the phase `Failed`: such a pod has ended for good, so its mounts no longer matter.
     for (name, pod) in observed.pods.values().flatten().filter(|(_, pod)| !pod.has_failed) {
-        // `revision` names the pod's workload and pod template.
         let owner = if pod.revision.workload.is_empty() { name } else { &pod.revision.workload };
-        // `uses` says how the pod mounts each key. Its warnings were derived from the pod's spec, and lack a subject.
         for warning in pod.uses.get(key).iter().flat_map(|volume| &volume.warnings) {
             owners.entry(warning).or_insert(owner);
         }
     }
     let mut warnings = Vec::new();
-    // With `newTemplates: Latest`, a ConfigMap lists the pod templates that start with the stable version, and other
-    // templates start with the latest. A failure to write that list does not stop the rollout, so it is a warning.
+    // A failure to write the template list does not stop the rollout, so it is a warning.
     if let Some(failure) = observed.rollouts.get(key).and_then(|rollout| rollout.list_failure.as_ref()) {
         warnings.push(format!("pods of new templates may start with the stable version, since {failure}"));
     }
@@ -48,7 +36,6 @@ pub(super) fn warnings(plan: &Plan, key: &TopicFilter, observed: &Observed) -> V
     if plan.has_rollout(key) {
         warnings.extend(single_replica(key, observed).map(|workload| format!("{workload} {SINGLE_REPLICA}")));
     }
-    // `quote` puts a text on one line, and limits its length.
     warnings.iter().take(MAX_WARNINGS).map(|warning| quote(warning)).collect()
 }
 
@@ -59,8 +46,6 @@ fn single_replica<'a>(key: &TopicFilter, observed: &'a Observed) -> Option<&'a s
         let mut replicas = BTreeMap::<_, usize>::new();
         for pod in pods.values().filter(|pod| !pod.has_failed) {
             let kind = pod.revision.kind.as_str();
-            // `kind` is that of the pod's controller, so a Deployment's pod has `ReplicaSet`. `workload` is still the
-            // Deployment's name. `is_unmounted` means that no program in the pod sees the key's files.
             let mounts_key = pod.uses.get(key).is_some_and(|volume| !volume.is_unmounted);
             if mounts_key && matches!(kind, "ReplicaSet" | "StatefulSet") {
                 *replicas.entry((kind, pod.revision.workload.as_str())).or_default() += 1;

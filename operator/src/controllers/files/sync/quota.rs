@@ -2,9 +2,6 @@
 //!
 //! With a single semaphore, one slow mesh could hold all permits and block the other meshes. With a total of 6 and a
 //! share of 2, for example, it leaves 4 to the others.
-//!
-//! `config_maps.rs` gives each mesh two quotas, which bound the operator's memory. In one, a unit is a request for a
-//! whole ConfigMap. In the other, a unit is a byte of a ConfigMap that is on its way to or from the daemons.
 
 use std::sync::Arc;
 
@@ -38,9 +35,6 @@ impl Quota {
 
 impl Permit<'_> {
     /// Keeps `units`, and returns the rest to both the share and the total.
-    ///
-    /// An upload reserves the largest possible size before it reads its ConfigMap, and calls this once it knows the
-    /// real size.
     pub(super) fn shrink_to(&mut self, units: usize) {
         for permit in &mut self.0 {
             let surplus = permit.num_permits().saturating_sub(units);

@@ -3,18 +3,14 @@
 //! The loop that uploads, retries and repairs is [`Source`], which `value sync --watch` uses too. This module gives it
 //! a ConfigMap as its [`Input`], and records the results for the status.
 //!
-//! With a rollout, the ConfigMap is the *stable copy*, in which the operator keeps the stable version. Everything in
-//! that copy reaches all pods, and somebody could edit it or overwrite it with an old export. So a copy is written only
-//! if its files match its saved state, and the *director*, which runs the rollout, confirms that version.
+//! With a rollout, the ConfigMap is the stable copy. Everything in that copy reaches all pods, and somebody could edit
+//! it or overwrite it with an old export. So a copy is written only if its files match its saved state, and the
+//! director confirms that version.
 //!
 //! A ConfigMap with a rollout therefore has two `Feed`s: from the stable copy to the key that all pods follow, and from
-//! the user's ConfigMap to a second key, which only canaries read. The copy's *state* is an annotation with the hash of
-//! the stable version and the progress of the rollout.
+//! the user's ConfigMap to a second key, which only canaries read.
 //!
-//! `Observed` is shared by all tasks for one mesh, and the status is computed from it. This module adds the results of
-//! its writes. It reads the director's decisions there, and the results of the *survey*, the task that reads the keys
-//! and the pods' reports back from the mesh. For each attempt, `Source` calls `read`, uploads the files, and calls
-//! `handle_result`.
+//! For each attempt, `Source` calls `read`, uploads the files, and calls `handle_result`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -104,8 +100,7 @@ pub(crate) async fn keep_written(
     }
 }
 
-/// Passes the notices of a [`Source`] on to the operator's log. A *doubt*, the reason why the mesh may no longer have
-/// the written version, goes to `observed` instead.
+/// Passes the notices of a [`Source`] on to the operator's log. A doubt goes to `observed` instead.
 fn log(plan: &Plan, feed: &Feed, observed: watch::Sender<Observed>) -> Log {
     let namespace = plan.namespace().to_owned();
     let name = plan.node.name.clone();
@@ -175,13 +170,12 @@ impl Input for ConfigMapInput<'_> {
         let stamp = self.feed.stamp(&found.metadata).unwrap_or_default();
         // The hash that the files should have, if this is a stable copy.
         let stable = state_of(&found.metadata).ok().flatten().map(|state| state.stable());
-        // Followers are told this, because the kubelet never updates the volume of an immutable ConfigMap.
         let is_immutable = found.immutable == Some(true);
         let files = config_map::files(found);
         drop(permit);
         upload.shrink_to(files.iter().map(|(name, bytes)| name.len() + bytes.len()).sum());
 
-        // A wrong stable copy would reach all pods without a rollout. `content` hashes the files.
+        // A wrong stable copy would reach all pods without a rollout.
         if self.feed.is_stable_copy && stable != Some(config_map::content(&files)?) {
             return Err(SyncError::Invalid("somebody has edited its stable copy, which is being restored".to_owned()));
         }

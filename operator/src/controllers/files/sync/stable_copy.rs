@@ -1,8 +1,4 @@
-//! Reads the state of a rollout from the *stable copy*, the ConfigMap in which the operator keeps the stable version.
-//!
-//! A *rollout* tries a new version of the user's ConfigMap in a few pods, the *canaries*. The other pods keep the
-//! *stable* version, the last one that was rolled out successfully. The *state* has all that a new leader needs to
-//! continue: for example the hash of the stable version, the version that is being tried, and its canaries.
+//! Reads the state of a rollout from the stable copy.
 //!
 //! The state is an annotation of the copy, so that one conditional write changes both the state and the copy's files.
 //! `rollout/` saves the state. `sync/` reads the state too, because it writes the copy to the mesh, and tells the pods

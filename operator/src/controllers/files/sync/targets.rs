@@ -1,25 +1,9 @@
-//! Writes the *target* of one ConfigMap: the value that tells the followers in pods which version to have.
+//! Writes the [target](overlay_files::target) of one ConfigMap.
 //!
-//! A follower can get a ConfigMap from the mesh and from the kubelet, and cannot tell which is newer. For example, if
-//! the user edits the ConfigMap while no operator runs, the key is stale. So the operator confirms the key with a
-//! target: after each change, when a follower connects, and every 20 s.
+//! A target confirms the key after each change, when a follower connects, and every 20 s.
 //!
 //! Each write first checks with the API server that the key is current. On any error, no target is written. The
-//! previous target then *lapses*: it is in force for only two minutes. The followers fall back to the kubelet's volume.
-//!
-//! Terms:
-//!
-//! - The *key* is where the mesh has the ConfigMap's files. The target has a separate key.
-//! - A *follower* is the container that writes a key's files in a pod. Its *report* says which version the pod has. The
-//!   report's `selection` says whether it has heard a target.
-//! - A *rollout* gives a new version to a few pods first, the *canaries*, and to more pods with each *step*. Its
-//!   decisions are saved as a `State`, in an annotation of the stable copy.
-//! - The *stable copy* is the operator's ConfigMap with the last version that was rolled out successfully. With a
-//!   rollout, the key is written from this copy.
-//! - The *list of templates* is a ConfigMap that names the pod templates which start with the stable version. Only
-//!   `newTemplates: Latest` needs it. Pods of other, *new* templates start with what the user's ConfigMap has now.
-//! - `Observed` is where the operator's other tasks publish their results for a mesh: the followers' reports, the last
-//!   write of each key (`sources`), and the last decision of each rollout.
+//! previous target then lapses, and the followers fall back to the kubelet's volume.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -55,11 +39,8 @@ enum TargetError {
 struct Draft {
     /// The hash of the files that the key has.
     content: ObjectName,
-    /// The *stamp* of the ConfigMap when the key was written from it. A stamp changes whenever the key must be written
-    /// again. Without a rollout, it is the `resourceVersion`: see [`Feed::stamp`].
+    /// The [`Feed::stamp`] of the ConfigMap when the key was written from it.
     stamp: String,
-    /// The kubelet never updates the volume of an immutable ConfigMap, even if that is replaced. The target tells the
-    /// followers so.
     is_immutable: bool,
     /// The state of the rollout, so that each new step, canary or rollback causes a target at once. None without one.
     rollout: Option<State>,
@@ -72,12 +53,10 @@ pub(crate) struct TargetWriter {
     pub(crate) api: Api<ConfigMap>,
     /// The name of the user's ConfigMap.
     pub(crate) config_map: String,
-    /// The key that the target confirms (`destination`), and the ConfigMap from which that key is written (`name`).
-    /// With a rollout, that ConfigMap is the stable copy. Otherwise it is the user's ConfigMap.
+    /// The key that the target confirms, and the ConfigMap from which that key is written.
     pub(crate) feed: Feed,
     /// The key of the target itself.
     pub(crate) target_key: Topic,
-    /// The operator's client for the mesh's key-value store.
     pub(crate) values: Values,
 }
 
@@ -128,8 +107,6 @@ impl TargetWriter {
         if rollout.is_none() && !observed.followers(key).iter().any(needs_target) {
             return None;
         }
-        // The list of templates is still unknown, as after a restore. A target without it would move the pods of new
-        // templates back to the stable version.
         if rollout.is_some_and(|rollout| rollout.awaits_list) {
             return None;
         }
@@ -161,7 +138,7 @@ impl TargetWriter {
         if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {
             return Err(TargetError::Outdated);
         }
-        // With a list of templates, a new pod may have started with an edit that the rollout has not seen yet. A target
+        // With a template list, a new pod may have started with an edit that the rollout has not seen yet. A target
         // from before that edit would take the new version away from the pod.
         if draft.rollout.as_ref().is_some_and(|state| state.template_list().is_some()) {
             let latest = self.api.get_metadata_opt(&self.config_map).await?;
@@ -184,7 +161,6 @@ impl TargetWriter {
 /// Whether the follower also has the kubelet's volume, or has heard a target. After its first target, a follower
 /// accepts only versions that targets name.
 fn needs_target(follower: &FollowerStatus) -> bool {
-    // `initial` is the version that the kubelet's volume had at the pod's start.
     follower.selection.initial.is_some() || follower.selection.targets == Some(Targets::Heard)
 }
 

@@ -3,8 +3,6 @@
 //! Each watch takes a connection with its buffers, and a cache of whole ConfigMaps would take up to 1 MiB for each. So
 //! all meshes of a namespace share one watch, which receives only metadata. A subscriber reads the data from the API
 //! server when it needs it. The watch starts with the first subscription, and ends with the last.
-//!
-//! The subscribers are the operator's tasks that write a ConfigMap to a mesh, and those that direct its rollout.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -90,7 +88,7 @@ struct NamespaceWatch {
     _task: JoinSet<()>,
 }
 
-/// Passes the events of a namespace's ConfigMaps to the subscriptions. `retry::watch` resumes after each error.
+/// Passes the events of a namespace's ConfigMaps to the subscriptions.
 async fn keep_watching(cluster: kube::Client, namespace: String, subscriptions: Arc<Mutex<Subscriptions>>) {
     let config = watcher::Config::default().page_size(CONFIG_MAPS_PER_PAGE);
     let mut events = retry::watch(Api::namespaced(cluster, &namespace), config).boxed();

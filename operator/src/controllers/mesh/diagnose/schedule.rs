@@ -1,12 +1,8 @@
 //! When OverlayNodes with missing daemons are diagnosed.
 //!
-//! The StatefulSet shows that pods are missing, but not why: a rejected pod leads to an event, and a
-//! failed image pull changes the pod. Neither changes the StatefulSet, so no watch reports them.
-//! They are polled, but only while daemons are missing.
-//!
-//! A *diagnosis* reads the pods and events of a mesh, to find the *cause* why daemons are not ready. While daemons are
-//! missing, each reconciliation calls `Schedule::next`. If a diagnosis is due, the caller makes it and passes the
-//! result to `handle_diagnosis`. The caller requeues the OverlayNode after the delay that it gets from either function.
+//! While daemons are missing, each reconciliation calls `Schedule::next`. If a diagnosis is due, the caller makes it
+//! and passes the result to `handle_diagnosis`. The caller requeues the OverlayNode after the delay that it gets from
+//! either function.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -5,12 +5,9 @@
 //! makes the kubelet refresh its volumes at once. It then compares the hashes in each daemon's `/readyz` with those of
 //! the files that it wrote, the *target*.
 //!
-//! A *rollout* here is this spread of a configuration, and not the staged delivery of a ConfigMap to applications.
-//!
-//! The check also finds out which *releases* the daemons run. The *first* and the *second release* are two builds of
-//! version 0.1, and `Later` is any newer version: see [`Release`]. They read different tokens and settings, so the
-//! operator writes both for the oldest release that runs. An image's name doesn't tell its release, but the daemon's
-//! hash does. The status keeps the result, and the next reconciliation builds the target for that release.
+//! The check also finds out which [`Release`] the daemons run: see `earlier_daemons`. An image's name doesn't tell its
+//! release, but the daemon's hash does. The status keeps the result, and the next reconciliation builds the target for
+//! that release.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -78,8 +75,7 @@ enum DaemonState {
 }
 
 impl TargetConfig {
-    /// Hashes the shared configuration and the peers file of each daemon. `inputs.earlier_config` is the configuration
-    /// that daemons of version 0.1 get instead of `inputs.config`.
+    /// Hashes the shared configuration and the peers file of each daemon.
     ///
     /// # Errors
     /// One of them cannot be written as TOML.
@@ -108,7 +104,6 @@ impl TargetConfig {
         }
     }
 
-    /// The hash of the configuration that all daemons share.
     #[must_use]
     pub(crate) fn config_hash(&self) -> &str {
         &self.config
@@ -150,7 +145,7 @@ impl TargetConfig {
         let hash: &str = &running.config;
         match &running.version {
             Some(_) if hash == self.config => Some(Release::Later),
-            // Version 0.2 doesn't know the settings for values, so its hash lacks them. `Later` is anything after 0.1.
+            // Version 0.2 doesn't know the settings for values, so its hash lacks them.
             Some(version) if version.starts_with("0.2.") && hash == self.earlier.version_0_2 => Some(Release::Later),
             None if hash == self.earlier.first_release => Some(Release::First),
             None if hash == self.earlier.second_release => Some(Release::Second),
@@ -162,9 +157,7 @@ impl TargetConfig {
 /// How many daemons run their target configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConfigProgress {
-    /// The number of daemons that run their target.
     pub current: usize,
-    /// The number of all daemons.
     pub total: usize,
     /// The names of the running pods whose daemon does not respond.
     pub unreachable: Vec<String>,
@@ -182,7 +175,7 @@ impl ConfigProgress {
     }
 }
 
-/// Checks the rollouts of all OverlayNodes, each less often the longer it takes.
+/// Checks the daemons of all OverlayNodes, each mesh less often the longer it takes.
 pub(crate) struct ConfigChecks {
     backoff: Backoff,
 }
@@ -195,7 +188,7 @@ impl ConfigChecks {
 
     /// Checks whether the daemons of `node` run `target`, and refreshes the volumes of those that don't.
     ///
-    /// Returns the result, together with the delay before the next check if the rollout is incomplete. Returns None if no
+    /// Returns the result, together with the delay before the next check if some daemons still lag. Returns None if no
     /// check is needed, because the status already confirms `target`.
     pub(crate) async fn check(
         &self,
@@ -207,13 +200,13 @@ impl ConfigChecks {
     ) -> Option<(ConfigProgress, Option<Duration>)> {
         let status = node.status.as_ref();
         let confirmed_hash = status.and_then(|status| status.running_hash.as_ref());
-        // `settled` means that the StatefulSet has no rolling update. During one, the check must run even with a
-        // confirmed hash, because the new pods may be of another release than the status says.
+        // During a rolling update, the check must run even with a confirmed hash, because the new pods may be of
+        // another release than the status says.
         if pods.settled && confirmed_hash == Some(&target.hash()) {
             self.backoff.reset(node);
             return None;
         }
-        // A new spec starts a new rollout, which must not inherit the long delays of the previous one.
+        // A new spec must not inherit the long delays of the previous one.
         if !node.is_spec_observed() {
             self.backoff.reset(node);
         }
@@ -224,8 +217,7 @@ impl ConfigChecks {
         if progress.is_complete() {
             return Some((progress, None));
         }
-        // An incomplete rollout counts as a failure, which lengthens the delay. The cache of OverlayNodes only lets the
-        // backoff drop its entries for deleted ones.
+        // An incomplete result counts as a failure, which lengthens the delay.
         let delay = self.backoff.failed(node, &reader.caches.nodes);
         Some((progress, Some(delay)))
     }
@@ -248,7 +240,6 @@ async fn pods_of_target(reader: &Reader, node: &OverlayNode, target: &TargetConf
 
 /// Refreshes the volumes of the pods that need it, and returns the state of each started daemon by its name.
 async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig) -> BTreeMap<String, DaemonState> {
-    // Annotate each pod that has not been annotated for this target yet.
     let hash = target.hash();
     for pod in pods {
         if refresh_count(pod, &hash) == 0 {

@@ -96,9 +96,6 @@ pub(crate) fn token_version(release: Release) -> Option<u16> {
 /// Derives `overlay.toml`, the file that daemons of version 0.1 read, from the current `config`.
 ///
 /// Settings that 0.1 lacks reach later daemons in further files, whose names add a suffix to `overlay.toml`.
-///
-/// The two releases disagree about the list of clients. The first rejects a file that has one, and the second accepts
-/// every client if the file has none.
 #[must_use]
 pub(crate) fn config(node: &OverlayNode, existing: &Existing, config: &DaemonConfig) -> DaemonConfig {
     // Version 0.1 knows a subset of the settings of 0.2. So `for_version_0_2` first removes what came after 0.2, the
@@ -123,7 +120,7 @@ pub(crate) fn config(node: &OverlayNode, existing: &Existing, config: &DaemonCon
 
 /// A copy of `node` with the highest fanout, while daemons of the first release run. Otherwise None.
 ///
-/// The *fanout* is the most peers that a daemon gets within the mesh. The configuration is built from the copy.
+/// The configuration is built from the copy.
 ///
 /// A message crosses between daemons of the first release and later ones only once, so the daemons of each kind must
 /// reach each other directly. The operator of the first release connects them all too.

@@ -1,15 +1,10 @@
 //! The gate, which decides whether daemons may be stopped now. This module performs no I/O.
 //!
 //! Restarts and scale-downs ask the gate before each step. Stopping a daemon is safe if it doesn't have the only copy
-//! of an object, and if the mesh stays connected without it. An *object* is a blob that the mesh normally stores at two
-//! daemons. The rules for values are in `value_gate`.
+//! of an object, and if the mesh stays connected without it. The rules for values are in `value_gate`.
 //!
 //! For example, let `m-0` have sessions with `m-1` and `m-2`, which have none with each other. All three may be ready,
 //! but stopping `m-0` would split the mesh. The gate notices that `m-1` has only one of its two sessions, and waits.
-//!
-//! A *member* is one ordinal of the StatefulSet, with its pod and the *report* of its daemon. The report has counts
-//! from the daemon's metrics, and is None if the daemon did not answer. *Static peers* are daemons outside the
-//! StatefulSet, which the spec lists by address.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -44,9 +39,6 @@ pub(super) struct Gate<'a> {
 
 impl<'a> Gate<'a> {
     /// Computes each member's peers in the same way as the daemons' peers files were computed.
-    ///
-    /// `fanout` is the usual limit for the peers of a daemon. `first_newcomer` is set while the mesh grows: it is the
-    /// lowest ordinal of the added daemons that have yet to join.
     pub(super) fn new(members: &'a [Member], fanout: u32, first_newcomer: Option<u32>) -> Self {
         let size = u32::try_from(members.len()).unwrap_or(u32::MAX);
         // While a mesh grows, its daemons keep their earlier peers until those from `first_newcomer` on have joined.
@@ -126,8 +118,6 @@ impl<'a> Gate<'a> {
         most
     }
 
-    /// The member with this ordinal, if it is *alive*: its daemon runs. A daemon that doesn't answer may only be busy,
-    /// so it counts as alive unless its Kubernetes node is lost too.
     fn live_member(&self, ordinal: usize) -> Option<&Member> {
         self.members.get(ordinal).filter(|member| member.is_alive())
     }

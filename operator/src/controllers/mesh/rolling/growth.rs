@@ -5,8 +5,7 @@
 //! the others therefore stay current however long its pod is pending. The running daemons stay connected to each other
 //! until all newcomers are ready.
 //!
-//! A *peers file* lists the peers of one daemon. The mesh has *met* a newcomer once a running daemon has reached it,
-//! and names it in the gossip about membership.
+//! The mesh has *met* a newcomer once a running daemon has reached it, and names it in the gossip about membership.
 //!
 //! An annotation of the StatefulSet holds the lowest ordinal of a newcomer, and is written together with the replicas.
 //! When a mesh grows from three daemons to five, it is 3. It becomes 4 when the pod with ordinal 3 is ready, and is
@@ -39,8 +38,6 @@ struct Version {
 }
 
 /// The lowest ordinal of a newcomer, if the mesh has any. `image` is the image that is about to be applied.
-///
-/// Each reconciliation calls this before it builds the peers files. `set` is the StatefulSet that exists.
 ///
 /// # Errors
 /// The pods cannot be listed.
@@ -116,9 +113,6 @@ pub(crate) fn annotate(set: &mut StatefulSet, first: Option<u32>) {
 }
 
 /// What [`annotate`] has stored.
-///
-/// Restarts and scale-downs read this too. Before they stop a daemon, they must know which sessions to expect, and
-/// daemons keep their earlier peers while there are newcomers.
 pub(super) fn stored_first_newcomer(set: &StatefulSet) -> Option<u32> {
     set.annotations().get(FIRST_NEWCOMER)?.parse().ok()
 }

@@ -3,12 +3,6 @@
 //! A stopped daemon can't report what was lost with it. So the operator works that out beforehand, and records it in its
 //! own log and in an event.
 //!
-//! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
-//! An *object* is a blob that the mesh stores at two daemons, its *keepers*.
-//!
-//! *Values* are the mesh's key-value store. `value_gate` decides whether a stop would lose some, and returns the reason
-//! as a `Risk`. A *member* is one ordinal of the StatefulSet, with the report that its daemon has given the operator.
-//!
 //! Scaling and restarting put the warnings into their `Notes`, and the apply step passes those to `record`.
 
 use std::ops::Range;

@@ -1,9 +1,5 @@
 //! What scaling and restarting tell the rest of a reconciliation: messages for the user, and when to requeue.
 //!
-//! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
-//! It is *closed* while they cannot. The data are *objects*, which are stored blobs, and the *values* of the key-value
-//! store. With `spec.stopRegardless`, the user lets daemons be stopped although the gate is closed.
-//!
 //! Scaling down and restarting each return `Notes`, and `apply.rs` merges them.
 
 use std::time::Duration;
@@ -42,8 +38,6 @@ impl Notes {
     }
 
     /// Says why `member` is not stopped yet, and asks for another check soon.
-    ///
-    /// A `Member` is one daemon of the StatefulSet. `wait` is the reason, and displays as a clause of the message.
     pub(super) fn waiting(member: &Member, wait: &Wait) -> Self {
         let message = format!("{} is not stopped yet: {wait}. To go on anyway, set spec.stopRegardless", member.name);
         let waits_for_copies = matches!(wait, Wait::Objects { .. } | Wait::Values(_));

@@ -14,14 +14,9 @@
 //! success as soon as an update reaches the partition.
 //!
 //! Draining a node stops pods too. So `pace` also tightens the PodDisruptionBudget while an eviction could lose data,
-//! even if no restart is under way. Two kinds of data are at risk:
+//! even if no restart is under way.
 //!
-//! - An *object* is a blob that two daemons normally keep.
-//! - *Values* are the key-value store, which every daemon normally has in full. Only values without a *source*, a
-//!   program that writes them again, count as a risk.
-//!
-//! A pod is *outdated* if it has an old template, or a certificate that must be renewed. A *survey* asks each daemon
-//! for its state, and returns a *member* for each ordinal, with or without a pod.
+//! A pod is *outdated* if it has an old template, or a certificate that must be renewed.
 //!
 //! This file reads and writes the Kubernetes objects, and `order` makes the decisions.
 
@@ -73,9 +68,6 @@ pub(crate) struct Step {
 
 /// Decides the next step of a restart, and writes it into the desired `objects`: the partition of the StatefulSet, and
 /// whether the disruption budget allows an eviction.
-///
-/// # Errors
-/// A request to the API server fails.
 pub(crate) async fn pace(
     reader: &Reader,
     node: &OverlayNode,
@@ -121,7 +113,6 @@ struct Pacer<'a> {
 #[derive(Default)]
 struct Plan {
     partition: usize,
-    /// Somebody else has started this restart, for example with `kubectl rollout restart`.
     is_foreign: bool,
     /// The disruption budget must allow no eviction, because an eviction could lose objects or values.
     blocks_evictions: bool,
@@ -160,7 +151,6 @@ impl Pacer<'_> {
             return Ok(Plan { partition, is_foreign, ..polling });
         };
 
-        // The survey pairs each pod with the report of its daemon.
         let members = survey::members(self.reader, self.node, replicas).await?;
         let is_updated = |(ordinal, member): (usize, &Member)| match &member.pod {
             Some(pod) => self.is_updated(pod, revision),
@@ -174,14 +164,10 @@ impl Pacer<'_> {
             partition,
             is_foreign,
             blocked_evictions: self.blocked_evictions,
-            // On a disk, objects survive while their daemon is down.
             has_storage: self.node.spec.storage.is_some(),
-            // From these two, the gate derives which sessions to expect. A *newcomer* is a daemon that a scale-up has
-            // added, and that has yet to join the mesh.
             fanout: self.node.spec.gossip.fanout,
             first_newcomer: growth::stored_first_newcomer(&set),
             value_settings: &self.value_settings,
-            // With this setting, the user accepts a loss of data so that a blocked restart goes on.
             stop_regardless: self.node.spec.stop_regardless,
         };
         Ok(plan_next_step(&restart, &set))
@@ -206,7 +192,6 @@ impl Pacer<'_> {
         if set.annotations().get(TEMPLATE_DIGEST) != Some(&self.template_digest) {
             return true;
         }
-        // `taken_over` returns Some if `managedFields` lists such fields. The operator's next apply removes them.
         let object = json!({ "metadata": set.metadata });
         foreign_fields::taken_over(ObjectKind::StatefulSet, &object).is_some()
     }
@@ -219,10 +204,8 @@ impl Pacer<'_> {
         }
         let is_redundant = self.desired_replicas > 1 && PodCounts::of(set).ready > 1;
         let reports = &self.values.reports;
-        // A daemon is complete if it has all values of the mesh, as far as it can tell.
         let are_all_complete = reports.iter().all(|report| report.is_complete());
         // A replacement starts with the limits of the current spec, which may be too low for the existing values.
-        // `check_room` returns that risk, or None.
         let do_all_fit = reports.iter().all(|report| self.value_settings.check_room(report).is_none());
         let is_safe = is_redundant && are_all_complete && do_all_fit;
         !is_safe
@@ -267,10 +250,9 @@ impl Pacer<'_> {
             spec.max_unavailable = Some(IntOrString::Int(0));
         }
         // An unready daemon still has its data, so the budget has to protect unready pods too. For values it does that
-        // all the time, because overload makes all daemons unready at once, before the operator could react.
-        // No program would write a value without a source again. A daemon that doesn't answer may have such values.
+        // all the time, because overload makes all daemons unready at once, before the operator could react. A daemon
+        // that doesn't answer may have values without a source.
         let may_have_values = self.values.has_values_without_source() || self.values.has_silent_daemon;
-        // With `stopRegardless`, the user accepts their loss.
         let protects_values = may_have_values && !self.node.spec.stop_regardless;
         if plan.blocks_evictions || protects_values {
             spec.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());

@@ -6,14 +6,7 @@
 //!
 //! Scaling to 0 gives up the objects in any case, and waits only for values.
 //!
-//! The [*gate*](super::gate) is the check whether daemons can be stopped without losing data or splitting the mesh.
-//! An *object* is a blob that the mesh stores at two daemons, its *keepers*.
-//! A *source* is a program that writes its values again after a loss.
-//! *Values* are the mesh's key-value store, and `value_gate` has the gate's rules for them.
-//! A *member* is one ordinal of the StatefulSet, with its pod and the report of its daemon.
-//!
-//! Each reconciliation takes at most one step. Its `Notes` carry the reason for a wait or a warning of a loss, and say
-//! when to reconcile again.
+//! Each reconciliation takes at most one step.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -32,9 +25,6 @@ use crate::controllers::problem::Problem;
 /// Decides the next step of a scale-down. If that step doesn't reach `spec.replicas` yet, this returns a copy of `node`
 /// with the number of replicas to apply for now. None means that the spec can be applied as it is. `cached` is the
 /// mesh's StatefulSet from the watch cache.
-///
-/// # Errors
-/// A request to the API server fails.
 pub(crate) async fn step(
     reader: &Reader,
     node: &OverlayNode,
@@ -60,7 +50,6 @@ pub(crate) async fn step(
         first_newcomer: live.as_ref().and_then(growth::stored_first_newcomer),
         value_settings: &value_settings,
     };
-    // With `stopRegardless`, the user accepts a loss of data so that a blocked scale-down goes on.
     let step = if node.spec.stop_regardless { scale_down.stop_at_once() } else { scale_down.next_step() };
     if step.replicas <= target {
         return Ok((None, step.notes));
@@ -76,10 +65,7 @@ struct ScaleDown<'a> {
     members: &'a [Member],
     current: usize,
     target: usize,
-    /// The usual limit for the peers of a daemon. The gate computes from this and `first_newcomer` which sessions
-    /// should exist.
     fanout: u32,
-    /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
     first_newcomer: Option<u32>,
     value_settings: &'a ValueSettings,
 }
@@ -98,7 +84,6 @@ impl ScaleDown<'_> {
         }
         let size = self.next_size();
         let stopping = size..self.current;
-        // A running daemon is *alive* unless it doesn't answer and its node is lost too: it may only be busy.
         // If none of the stopping daemons is alive, the gate has nothing to protect.
         let Some(highest_alive) = self.mesh().iter().skip(size).rfind(|member| member.is_alive()) else {
             return self.shrink_to(size);
@@ -106,7 +91,6 @@ impl ScaleDown<'_> {
 
         // A pod that is starting, or that the previous step has stopped, may still be copying objects.
         let mut others = self.members.iter().enumerate().filter(|(ordinal, _)| !stopping.contains(ordinal));
-        // `will_settle` holds for a new or terminating pod, a state that can be expected to end by itself.
         if others.any(|(_, member)| member.will_settle()) {
             return self.stay(Notes::poll_again());
         }

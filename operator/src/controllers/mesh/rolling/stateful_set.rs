@@ -1,7 +1,4 @@
 //! Reads a mesh's StatefulSet, and the fields that Kubernetes nests in several optional structs.
-//!
-//! The StatefulSet runs the mesh's daemons, one in each pod. The other modules of this folder read these fields to
-//! decide how to restart, upgrade or scale the mesh.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -12,25 +9,18 @@ use crate::controllers::problem::Problem;
 
 /// Gets the StatefulSet of `node` from the API server, or None if it does not exist. A decision to stop a daemon can't
 /// rely on the cache, which may not show the operator's previous step yet.
-///
-/// # Errors
-/// The request fails.
 pub(super) async fn get_live(reader: &Reader, node: &OverlayNode) -> Result<Option<StatefulSet>, Problem> {
     let name = names::name(node);
     let set = reader.get(names::namespace(node), name).await;
     set.map_err(|error| Problem::request_failed("StatefulSet", name, &error))
 }
 
-/// The value of `spec.replicas`.
 pub(super) fn replicas(set: &StatefulSet) -> usize {
     let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
     usize::try_from(replicas.unwrap_or(0)).unwrap_or(0)
 }
 
-/// The partition of the rolling update. Kubernetes updates only the pods whose ordinal is at least this high.
-///
-/// The operator paces a restart by raising the partition, and then lowering it one pod at a time. Between restarts, the
-/// partition is 0, unless a restart would put data at risk.
+/// The partition of the rolling update.
 pub(super) fn partition(set: &StatefulSet) -> usize {
     let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition);

@@ -2,9 +2,6 @@
 //!
 //! Neither Kubernetes nor the daemons know enough alone. An unready pod may hold an overloaded daemon with data, and a
 //! running pod may be on a node that is gone. A [`Member`] combines the state of a pod with the report of its daemon.
-//!
-//! A *report* is what a daemon's `/metrics` says about its sessions, objects and values. *Objects* are the blobs that
-//! the mesh stores, and *values* are its key-value store.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +116,7 @@ impl Member {
         self.report?.sessions
     }
 
-    /// Whether the daemon is known to keep any object. Each object is kept by two daemons.
+    /// Whether the daemon is known to keep any object.
     pub(super) fn keeps_objects(&self) -> bool {
         self.report.is_some_and(|report| report.kept_objects > 0)
     }
@@ -175,9 +172,6 @@ pub(super) async fn members(reader: &Reader, node: &OverlayNode, replicas: usize
 }
 
 /// Lists the pods of the StatefulSet `name`.
-///
-/// # Errors
-/// The request fails.
 pub(super) async fn list_pods(reader: &Reader, namespace: &str, name: &str) -> Result<Vec<Pod>, Problem> {
     reader.pods(namespace, name).await.map_err(|error| Problem::request_failed("StatefulSet", name, &error))
 }

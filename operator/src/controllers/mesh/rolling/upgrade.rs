@@ -119,7 +119,6 @@ pub(crate) fn decide(
 /// the limit. `gate` has the gate's findings in this reconciliation.
 #[must_use]
 pub(crate) fn held_since(node: &OverlayNode, gate: &Notes, pods: PodCounts, now: Time) -> Option<Time> {
-    // `gate.waiting` is the reason for a hold. The ordinary wait for a pod that is being replaced has none.
     if !is_rolling(node) || gate.waiting.is_none() {
         return None;
     }
@@ -156,13 +155,11 @@ fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
 ///
 /// A mesh needs none if its own spec has changed the image, or if none of its daemons was ready when the default changed.
 fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a str> {
-    // A spec is *observed* once an operator has seen it, and *applied* only if the operator could also carry it out.
     let status = node.status.as_ref()?;
     // The user has just chosen a tag or digest. That applies at once, even if the mesh is in the queue.
     if is_pinned(node) && !node.is_spec_applied() {
         return None;
     }
-    // `status.effective` has the settings that are in use.
     let old_image = status.effective.as_ref()?.image.as_deref()?;
     if old_image == new_image {
         return None;
@@ -200,7 +197,6 @@ fn queue_rank(node: &OverlayNode) -> QueueRank<'_> {
 /// Whether all pods have the latest template and are ready.
 fn is_fully_updated(node: &OverlayNode, set: &StatefulSet) -> bool {
     let pods = PodCounts::of(set);
-    // `settled` means that Kubernetes has seen the StatefulSet's latest spec, and no rolling update is in progress.
     pods.settled && pods.ready >= node.spec.replicas && pods.updated >= node.spec.replicas
 }
 

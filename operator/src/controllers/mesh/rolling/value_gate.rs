@@ -1,19 +1,15 @@
-//! Decides whether daemons can be stopped without losing values, the mesh's key-value store. This module performs no I/O.
+//! Decides whether daemons can be stopped without losing values. This module performs no I/O.
 //!
-//! Values live only in the daemons' memory. Some have a *source*, a program that writes them again after a loss, but the
-//! others would be gone for good. A daemon that has values without a source is therefore stopped only while another
-//! daemon has them all, and it is replaced only if the new daemon will have room for them.
+//! Values live only in the daemons' memory, so a loss of those without a source is final. A daemon that has such values
+//! is therefore stopped only while another daemon has them all, and it is replaced only if the new daemon will have
+//! room for them.
 //!
 //! Every daemon normally has all values, so these rules rarely delay anything. They do if, for example, a user lowers
 //! `spec.values.memory` far below what the values take: each new daemon would drop some, and after the last restart
 //! nobody would have them.
 //!
-//! A *member* is one ordinal of the StatefulSet. Its `values()` are its daemon's report on values, or None if the
-//! daemon has not answered or its version has no values. The report is *complete* if the daemon has loaded its peers'
-//! values, is current, and has dropped none. *Static peers* are daemons outside the StatefulSet.
-//!
-//! A daemon is *current* if it has all writes that were accepted more than 10 s ago. A *tenant* is a separate set of
-//! keys, and a daemon has only those tenants with which it has started.
+//! A daemon's report on values is *complete* if the daemon has loaded its peers' values, is current, and has dropped
+//! none.
 //!
 //! | Check | Asked before |
 //! | --- | --- |
@@ -98,7 +94,7 @@ pub(super) struct ValueSettings {
 
 impl ValueSettings {
     pub(super) fn of(node: &OverlayNode) -> Self {
-        // A `Layout` says where a daemon finds its files. Any layout will do, because the limits don't depend on it.
+        // Any layout will do, because the limits don't depend on it.
         let config = build::daemon_config(node, &Layout::pod(node, TlsSource::SelfManaged));
         Self { limits: config.value_limits(), has_static_peers: !node.spec.peers.static_peers.is_empty() }
     }
@@ -110,8 +106,7 @@ impl ValueSettings {
     pub(super) fn check_room(&self, report: &ValueReport) -> Option<Risk> {
         // Whether `used` exceeds one and a half times `limit`.
         let is_too_much = |used: u64, limit: u64| used.saturating_mul(2) > limit.saturating_mul(3);
-        // If every value has a source, a drop loses nothing for good. `entries()` counts the keys that have a value,
-        // and the tombstones of deleted keys.
+        // If every value has a source, a drop loses nothing for good.
         if !report.has_values_without_source() {
             None
         } else if is_too_much(report.bytes, self.limits.memory_bytes) {
@@ -225,7 +220,6 @@ fn has_values_of(other: &Member, holder: &Member) -> bool {
     }
 
     let holder_is_connected = holder.sessions() != Some(0);
-    // The hash covers the settings that a daemon reads only when it starts.
     let have_same_settings = other.restart_hash() == holder.restart_hash();
     if holder_is_connected && have_same_settings && other_values.values > 0 {
         return true;

@@ -9,8 +9,7 @@
 //! daemons share a certificate, that is in NAME-tls. Each sidecar's or other client's credentials have a Secret of
 //! their own.
 //!
-//! The *version* of a token is its format, 1 or 2. Daemons of 0.1 were released twice: the first release reads only
-//! token version 1, and the second only token version 2. Later daemons read both.
+//! The *version* of a token is its format, 1 or 2: see `rolling::earlier_daemons`.
 
 pub(crate) mod clients;
 mod profile;
@@ -48,9 +47,6 @@ pub(crate) struct ValidCredentials {
 /// Returns valid credentials for a mesh and its clients: from `existing` where possible, else new ones. The caller
 /// writes them to the Secrets.
 ///
-/// `keys` has the operator's CA and its key that signs tokens. `profile` has the facts about the mesh that go into the
-/// credentials, such as its identity, tenants and clients.
-///
 /// # Errors
 /// Signing fails.
 pub(crate) fn reuse_or_issue(
@@ -60,8 +56,6 @@ pub(crate) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
     let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, profile, now));
-    // The profile names a token version only if the mesh has a daemon of 0.1, which reads no other. Otherwise keep the
-    // stored version, because running daemons may depend on it. A new mesh gets the current version.
     let version = profile.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
     let reusable = reusable.filter(|tokens| tokens.pair.version == version);
     let are_tokens_new = reusable.is_none();
@@ -81,8 +75,7 @@ pub(crate) fn reuse_or_issue(
             None => Some(Certificate::issue(&keys.ca, profile.id, now)?),
         };
     }
-    // After a switch to a certificate for each pod, old pods still use the shared key. `complete` means that no such
-    // pod is left, so the key can be removed.
+    // After a switch to a certificate for each pod, old pods still use the shared key.
     let has_unused_key = profile.mode == CertificateMode::PerPod { complete: true } && holds_key(existing, profile.uid);
 
     let clients = profile
@@ -105,7 +98,6 @@ pub(crate) fn reuse_or_issue(
                 Some(Certificate { certificate, key, .. }) => {
                     TlsSecret::Present { certificate: certificate.into(), key: key.as_bytes().to_vec() }
                 }
-                // The Secret stays until its OverlayNode is deleted. `Cleared` only removes the key from it.
                 None if has_unused_key => TlsSecret::Cleared,
                 None => TlsSecret::Absent,
             },

@@ -1,8 +1,5 @@
 //! The result of [writing a mesh's credentials](super::distribution) for its daemons and applications, for the status.
 //!
-//! The *installation's keys* are the CAs and token keys that one operator uses for all its meshes. A rotation lets a
-//! new CA sign only when every mesh trusts it, and learns that from `status.trust` of each mesh.
-//!
 //! A pod can't mount a Secret of another namespace. So the operator *exports* credentials: it writes a Secret into the
 //! namespace of each application outside the mesh's own. A failure there does not block the mesh.
 

@@ -1,8 +1,7 @@
 //! Brings the installation's keys to all users of a mesh, after the Secrets in the mesh's own namespace are written.
 //!
-//! The *installation's keys* are the CAs and the token keys that one operator uses for all its meshes. A *rotation*
-//! replaces such a key. A new CA may sign only when everybody trusts it, and the rotation learns that from
-//! `status.trust` of each mesh. So the order is:
+//! A new CA may sign only when everybody trusts it, and a rotation learns that from `status.trust` of each mesh. So the
+//! order is:
 //!
 //! 1. `export` writes the Secrets for the sidecars of applications in other namespaces.
 //! 2. If the keys have changed, the kubelets are prompted to update the daemons' mounted files.
@@ -27,10 +26,6 @@ use crate::key_secrets::InstallationKeys;
 /// Brings `keys` to everybody who uses the mesh. Returns the new `status.trust`, the state of the exported Secrets, and
 /// the problem, if any, that makes the condition `TrustReady` false.
 ///
-/// `profile` describes the mesh for which credentials are issued. `mode` is `FollowSpec` when the spec is applied, and
-/// exported Secrets are then also created and deleted. It is `RenewOnly` while the spec is not applied, as during a
-/// pause.
-///
 /// # Errors
 /// A request about the daemons' pods fails. A failed export is no error, but a part of the result.
 pub(crate) async fn distribute(
@@ -49,14 +44,14 @@ pub(crate) async fn distribute(
         updated.map_err(|error| Problem::request_failed("the pods of StatefulSet", names::name(node), &error))?;
     }
 
-    // `renewal_failure` means that an existing exported Secret, which sidecars may be using, could not be updated.
     let failure = exported.renewal_failure.clone().map(|message| Problem { reason: Reason::RenewalFailed, message });
-    // Those sidecars may lack the new keys. So the status goes on naming the previous keys, and a rotation waits.
+    // Sidecars whose Secret could not be renewed may lack the new keys. So the status goes on naming the previous keys,
+    // and a rotation waits.
     let trust = match previous {
         Some(previous) if failure.is_some() => previous.clone(),
         _ => keys.status.clone(),
     };
-    // `keys.rejection` says why the operator cannot use a desired new key. A failed renewal takes precedence.
+    // A failed renewal takes precedence over a rejected key.
     let rejection = keys.rejection.as_ref().map(|why| format!("the previous key still signs, because {why}"));
     let problem = failure.or(rejection.map(|message| Problem { reason: Reason::CaInvalid, message }));
     Ok(Distributed { trust, exported, problem })

@@ -77,8 +77,6 @@ enum ExportError {
 const FAILED_REQUEST_REMEDY: &str = "if this lasts, check the operator's permissions and the quotas of that namespace";
 
 /// Brings the Secrets in other namespaces up to date. Returns the new `status.exportedSecrets`, and the warnings.
-///
-/// `keys` sign the credentials, and `profile` describes the mesh for which they are issued.
 pub(crate) async fn export(
     context: &Context,
     node: &OverlayNode,
@@ -91,7 +89,6 @@ pub(crate) async fn export(
     let mut unvisited = secrets.clone();
     let mut exported = Exported { secrets, ..Exported::default() };
 
-    // A `user` stands for the pods of one application, whose sidecars share a Secret.
     for user in build::sidecar_users(node).filter(|user| user.namespace() != names::namespace(node)) {
         let id = format!("{}/{}", user.namespace(), user.secret());
         let was_exported = unvisited.remove(&id);
@@ -164,7 +161,6 @@ async fn check(reader: &Reader, user: SidecarUser<'_>) -> Result<Checked, Export
     if !reader.scope.contains(namespace) {
         return Err(ExportError::UnmanagedNamespace);
     }
-    // Pods ask for the sidecar with a label whose value is NAME.NAMESPACE of the mesh.
     let label_value = names::reference(user.node, namespace);
     if label_value.len() > MAX_LABEL {
         return Err(ExportError::LabelTooLong(label_value));

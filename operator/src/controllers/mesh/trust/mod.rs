@@ -4,10 +4,9 @@
 //! identity, and a *token*, a signed JWT with their permissions in the mesh. The operator writes both to Secrets.
 //! Alternatively, each daemon pod gets a certificate of its own, which its kubelet requests.
 //!
-//! The *keys* that sign the credentials are a CA and a token key, which all meshes of one operator share.
-//! [`crate::controllers::installation`] has the keys and rotates them, and [`crate::trust`] has the cryptography.
-//! In a rotation, a new key may sign only when everybody trusts it. So each mesh confirms in `status.trust` which keys
-//! it has distributed.
+//! [`crate::controllers::installation`] has the installation's keys, and rotates them, and [`crate::trust`] has the
+//! cryptography. In a rotation, a new key may sign only when everybody trusts it. So each mesh confirms in
+//! `status.trust` which keys it has distributed.
 //!
 //! | Module | Question |
 //! | --- | --- |

@@ -4,10 +4,6 @@
 //! may have changed the tenants. So renewal follows the stored objects wherever the daemons depend on them.
 //!
 //! A reconciliation that has not applied the spec calls `renew`. One that applies the spec uses only `credentials_for`.
-//!
-//! The *keys* are the CAs and token keys that the operator uses for all its meshes. A *client* is a program in other
-//! pods that gets its credentials in a Secret of its own. A `MeshProfile` has the properties of a mesh that go into its
-//! certificates and tokens.
 
 use std::time::SystemTime;
 
@@ -74,20 +70,17 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let set = existing.stateful_set.as_deref();
     let secrets = &existing.secrets;
 
-    // Describe the daemons that run. Pods may outlive their StatefulSet, so the status is the fallback.
-    // The *source* says how they get their certificates. If neither names one, the mesh was never applied.
+    // Describe the daemons that run. Pods may outlive their StatefulSet, so the status is the fallback. If neither
+    // names a source of certificates, the mesh was never applied.
     let source_in_status = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
     let Some(source) = set.map(source_of_set).or(source_in_status) else { return Ok(None) };
     // The daemons may carry other tenants than those of the spec.
     let tenants_of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
-    // `stored_setting` reads the configuration that was last applied, from the daemons' ConfigMap.
     let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(tenants_of_spec);
     let keys = context.installation.keys().await?;
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let uid = node.uid().unwrap_or_default();
-    // The mode says whether the daemons share one certificate in a Secret, or each pod gets its own.
     let mode = CertificateMode::new(source, set);
-    // Early releases read only one format of tokens, so the oldest running daemon decides the format.
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
     // `clients` is filled in below for `credentials_for`. `distribute` doesn't read that field.
     let profile = MeshProfile { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
@@ -129,7 +122,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
             problems.push(Problem::request_failed("ConfigMap", &config.name_any(), &error));
         }
     }
-    // Last, the Secrets of applications in other namespaces. `RenewOnly` renews those that the status already lists.
+    // Last, the Secrets of applications in other namespaces.
     let distributed = distribute(context, node, &keys, profile, ExportMode::RenewOnly).await?;
     match problems.into_iter().next() {
         Some(first) => Err(first),

@@ -1,9 +1,8 @@
 //! Decides where the certificates of an OverlayNode's pods come from: each pod requests its own
 //! (`PodCertificate`), or all share one in a Secret (`SelfManaged`).
 //!
-//! With `PodCertificate`, the kubelet creates a PodCertificateRequest, and the operator signs it. `CertificateSource`
-//! is what the spec requests, and may be `Auto`. `TlsSource` is the result, and is part of the pod template, so a
-//! switch restarts the pods.
+//! `CertificateSource` is what the spec requests, and may be `Auto`. `TlsSource` is the result, and is part of the pod
+//! template, so a switch restarts the pods.
 //!
 //! `Auto` prefers `PodCertificate`, but never restarts running pods to get there: the choice is
 //! made again only when they are restarted for another reason.
@@ -48,7 +47,6 @@ pub(crate) fn choose(
 /// # Errors
 /// `PodCertificate` is requested, and the cluster does not support it.
 pub(crate) fn choose_for_cluster(requested: CertificateSource, cluster: &Capabilities) -> Result<TlsSource, Problem> {
-    // The API server must serve PodCertificateRequests, and the operator must have the permission to sign them.
     let supported = cluster.serves_requests && cluster.may_sign;
     match requested {
         CertificateSource::SelfManaged => Ok(TlsSource::SelfManaged),
@@ -107,8 +105,7 @@ impl CertificateMode {
 /// Whether each peer is configured with the identity of its pod, rather than with the one that
 /// the pods of an OverlayNode share.
 ///
-/// An identity is the SPIFFE id in a certificate. A pod's identity is the shared one, followed by `/pod/POD`. `config`
-/// is the stored ConfigMap with the *peers files*, which tell each daemon the identities to expect of its peers.
+/// A pod's identity is the shared one, followed by `/pod/POD`. `config` is the stored ConfigMap with the peers files.
 ///
 /// A rolling update to [`CertificateMode::PerPod`] has to finish first. Until then some pods still
 /// have the shared identity, and peers that expect pod identities would reject them. A peer that

@@ -3,10 +3,6 @@
 //! Values change without any event in Kubernetes, so the operator reads the daemons' `/metrics` regularly. Most
 //! reconciliations reuse the last `Answers`, which `ValuePolls` keeps for each OverlayNode.
 //!
-//! If all daemons restart at once, the mesh loses its values, and no daemon knows that there were any. So the
-//! OverlayNode's `status.values` records since when the mesh has its data. `state` compares that record with the
-//! daemons' answers. It reports a *loss* only if there were keys without a *source*, a program that writes them again.
-//!
 //! | Module | Role |
 //! | --- | --- |
 //! | `poll` | asks the daemons, and caches their answers |

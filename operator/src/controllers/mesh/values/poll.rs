@@ -1,11 +1,6 @@
 //! Asks the daemons of each mesh about their values, and remembers the answers until the next poll is due.
 //!
-//! *Values* are the mesh's key-value store. They change without any event in Kubernetes, so the operator has to poll.
-//! Most reconciliations reuse the last answers, and send no request to the daemons.
-//!
-//! A poll reads each daemon's `/metrics`. The answers go into the status of the OverlayNode, and tell the operator
-//! whether an eviction could lose values. A *source* is a program that writes its keys again after the mesh has lost
-//! them, so only values without a source are at risk.
+//! The answers go into the status of the OverlayNode, and tell the operator whether an eviction could lose values.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -52,7 +47,6 @@ impl Answers {
 struct MeshState {
     /// Changes if the OverlayNode is deleted and created again with the same name.
     uid: Option<String>,
-    /// Changes with the spec.
     generation: Option<i64>,
     /// With `is_none_ready`, tells whether all, some or none of the daemons are ready. Other changes of the number of
     /// ready pods cause no poll.
@@ -137,7 +131,6 @@ async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result
     // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
     let responses = daemons::reports(node, &asked).await;
-    // `values` is None if the daemon's version has no values.
     let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
     // A daemon without a usable response has an entry, which is None.
     let is_silent = |pod_name: &String| responses.get(pod_name).is_some_and(Option::is_none);

@@ -1,16 +1,8 @@
 //! Derives `status.values`, which stores enough to notice that the mesh has lost values. Performs no I/O.
 //!
-//! If all daemons restart at once, none of them knows that there were values before. So the status records since when the
-//! mesh has its data, and whether it has keys without a *source*, a program that would write them again. If that time
-//! moves forward while there were such keys, values are lost.
-//!
-//! A `ValueReport` is one daemon's state, read from its metrics. The status has three fields:
-//!
-//! | Field | Meaning |
-//! | --- | --- |
-//! | `remembers_since` | The time since which the mesh has lost no write |
-//! | `has_keys_without_source` | Whether a loss would take values that nobody writes again |
-//! | `lost_at` | When the mesh last lost such values |
+//! If all daemons restart at once, none of them knows that there were values before. So the status records since when
+//! the mesh has its data, and whether it has keys without a source. If that time moves forward while there were such
+//! keys, values are lost.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -56,9 +48,8 @@ pub(crate) fn state(
 /// Updates the status from the reports, and sets `lost_at` if they show a loss since `previous`.
 fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) -> ValuesStatus {
     let has_keys_without_source = reports.iter().any(ValueReport::has_values_without_source);
-    // Daemons that are cut off or have just started may disagree with the mesh for a while. So only *complete*
-    // daemons count: they have loaded their peers' values, keep up with new writes, and have dropped no value for lack
-    // of capacity.
+    // Daemons that are cut off or have just started may disagree with the mesh for a while. So only complete daemons
+    // count.
     let complete: Vec<_> = reports.iter().filter(|report| report.is_complete()).collect();
     if complete.is_empty() {
         // An incomplete daemon can show that keys without a source exist, but not that they are gone. So the flag may
@@ -67,15 +58,13 @@ fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) 
         return ValuesStatus { has_keys_without_source, ..previous };
     }
 
-    // `remembers_since` is the time since which the mesh has lost no write. It moves forward if the mesh starts empty.
     // The earliest time counts: while one complete daemon still has the old data, that data is not lost.
     let remembers_since = complete.iter().filter_map(|report| from_unix_time(report.remembers_since?)).min();
     // When the mesh lost its data, if that has happened since `previous`.
     let emptied_at = match (&previous.remembers_since, &remembers_since) {
         (Some(before), Some(since)) => (since > before).then(|| since.clone()),
-        // One of the times is missing, because daemons of version 0.3 don't report it, or this is the first status.
-        // `entries` counts values and tombstones. A key that is deleted or expires leaves a tombstone, so a mesh with
-        // neither has started empty.
+        // One of the times is missing, because daemons of version 0.3 don't report it, or this is the first status. A
+        // key that is deleted or expires leaves a tombstone, so a mesh with neither has started empty.
         _ if reports.iter().all(|report| report.entries() == 0) => Some(whole_seconds(now)),
         _ => None,
     };

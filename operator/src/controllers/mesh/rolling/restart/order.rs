@@ -1,10 +1,8 @@
 //! Decides which pods a restart replaces next, and which partition keeps Kubernetes from stopping any other. This module
 //! performs no I/O.
 //!
-//! Daemons keep their data in memory, so the operator paces a restart itself. It writes a new pod template with a
-//! partition that protects all pods. Each later reconciliation calls `next_step`. The caller writes the step's
-//! partition and the PodDisruptionBudget, and deletes the pods to replace. A pod is *outdated* if it has an old
-//! template, or a certificate that must be renewed.
+//! Each reconciliation during a restart calls `next_step`. The caller writes the step's partition and the
+//! PodDisruptionBudget, and deletes the pods to replace.
 //!
 //! The first of these cases that applies gives the next step:
 //!
@@ -15,25 +13,7 @@
 //! | The highest outdated pod has to wait | The partition protects it |
 //! | Otherwise | The highest outdated pod is replaced |
 //!
-//! Kubernetes updates no pod whose ordinal is below the StatefulSet's *partition*. A *foreign restart* is begun by
-//! somebody else, as with `kubectl rollout restart`. A *member* is one ordinal, with or without a pod. The *gate* checks
-//! that stopping a daemon neither loses data nor splits the mesh.
-//!
-//! Two kinds of data are at risk. An *object* is a blob that two daemons keep, and that a stopping daemon hands over.
-//! *Values* are the key-value store, which every daemon normally has in full. Only values without a *source*, a program
-//! that writes them again, count as a risk.
-//!
-//! | A member | Meaning |
-//! | --- | --- |
-//! | has no `pod` | Its pod is missing or terminating |
-//! | is *running* | Kubernetes says that its daemon runs, and its pod is not terminating. Otherwise it is *down* |
-//! | is *silent* | Its daemon was asked for a report and did not answer |
-//! | is *alive* | It is running, and is not both silent and on a lost node |
-//! | is *starting* | It is unready, and either down or running for less than a minute |
-//! | is *in transition* | Its pod is terminating, or is unready and less than a minute old |
-//! | *will settle* | It is in transition, and is not stuck terminating |
-//! | has *only copies* | Its daemon reports objects that no other daemon has |
-//! | *has crashed* | Its daemon's container has been restarted in this pod |
+//! A pod is *down* if its [`Member`] is not running.
 
 use crate::controllers::mesh::rolling::gate::{Gate, Wait};
 use crate::controllers::mesh::rolling::loss;
@@ -56,14 +36,11 @@ pub(super) struct Restart<'a> {
     pub blocked_evictions: bool,
     /// The pods have disks, on which objects survive while a daemon is down.
     pub has_storage: bool,
-    /// The most peers of a daemon. The gate derives from it which daemons should have sessions with each other.
     pub fanout: u32,
     /// The lowest ordinal of a daemon that has yet to join, while the mesh grows.
-    /// The gate needs it to know which sessions to expect.
     pub first_newcomer: Option<u32>,
     pub value_settings: &'a ValueSettings,
     /// The value of `spec.stopRegardless`.
-    /// With it, the user accepts a loss of data so that a blocked restart goes on.
     pub stop_regardless: bool,
 }
 
@@ -180,7 +157,6 @@ impl Restart<'_> {
         let partition = if is_left_to_kubernetes { 0 } else { self.partition_protecting(next.ordinal + 1) };
 
         // Every restart waits for the pod that it has just replaced, and the user needn't be told.
-        // `Wait::Pod` means that another pod is stopping or unready. The other variants come from the gates.
         let is_ordinary = matches!(wait, Wait::Pod(_)) && self.members.iter().any(Member::will_settle);
         let notes = if is_ordinary { Notes::poll_again() } else { Notes::waiting(next.member, wait) };
         NextStep { replace: Vec::new(), partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
@@ -342,7 +318,6 @@ impl Restart<'_> {
         self.members.get(..self.replicas()).unwrap_or(self.members)
     }
 
-    /// The gate's counterpart for values. Its checks return why values would be lost, or None if they are safe.
     fn value_gate(&self) -> ValueGate<'_> {
         ValueGate { members: self.members, replicas: self.replicas(), settings: self.value_settings }
     }

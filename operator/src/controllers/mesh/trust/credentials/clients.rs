@@ -28,8 +28,7 @@ pub(crate) struct ValidClient {
 
 /// Returns valid credentials for `client`: from its `existing` Secret where possible, else new ones.
 ///
-/// `keys` are the operator's CA and its key that signs tokens. `profile` describes the mesh for which the token is
-/// valid. `secret` is the name of the client's Secret.
+/// `secret` is the name of the client's Secret.
 pub(crate) fn reuse_or_issue(
     existing: Option<&Secret>,
     keys: &InstallationKeys,
@@ -45,11 +44,9 @@ pub(crate) fn reuse_or_issue(
     }
     let client = &crate::trust::Client { id: client.id.clone(), permissions: Cow::Owned(permissions) };
 
-    // A certificate is reused if the present CA has issued it for this identity, it is not due for renewal, and the
-    // Secret has its private key and the present bundle of CAs.
     let reusable_certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
-    // `SOCKET_TOKEN` is the Secret's key `token`. `parse` returns None if another key has signed the token, or if a new
-    // token would have other claims. So changed permissions lead to a new token.
+    // `parse` returns None if another key has signed the token, or if a new token would have other claims. So changed
+    // permissions lead to a new token.
     let reusable_token = existing.and_then(|secret| {
         let token = ClientToken::parse(&keys.tokens, profile.id, profile.tenants, client, text(secret, SOCKET_TOKEN)?);
         token.filter(|token| now < token.renew_at)

@@ -1,9 +1,5 @@
 //! Describes the mesh for which credentials are issued.
 //!
-//! *Credentials* are the TLS certificates and the tokens of daemons and clients. A token is a signed JWT that lists
-//! what its holder may do. Each reconciliation builds a `MeshProfile`. The parent module uses the profile to decide
-//! whether the credentials in the mesh's Secrets can be reused, and to issue new ones.
-//!
 //! This is unrelated to `spec.profile` of an OverlayNode.
 
 use overlay_core::identity::{SpiffeId, TenantId};
@@ -18,9 +14,8 @@ pub(crate) struct MeshProfile<'a> {
     pub uid: &'a str,
     /// The mesh's identity: the SPIFFE id in the certificate that its daemons share.
     pub id: &'a SpiffeId,
-    /// The tenants whose messages the mesh may carry. A tenant is a separate set of topics and keys.
+    /// The tenants whose messages the mesh may carry.
     pub tenants: &'a [TenantId],
-    /// Whether the daemons share one certificate, which is issued into a Secret, or each pod requests its own.
     pub mode: CertificateMode,
     /// The clients in other pods, which get credentials together with the daemons. Each has a Secret of its own.
     pub clients: &'a [MeshClient<'a>],

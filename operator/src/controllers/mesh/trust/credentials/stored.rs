@@ -2,9 +2,6 @@
 //!
 //! Every reconciliation builds the Secrets of a mesh and of its clients again. Reusing the certificate keeps a Secret
 //! unchanged, so nothing has to be written. If the certificate can't be reused, the caller issues a new one.
-//!
-//! `InstallationKeys` are the keys that all meshes of the operator share. Their `ca` is the *signing CA*. Their
-//! `ca_bundle` has all trusted CAs, which during a rotation include the next CA or earlier ones.
 
 use std::time::SystemTime;
 

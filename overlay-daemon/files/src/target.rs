@@ -78,7 +78,7 @@ impl TemplateHash {
 /// With `newTemplates: Latest`, the pod templates whose pods start with the stable version.
 ///
 /// A release may change an image and its configuration together. So the pods of a new, *unlisted* template start with
-/// the *latest* version, which is the user's ConfigMap.
+/// the latest version, which is the user's ConfigMap.
 ///
 /// Pods mount the list as a ConfigMap, so a follower chooses its first version without the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,5 @@
 //! Tells the drivers of one process when a program has accepted a version from another driver.
 //!
-//! A *driver* is the main loop that keeps one folder, or several that switch together, up to date.
-//!
 //! For example, a program refuses a configuration because a certificate in another folder is still missing. Once it
 //! accepts that folder, the configuration deserves another attempt. A driver's own acceptances don't wake it.
 

@@ -2,13 +2,7 @@
 //!
 //! The applier performs no I/O, so that a simulator can run it. It returns an [`Action`], such as "install version B".
 //! The store then describes the disk as [`Stored`]: "B is in place, the program has not accepted B yet, and there is a
-//! fallback". The *fallback* is the saved version that a rollback restores.
-//!
-//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
-//! [`Revision`] has both.
-//!
-//! The *program* is the process that reads the files at the follower's *path*. The version there is *in place*, and is
-//! *damaged* if somebody else changes or deletes its files. The *wanted* revision is the one that should be in place.
+//! fallback".
 
 use overlay_client::{ObjectName, Version};
 
@@ -17,12 +11,11 @@ use crate::content::Revision;
 
 /// One step of a follower.
 ///
-/// A new version takes `Fetch`, `Install`, `Notify`, `Confirm` and `Tidy`, in that order. If the program that reads the
-/// files refuses the version, `RollBack` and a second `Notify` follow the first `Notify`.
+/// A new version takes `Fetch`, `Install`, `Notify`, `Confirm` and `Tidy`, in that order. If the program refuses the
+/// version, `RollBack` and a second `Notify` follow the first `Notify`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Download the version into the staging folder, and run the user's check. The program can't see that folder, and
-    /// the check is a command that may refuse the version.
+    /// Download the version into the staging folder, and run the user's check.
     Fetch(Revision),
     /// Ask the program to load the version that is in place, which has this hash.
     Notify(ObjectName),
@@ -48,11 +41,7 @@ pub(crate) enum DiskAction {
 }
 
 impl Action {
-    /// Whether this action changes the program's files or notifies the program. Followers of one program take turns for
-    /// these actions.
-    ///
-    /// A program reloads all its files at once. Without turns, one follower's broken files would fail the reload for
-    /// another follower's good files, and both would roll back.
+    /// Whether this action changes the program's files or notifies the program, and so needs the turn: see `turns`.
     pub(super) fn needs_turn(self) -> bool {
         matches!(self, Self::Notify(_) | Self::Disk(DiskAction::Install(_) | DiskAction::RollBack))
     }
@@ -68,8 +57,6 @@ pub(crate) struct InPlace {
     pub(crate) has_fallback: bool,
     /// Whether this version is itself the fallback. Its files can then be restored after damage, without a download.
     pub(crate) is_fallback: bool,
-    /// Whether a rollout is trying this version on a few pods, including this one, and may still reject it.
-    /// If the rollout withdraws the version and its replacement can't be fetched, the follower restores the fallback.
     pub(crate) is_on_trial: bool,
 }
 
@@ -79,12 +66,11 @@ pub(crate) struct Stored {
     /// None if the path has no version, or its files are damaged.
     pub(crate) in_place: Option<InPlace>,
     /// Whether the path is a single file that somebody else has changed. It counts as damaged, but a run with `--once`
-    /// still succeeds with it if the mesh has no usable value. Such a run provides the files before a program starts.
+    /// still succeeds with it if the mesh has no usable value.
     pub(crate) has_edited_file: bool,
     /// The key version of the last write that a follower of this path has set out to apply.
     /// After a restart, it keeps an older write from a lagging daemon from undoing a change.
     pub(crate) newest: Option<Version>,
-    /// Saved for the *selector*, which chooses the wanted version among those in the mesh and in the kubelet's volumes.
-    /// The applier does not read this field.
+    /// Saved for the selector. The applier does not read it.
     pub(crate) selector_state: SelectorState,
 }

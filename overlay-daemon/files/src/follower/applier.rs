@@ -1,6 +1,4 @@
-//! Decides the next action of one follower. Performs no I/O, and times are durations since the follower began.
-//!
-//! A follower keeps the value of a key at a *path*, a file or folder that the user's *program* reads.
+//! Decides the next action of one follower. Performs no I/O.
 //!
 //! A key may change faster than the program reloads. If each write restarted the work, the program would never get a
 //! version. So actions come in *rounds*, and a round runs to its end before the next download begins:
@@ -12,16 +10,8 @@
 //!                     RollBack
 //! ```
 //!
-//! A round downloads the files, puts them in place, and notifies the program. It then records that the program has
-//! accepted them, or restores earlier files after a refusal. `Inspect` checks that the files in place are intact.
-//! `Tidy` ends the round, and deletes what is left over.
-//!
 //! This file decides when a round begins. `round` has the steps within a round, `refusal` and `repair` handle its
 //! failures, and `completion` ends a run with `--once`.
-//!
-//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
-//! [`Revision`] has both. The watch's value is *believed* once it can't be a stale value from a lagging daemon: see
-//! `freshness`. The believed revision is the *wanted* one.
 
 mod attempts;
 mod path_state;
@@ -52,22 +42,18 @@ pub(crate) use reporting::Setback;
 /// is no action, wait for the watch or until [`Self::poll_timeout`].
 #[derive(Debug)]
 pub(crate) struct Applier {
-    /// The latest value from the *watch*, the stream of the key's changes from a daemon. It may not be believed yet.
+    /// The latest value from the watch. It may not be believed yet.
     watched: Watched,
     /// The key version of the last write that was believed, perhaps by an earlier run. See `freshness`.
     newest_believed: Option<Version>,
     /// The revision that should be in place, with its download timer and its counts of failures. None while the watch
     /// has no value that is believed.
     wanted: Option<Attempts>,
-    /// What is at the path, and when to inspect it or notify the program next.
     files: PathState,
     /// The next action of the round that is under way.
     next: Option<Action>,
-    /// The program's refusal in this round. It is reported at the end, when the good version is in use again. A
-    /// *setback* is any reason why a version is not applied.
+    /// The program's refusal in this round. It is reported at the end, when the good version is in use again.
     refusal: Option<Setback>,
-    /// The failure to log, and the outcome for the follower's *report*: the value in the mesh that says which version
-    /// the follower has applied.
     reporting: Reporting,
     seed: u64,
 }
@@ -98,7 +84,7 @@ impl Applier {
         if believed == self.wanted_revision() {
             return;
         }
-        // The attempts at the previous write end here. Without a believed value, the files in place simply stay.
+        // Without a believed value, the files in place simply stay.
         self.wanted = None;
         if let Some(revision) = believed {
             self.set_wanted(revision, now);
@@ -157,7 +143,6 @@ impl Applier {
         self.files.in_place.is_some()
     }
 
-    /// The outcome for the follower's report.
     pub(crate) fn outcome(&self) -> &ApplyOutcome {
         self.reporting.outcome()
     }
@@ -167,8 +152,7 @@ impl Applier {
         self.reporting.take_warning()
     }
 
-    /// Whether the watch shows an older write than this path has already seen. The caller then logs why the path is
-    /// left as it is.
+    /// Whether the watch shows an older write than this path has already seen.
     pub(crate) fn is_ahead_of_watch(&self) -> bool {
         self.watched.value.is_some_and(|value| Some(value.key_version) < self.newest_believed)
     }
@@ -180,11 +164,6 @@ impl Applier {
     /// The time from which the watch's value is believed. None if there is no value, or it may be stale.
     fn believed_from(&self) -> Option<Duration> {
         let value = self.watched.value?;
-        // A stale value must not replace newer files. Without a saved key version, the age of the files is unknown.
-        // That is irrelevant if there is nothing to lose: the path has no files, or has the value's files.
-        // Undated files are replaced once the watch is *current*: its daemon has no reason to think that it lacks a
-        // write. A value that is older than the saved key version needs a watch that stays current for a while. The
-        // mesh has then lost the newer write.
         let files_age = match self.newest_believed {
             Some(key_version) => FilesAge::Version(key_version),
             None if !self.has_files() || self.files.has(value.content) => FilesAge::Irrelevant,
@@ -199,8 +178,6 @@ impl Applier {
         let wanted = self.wanted.as_ref().filter(|wanted| !self.files.has(wanted.revision.content))?;
         let due = wanted.fetch.due()?;
         // After the program has refused this version, a retry waits until the program has accepted the restored files.
-        // If the program has never run those files, it may never accept them. The retry then waits only until the
-        // program has had time to start.
         let is_after_rollback = wanted.refusals > 0 && self.files.awaits_acceptance();
         if is_after_rollback { self.retry_time_after_rollback(due) } else { Some(due) }
     }

@@ -1,7 +1,7 @@
 //! Runs the user's shell commands, `--check` and `--exec`.
 //!
-//! The follower runs both for each new *version* of the files. `--check` validates the downloaded files before they
-//! are installed. `--exec` runs after the installation, and tells the program to load them.
+//! `--check` validates the downloaded files before they are installed. `--exec` runs after the installation, and tells
+//! the program to load them.
 //!
 //! Exit code 0 accepts a version, and 75 asks for another attempt. Any other code, or a timeout, refuses the version.
 //! Keys and paths reach a command only as environment variables, so the shell never parses them as code.
@@ -50,8 +50,6 @@ impl Drop for ProcessGroup {
 
 impl ShellCommand<'_> {
     /// Runs the command. If the command exits with an error, the failure quotes the end of its output.
-    ///
-    /// The follower retries a version after `Failure::NotReady`, and treats it as bad after `Failure::Refused`.
     pub(super) async fn run(self) -> Result<(), Failure> {
         let label = self.label;
         let mut output = Vec::new();

@@ -1,5 +1,4 @@
-//! The file operations of a *follower*, the process that writes the value of a key to a file or folder. They set modes
-//! explicitly, so the umask has no effect.
+//! The file operations of a follower. They set modes explicitly, so the umask has no effect.
 //!
 //! A follower must survive a crash or a full volume between any two operations. To test that, each change of the disk
 //! first calls [`fault_point`], where the simulator injects these faults. Outside tests, `fault_point` does nothing.
@@ -97,8 +96,8 @@ pub(super) fn create_folders(path: &Path) -> io::Result<()> {
 /// Finds or creates a folder that this user owns, for the follower's state or for files that it prepares. `mode`
 /// applies only to a new folder.
 ///
-/// If something else is at `path`, such as a symlink or another user's folder, the folder is `PATH-UID`, with this user's
-/// id. Fails if that is taken too.
+/// If something else is at `path`, such as a symlink or another user's folder, the folder is `PATH-UID`, with this
+/// user's id. Fails if that is taken too.
 pub(super) fn own_folder(path: &Path, mode: u32) -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let mut numbered = path.as_os_str().to_owned();
@@ -181,7 +180,6 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Err(error)
 }
 
-/// Moves `path` into the folder `trash`, under a random name.
 pub(super) fn move_to_trash(path: &Path, trash: &Path) -> io::Result<()> {
     create_folders(trash)?;
     rename(path, &trash.join(format!("{:016x}", fastrand::u64(..))))
@@ -199,8 +197,7 @@ pub(super) fn touch(path: &Path) {
     let _ = utimensat(CWD, path, &Timestamps { last_access: now, last_modification: now }, AtFlags::empty());
 }
 
-/// Whether `path` still leads to this open file. The follower uses this to notice that somebody has removed or replaced
-/// what it has locked.
+/// Whether `path` still leads to this open file.
 pub(super) fn is_at(file: &File, path: &Path) -> bool {
     let identity = |file: fs::Metadata| (file.dev(), file.ino());
     fs::metadata(path).is_ok_and(|found| file.metadata().is_ok_and(|open| identity(open) == identity(found)))

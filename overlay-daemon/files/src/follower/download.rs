@@ -1,8 +1,5 @@
 //! Streams a value's content to a blocking thread, which writes it to the disk.
 //!
-//! The follower downloads a version into its staging folder: either a single file, or a tar archive that it unpacks.
-//! The content arrives from a daemon in *pieces*.
-//!
 //! The client is async, and the `tar` crate needs a blocking [`Read`]. A bounded channel connects the two, so a large
 //! value is never in memory as a whole.
 
@@ -69,7 +66,6 @@ fn download_failure(error: ValueError) -> Failure {
     Failure::NotReady(format!("cannot download it: {cause}"))
 }
 
-/// Passes the pieces to the writer's channel, and waits whenever the channel is full.
 async fn receive(values: &Values, value: &Value, sender: mpsc::Sender<Bytes>) -> Result<(), ValueError> {
     let mut pieces = values.content(value).await?;
     while let Some(piece) = pieces.try_next().await? {

@@ -1,25 +1,9 @@
-//! The *driver* is the main loop of a [`Group`]: followers that switch their files together, usually just one.
+//! The main loop of a [`Group`].
 //!
-//! A *follower* keeps a file or folder equal to the value of a key, and tells the program that reads it to reload. The
-//! group only decides, and the driver adds I/O and the real clock. Each follower, or *member*, has these parts:
-//!
-//! | Part | Does |
-//! | --- | --- |
-//! | tracker | watches the mesh and the kubelet beside this loop, and publishes [`Tracked`] |
-//! | [`VersionSelector`] | chooses the version that the member should have |
-//! | [`Applier`] | proposes the next action towards that version |
-//! | [`Executor`] | performs the action |
-//! | [`Journal`] | passes the outcome to the log and to the reporter |
+//! The group only decides, and the driver adds I/O and the real clock.
 //!
 //! Each pass gives the chosen versions to the group, runs one task of the group, and hands the result back. Without a
 //! task, the loop sleeps until a tracker has news or a timer expires.
-//!
-//! A new version takes the actions `Fetch`, `Install`, `Notify`, `Confirm` and `Tidy`. `Confirm` records that the
-//! program has accepted the version. If the program refuses it, `RollBack` and a second `Notify` follow the first
-//! `Notify`.
-//!
-//! The *reporter* writes each member's outcome to the mesh, as a *report*. The *kubelet's volume* is the pod's own
-//! volume of the same ConfigMap, from which a version can be copied without the mesh.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -56,15 +40,13 @@ pub(super) enum Until {
     Stopped,
     /// When the path has a version, or the version is refused.
     FirstVersion,
-    /// Like `FirstVersion`, and also when the key has no value at a *current* daemon, one that has missed no write.
+    /// Like `FirstVersion`, and also when the key has no value at a current daemon.
     FirstVersionIfSet,
 }
 
 /// How a member is connected to its tracker and its reporter.
 pub(super) struct Channels {
-    /// The tracker publishes the key's value and the selector here.
     pub(super) tracked: watch::Sender<Tracked>,
-    /// The reporter reads here which version is applied, and any problem.
     pub(super) outcomes: watch::Receiver<ApplyOutcome>,
 }
 
@@ -80,15 +62,12 @@ struct Member<'a> {
 
 /// Runs one group. Call [`Self::add`] at least once, and then [`Self::run`].
 pub(super) struct Driver<'a> {
-    /// A lock that the groups of one program share. Its holder has the *turn* to change files and to notify.
     turns: &'a Turns,
     until: Until,
     began: Instant,
     group: Group,
     /// In the same order as in the group.
     members: Vec<Member<'a>>,
-    /// Says when a program has accepted another driver's version. A refused version may have needed those files, and
-    /// is retried.
     acceptances: Acceptances,
 }
 
@@ -104,10 +83,8 @@ impl<'a> Driver<'a> {
         options: &'a FollowOptions,
         log: &'a Log,
     ) -> Result<Channels, FollowError> {
-        // The `Listener` says how the follower learns whether the program accepts a version. The *store*, the
-        // executor's part that owns the disk, needs this to decide which version to save for a rollback. A run with
-        // `--once` may notify nobody, but a later follower of the path may still ask the program, and need that
-        // version.
+        // A run with `--once` may notify nobody, but a later follower of the path may still ask the program, and need
+        // that version.
         let listener = match options.reload {
             Some(Reload::Exec(_)) => Listener::Command,
             Some(Reload::Notify(_) | Reload::Signal(_)) => Listener::Endpoint,
@@ -117,15 +94,11 @@ impl<'a> Driver<'a> {
         let executor = Executor::open(values, options, listener, log, self.turns).await?;
         // Opening a large folder takes long, and must not use up the program's time to start.
         self.began = Instant::now();
-        // `stored` describes what is on the disk. The random seed spreads the retries of many followers.
         let applier = Applier::new(executor.stored(), fastrand::u64(..));
         let mut journal = Journal::new(options, log);
         journal.publish(applier.outcome());
         self.group.add(applier, options.retry_policy());
 
-        // `own_volume` is the kubelet's volume. With its ConfigMap's name, the selector notices if the operator's
-        // instructions are about another ConfigMap. `template` is the hash of the pod's template. With `newTemplates:
-        // Latest`, it decides whether the pod starts with the stable or the latest version.
         let config_map = options.own_volume.as_ref().map(|own| own.config_map.clone());
         let template = options.latest_volumes().and_then(|latest| latest.template);
         let snapshot = Tracked::new(VersionSelector::new(config_map, template, executor.stored()));
@@ -134,7 +107,7 @@ impl<'a> Driver<'a> {
         Ok(channels)
     }
 
-    /// When the follower started. Appliers and selectors take times as durations since then.
+    /// When the follower started.
     pub(super) fn began(&self) -> Instant {
         self.began
     }
@@ -157,8 +130,8 @@ impl<'a> Driver<'a> {
                 continue;
             }
             let task = self.group.poll_task(now);
-            // Don't report in the middle of a *reload*: the notification, and the confirmation or rollback that follows
-            // it. A quick change then causes only one report.
+            // Don't report between a notification and the confirmation or rollback that follows it. A quick change then
+            // causes only one report.
             let is_reloading = matches!(
                 task,
                 Some(Task::Notify(_) | Task::Act(_, Action::Disk(DiskAction::Confirm | DiskAction::RollBack)))
@@ -170,9 +143,8 @@ impl<'a> Driver<'a> {
             match &task {
                 Some(Task::Act(index, action)) => self.act(*index, *action).await?,
                 Some(Task::Notify(waiting)) => self.notify(waiting).await,
-                // Signal the program a second time, since the signal for this version may have come before the kubelet
-                // had updated the program's other volumes. No member waits for the result: a program that is down reads
-                // all its files when it starts.
+                // No member waits for the result of the repeated signal: a program that is down reads all its files
+                // when it starts.
                 Some(Task::RepeatSignal) => self.notify(&[]).await,
                 None => {}
             }
@@ -196,10 +168,6 @@ impl<'a> Driver<'a> {
 
     /// Gives each applier the version that its selector chooses, and logs the applier's warnings.
     fn offer_versions(&mut self, now: Duration) {
-        // A canary keeps a rollout's new version only while the operator renews its target, the value that tells pods
-        // which version to use. In an outage, the members' targets expire some seconds apart, which would mix old and
-        // new files. So `group_time` is normally `now`, but jumps ahead at the first expiry, so that all members go
-        // back together.
         let group_time =
             VersionSelector::time_of_group(self.members.iter().map(|member| &member.snapshot.selector), now);
         for (index, member) in self.members.iter_mut().enumerate() {
@@ -231,8 +199,6 @@ impl<'a> Driver<'a> {
     fn final_result(&mut self) -> Option<Result<(), FollowError>> {
         let key = &self.members.first()?.options.key;
         match (self.until, self.group.applier(0).completion()) {
-            // `NoValue` means that there are no files, and that a current daemon has no value. `FirstVersion` then
-            // waits for a value, and `FirstVersionIfSet` succeeds below.
             (Until::Stopped, _) | (_, Completion::Working) | (Until::FirstVersion, Completion::NoValue) => None,
             (_, Completion::HasFiles | Completion::NoValue) => Some(Ok(())),
             (_, Completion::Refused(content)) => {
@@ -244,8 +210,7 @@ impl<'a> Driver<'a> {
     /// Carries out one member's action, and gives the result to the group.
     async fn act(&mut self, index: usize, action: Action) -> Result<(), FollowError> {
         let Member { executor, snapshot, .. } = &mut self.members[index];
-        // A `revision` names one write of the key. `Inspect` checks whether the installed files are intact. It needs
-        // the value too: a write may change only a file's executable bit, which causes no download.
+        // An inspection needs the value too: a write may change only a file's executable bit, which causes no download.
         let value = match action {
             Action::Fetch(revision) | Action::Disk(DiskAction::Inspect(Some(revision))) => snapshot.value(revision),
             _ => None,
@@ -307,8 +272,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Gives the result of an action to the group, with the version that is now installed. If the program has newly
-    /// accepted a version, tells the other drivers, so that they retry their refused versions.
+    /// Gives the result of an action to the group, and announces a new acceptance to the other drivers.
     fn handle_done(&mut self, index: usize, action: Action, result: Result<(), Failure>) {
         let in_place = self.members[index].executor.stored().in_place;
         let newly_accepted = self.group.handle_done(index, action, result, in_place, self.began.elapsed());

@@ -1,23 +1,7 @@
 //! Performs the I/O of one follower's actions. The applier (`applier.rs`) decides their order.
 //!
-//! A *follower* keeps the value of a key at a *path*, a file or folder that the user's *program* reads. A new version
-//! is fetched, installed by a disk action, and then announced to the program.
-//!
-//! | Action | Method | Work |
-//! | --- | --- | --- |
-//! | `Fetch` | `fetch`, `copy_from_kubelet` | fills the staging folder, and runs the user's check |
-//! | `Disk` | `carry_out` | calls the [`Store`] on a blocking thread |
-//! | `Notify` | `notify` | notifies the program by a POST, a signal or a command |
-//!
-//! The *store* owns the files of the followed path. The *staging folder* holds the next version where the program does
-//! not read it. `content` is the hash of a version.
-//!
-//! A value's *form* says whether it is a single file or the archive of a folder. The *kubelet's volume* (`own_volume`
-//! in the options) is the pod's ordinary volume of the same ConfigMap. The follower reads it at its start, and when the
-//! mesh is unavailable.
-//!
-//! Files are *damaged* if somebody else has changed them. But the user's reload command, `--exec`, may edit them. Its
-//! edits are *adopted*: the store accepts the edited files as intact.
+//! The user's reload command, `--exec`, may edit the files. Its edits are *adopted*: the store accepts the edited files
+//! as intact.
 
 use std::ffi::OsString;
 use std::io;
@@ -48,16 +32,13 @@ const SPARE_ARCHIVE_ENTRIES: u64 = 4;
 pub(super) struct Executor<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
-    /// How the follower learns whether the program accepts a version.
     listener: Listener,
     log: &'a Log,
-    /// Shared by the followers of one program. It records when their `--exec` last ran.
     turns: &'a Turns,
     /// None until it is known whether the path is a file or a folder.
     kind: Option<PathKind>,
     /// None while `kind` is unknown, while a blocking thread has the store, and after reopening has failed.
     store: Option<Store>,
-    /// Sends the signal, if the program is notified by one.
     signaller: Signaller,
 }
 
@@ -109,8 +90,7 @@ impl<'a> Executor<'a> {
         self.store.as_ref().map(Store::stored).unwrap_or_default()
     }
 
-    /// Saves what the *selector*, which chooses the version to install, must remember across a restart. Writes only if
-    /// that has changed. After a failure, the next call tries again.
+    /// Saves the selector's state, if it has changed. After a failure, the next call tries again.
     pub(super) async fn save_selector_state(&mut self, selector_state: SelectorState) {
         if self.stored().selector_state != selector_state {
             let _ = self.lend_store(move |store| store.save_selector_state(selector_state)).await;
@@ -131,10 +111,9 @@ impl<'a> Executor<'a> {
 
     /// Runs an action on the store.
     ///
-    /// An inspection checks that the installed files are intact, and records which write of the key is wanted. `value`
-    /// is then the mesh's value of that write.
+    /// For an inspection, `value` is the mesh's value of the wanted write.
     pub(super) async fn carry_out(&mut self, action: DiskAction, value: Option<&Value>) -> Result<(), Failure> {
-        // `newest` is the last write that was recorded as wanted. Compare it before the inspection replaces it.
+        // Compare `newest` before the inspection replaces it.
         let is_new_write = match action {
             DiskAction::Inspect(Some(wanted)) => self.stored().newest != Some(wanted.key_version),
             _ => false,
@@ -164,8 +143,6 @@ impl<'a> Executor<'a> {
         self.require_fit(value, form)?;
         self.open_store().await?;
         let staging = match self.stage(value, form).await {
-            // The volume is full. Delete the previous version, which is only kept for slow readers of its files, and
-            // try again.
             Err(failure) if failure.is_lack_of_space() => {
                 self.lend_store(Store::drop_previous).await??;
                 self.stage(value, form).await?
@@ -281,7 +258,6 @@ impl<'a> Executor<'a> {
             Some(Reload::Notify(url)) => url.post(self.options.reload_timeout).await,
             Some(Reload::Signal(signal)) => self.signaller.notify(signal, content).await,
             Some(Reload::Exec(script)) => {
-                // `turns` records when the command runs, so that the program's other followers can recognise its edits.
                 let answer = self.turns.run(self.command("the command", script, content).run()).await;
                 // The command may edit the files. Undoing its edits would only cause another reload.
                 self.lend_store(|store| store.adopt_edits(|_| true)).await?;

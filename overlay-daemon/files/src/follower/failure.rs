@@ -1,10 +1,5 @@
 //! The two levels of errors. A [`FollowError`] ends the follower. A [`Failure`] concerns only one version: the follower
 //! logs and reports it, and keeps running.
-//!
-//! A *follower* watches a key of the mesh, and keeps a *path*, a file or folder, equal to the key's value. A *version*
-//! is one state of those files. To *apply* a version, the follower downloads, checks and installs it. The follower may
-//! then notify the *program* that reads the files, which can refuse the version. The follower *reports* the outcome in
-//! another key of the mesh, from which the operator learns of it.
 
 use std::io;
 
@@ -22,7 +17,7 @@ pub enum FollowError {
     /// The mesh refuses the watch.
     #[error(transparent)]
     Value(#[from] ValueError),
-    /// A run with `--once`, which applies one version and exits, could not apply that version.
+    /// A run with `--once` could not apply its version.
     #[error("{0}")]
     Refused(String),
 }
@@ -57,8 +52,7 @@ impl Clone for Failure {
 }
 
 impl Failure {
-    /// Whether the volume is full. If a download fails for that reason, the follower deletes the old version that it
-    /// keeps for slow readers, and tries once more.
+    /// Whether the volume is full.
     pub(super) fn is_lack_of_space(&self) -> bool {
         matches!(self, Self::Volume(error) if is_lack_of_space(error))
     }

@@ -1,7 +1,6 @@
 //! Decides whether a follower believes the value that its watch shows. Performs no I/O.
 //!
-//! A *follower* keeps a path equal to the value of a key, and gets each write of the key through a *watch* on one
-//! daemon. Its *applier*, the state machine that installs files, acts only on a value that is *believed*.
+//! The applier acts only on a value that is *believed*.
 //!
 //! A single watch never goes back in time, but a new watch may. For example, a follower applies write 7, restarts, and
 //! connects to a daemon that is cut off and still has write 6. Applying write 6 would undo a change.
@@ -9,9 +8,6 @@
 //! So the follower saves the newest key version that it has believed. It believes an older write only after the watch
 //! has been current for [`LOST_AFTER`], which means that the mesh has lost the newer write. A daemon that merely
 //! lags or is cut off would have stopped being current by then.
-//!
-//! A *key version* ([`Version`]) identifies and orders the writes of a key. Points in time are durations since the
-//! follower started.
 
 use std::time::Duration;
 
@@ -20,7 +16,7 @@ use overlay_client::Version;
 use crate::content::Revision;
 use crate::timing::LOST_AFTER;
 
-/// Whether a watch is *current*: its daemon has no reason to think that it misses a write.
+/// Whether a watch is current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum WatchHealth {
     /// The watch has not sent its first state yet.
@@ -35,13 +31,12 @@ pub(crate) enum WatchHealth {
 /// The value that is offered to the applier, and how far that value can be trusted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Watched {
-    /// The write's key version and the hash of its files. None while the key is absent or unknown.
+    /// None while the key is absent or unknown.
     pub(crate) value: Option<Revision>,
     pub(crate) health: WatchHealth,
     /// Whether the operator or the kubelet's volume calls for these files. The age of the write then does not matter.
     ///
-    /// In a pod, the operator names the version to use, and the pod's own ConfigMap volume is a second source. Going
-    /// back can then be right: after a rollback, the stable version is an older write than the canary's files.
+    /// Going back can be right: after a rollback, the stable version is an older write than the canary's files.
     pub(crate) is_vouched: bool,
 }
 
@@ -69,7 +64,7 @@ impl Watched {
             (FilesAge::Version(_), WatchHealth::CurrentSince(since)) => Some(since + LOST_AFTER),
             // No newer write is known that could still arrive, so a current watch is enough.
             (FilesAge::UndatedFiles, WatchHealth::CurrentSince(since)) => Some(since),
-            // The value may be stale, and the files may be newer. Keep the files.
+            // The value may be stale, and the files may be newer.
             (_, WatchHealth::Awaited | WatchHealth::Doubtful) => None,
         }
     }

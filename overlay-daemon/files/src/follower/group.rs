@@ -1,22 +1,12 @@
 //! Orders the actions of followers that switch their files together. Performs no I/O.
 //!
-//! A *follower* keeps the files at one path equal to the value of a key. The *program* is the application that reads
-//! those files, and it may *refuse* a version when it is notified. Each follower's *applier* is the state machine that
-//! proposes its next action. The group only decides which proposal runs next.
+//! Each follower's applier proposes its next action. The group only decides which proposal runs next.
 //!
 //! For example, one commit renames a backend in two ConfigMaps, and the program refuses either change without the
-//! other. So a *group* waits up to [`GATHERING_TIME`] for further changes, installs all of them, and notifies the
-//! program once. The program's answer counts for each change.
+//! other. So a group waits up to [`GATHERING_TIME`] for further changes, installs all of them, and notifies the program
+//! once. The program's answer counts for each change.
 //!
 //! Each follower of a group is a [`Member`]. Most groups have a single member, and never wait.
-//!
-//! A version passes three phases: `Fetch` downloads it and runs the user's check, `Install` puts it in place, and
-//! `Notify` asks the program to load it. A retry begins again with `Fetch`.
-//!
-//! The other actions need only the disk. `Confirm` records that the program has accepted a version, and `RollBack`
-//! restores earlier files after a refusal. `Inspect` checks that the files are intact, and `Tidy` deletes unused ones.
-//!
-//! Points in time are durations since the follower started.
 
 mod member;
 
@@ -60,8 +50,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Adds a member with the next index. `policy` says whether and when the member retries a refused version, or
-    /// repeats its signal.
+    /// Adds a member with the next index.
     pub(crate) fn add(&mut self, applier: Applier, policy: RetryPolicy) {
         self.members.push(Member::new(applier, policy));
     }
@@ -70,8 +59,8 @@ impl Group {
         &mut self.members[index].applier
     }
 
-    /// Tells a member which value it should have, and starts a retry if one is due. `watched` is the key's value, and
-    /// how far that value can be trusted. Call it before each task, even if the value has not changed.
+    /// Tells a member which value it should have, and starts a retry if one is due. Call it before each task, even if
+    /// the value has not changed.
     pub(crate) fn handle_watch(&mut self, index: usize, watched: Watched, now: Duration) {
         self.members[index].handle_watch(watched, now);
     }
@@ -85,9 +74,6 @@ impl Group {
     }
 
     /// Whether a member is about to change the program's files or to notify the program.
-    ///
-    /// The groups of one program take turns at this. A reload reads all files, so one group's broken version would
-    /// otherwise roll back another group's good version.
     pub(super) fn needs_turn(&self, now: Duration) -> bool {
         self.members.iter().any(|member| member.needs_turn(now))
     }
@@ -162,8 +148,6 @@ impl Group {
     }
 
     /// Handles the result of a member's action. Returns a version's hash if the program has newly accepted it.
-    ///
-    /// `in_place` is the version at the member's path after the action. None if it has no intact files.
     pub(crate) fn handle_done(
         &mut self,
         index: usize,
@@ -180,7 +164,6 @@ impl Group {
         self.members[index].handle_done(action, result, in_place, now)
     }
 
-    /// The outcome for a member's *report*, the value that tells the mesh which version the follower has applied.
     pub(crate) fn outcome(&self, index: usize) -> ApplyOutcome {
         self.members[index].outcome()
     }

@@ -1,11 +1,7 @@
-//! Forwards the results of applying versions to the log and to the *reporter*, which writes them to the mesh.
+//! Forwards the results of applying versions to the log and to the reporter.
 //!
 //! A follower may retry a failed download every few seconds for hours. The journal logs the failure once, and wakes the
 //! reporter only when the outcome changes.
-//!
-//! The *applier* is the state machine that installs a version and notifies the program. Its *outcome* names the last
-//! version that the program has accepted, and the present problem, if any. `content` is the hash of a version's files.
-//! `driver` keeps one journal for each followed key.
 
 use tokio::sync::watch;
 
@@ -18,7 +14,7 @@ use crate::report::{ApplyOutcome, ProblemKind};
 pub(super) struct Journal<'a> {
     options: &'a FollowOptions,
     log: &'a Log,
-    /// The last failure that was logged. `raise` logs a text only if it differs from the last one, or follows `clear`.
+    /// The last failure that was logged.
     failure_warning: LastWarning,
     /// The same for the warning that the daemon has an older write of the key than the follower has seen.
     stale_daemon_warning: LastWarning,
@@ -42,16 +38,13 @@ impl<'a> Journal<'a> {
         self.outcome.subscribe()
     }
 
-    /// Logs the applier's new failure, and a daemon that lags. Called whenever the applier is given the key's value.
+    /// Logs the applier's new failure, and a daemon that lags.
     pub(super) fn log_warnings(&mut self, applier: &mut Applier) {
         let FollowOptions { key, path, .. } = self.options;
         if let Some(Setback { content, kind, reason }) = applier.take_warning() {
-            // `Refused`: the version is bad, or the volume can't store it. Any other problem is expected to pass.
             let verdict = if kind == ProblemKind::Refused { "is refused" } else { "is not applied yet" };
             self.failure_warning.raise(self.log, format!("{} of {key} {verdict}: {reason}", short_name(content)));
         }
-        // The watch of the key shows an older write than the follower has already seen, as at a daemon that lags.
-        // The applier keeps its files meanwhile, and the warning tells the user why.
         if applier.is_ahead_of_watch() {
             let text = format!("{} is left as it is: the daemon has an older version of {key}", path.display());
             self.stale_daemon_warning.raise(self.log, text);

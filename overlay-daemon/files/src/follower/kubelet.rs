@@ -1,16 +1,9 @@
 //! Says which versions a follower can get from the kubelet's volumes, without the mesh. Performs no I/O.
 //!
-//! A *follower* is the container that writes a ConfigMap's files for a pod's program. It also mounts ordinary ConfigMap
-//! volumes, so that the pod can start while the mesh is down. A *version* is one state of the files, and is named by
-//! its hash, an `ObjectName`. With a rollout, the *stable* version is the last one that was rolled out successfully.
-//! The follower's `VersionSelector` asks the questions of this file when it chooses the pod's version.
+//! A follower mounts ordinary ConfigMap volumes, so that the pod can start while the mesh is down.
 //!
-//! Most followers mount one ConfigMap. The rollout setting `newTemplates: Latest` lets the pods of a new release start
-//! with that release's ConfigMap. A follower then mounts three: the operator's *copy* of the stable version, the user's
-//! ConfigMap with the *latest* version, and the [`TemplateList`].
-//!
-//! The list has the hash of the stable version, and the pod templates that start with that version. A pod of any other
-//! template starts with the latest version, and is *pinned* to it: the pod does not move to the stable version.
+//! Most followers mount one ConfigMap. With `newTemplates: Latest`, a follower mounts three: the operator's copy of the
+//! stable version, the user's ConfigMap with the latest version, and the [`TemplateList`].
 //!
 //! These three volumes are optional, so the kubelet mounts a missing ConfigMap as an empty folder. The kubelet also
 //! updates each volume separately. For example, just after a rollout, the list may call version B stable while the copy
@@ -23,10 +16,8 @@ use crate::target::{TemplateHash, TemplateList};
 /// The version in one volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mounted {
-    /// The hash of the volume's files.
     pub(crate) content: ObjectName,
-    /// Whether the volume is empty, and that may mean that its ConfigMap does not exist. `content`, the hash of the
-    /// files, is then that of an empty folder.
+    /// Whether the volume is empty, and that may mean that its ConfigMap does not exist.
     pub(crate) may_be_missing: bool,
 }
 
@@ -67,12 +58,11 @@ impl KubeletVolumes {
     pub(super) fn pinned_at_start(&self, template: TemplateHash) -> Option<ObjectName> {
         // Only the list can show that a template is new. Without a list, no pod is pinned.
         let Self::WithLatest { latest, list: Some(list), .. } = self else { return None };
-        // A listed template starts with the stable version. If the latest version is the stable one, no pin is needed.
+        // If the latest version is the stable one, no pin is needed.
         if list.listed.contains(&template) || latest.content == list.stable { None } else { latest.existing() }
     }
 
     /// The version that a mount with `subPath` would get now. Such a mount bypasses the follower, and is never updated.
-    /// So the selector records this version at the pod's start, and the operator can tell when the pod needs a restart.
     pub(super) fn of_sub_paths(&self) -> ObjectName {
         match self {
             Self::Single(content) => *content,
@@ -80,7 +70,7 @@ impl KubeletVolumes {
         }
     }
 
-    /// Whether a volume has the version with this hash. The follower can then copy the files without a download.
+    /// Whether a volume has the version with this hash.
     pub(super) fn has(&self, content: ObjectName) -> bool {
         match self {
             Self::Single(own) => *own == content,

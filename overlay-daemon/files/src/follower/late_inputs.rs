@@ -1,15 +1,10 @@
 //! Decides when to offer a version to the program again, because another input may have been late. Performs no I/O.
 //!
-//! A *follower* writes the value of a key to files, and notifies the *program* that reads them. A *version* is one
-//! state of these files, and `content` is its hash. The program may refuse a version, which the follower reports to the
-//! mesh. `group/member.rs` passes these events to `LateInputs`, and acts on its timers.
-//!
 //! For example, one commit adds a certificate to a Secret, and names the certificate in the configuration. The mesh
 //! delivers the configuration at once, and the kubelet delivers the certificate up to 90 s later. The program's first
 //! refusal then says nothing about the commit. So the last attempt comes [`KUBELET_DELAY`] after that refusal.
 //!
-//! The kubelet counts as *caught up* after that delay of two minutes. Points in time are durations since the follower
-//! started.
+//! The kubelet counts as *caught up* after that delay of two minutes.
 
 use std::time::Duration;
 
@@ -76,9 +71,6 @@ impl LateInputs {
     }
 
     /// Whether the wanted version has not been refused so far.
-    ///
-    /// Followers that switch their files together retry their refused versions when one of them downloads a version.
-    /// Only a first attempt has that effect, or two refused versions would retry each other for ever.
     pub(super) fn is_first_attempt(&self) -> bool {
         self.refusals.is_none()
     }

@@ -7,18 +7,26 @@
 //!
 //! | Term | Meaning |
 //! | --- | --- |
-//! | program | the process that reads the files |
+//! | path | the file or folder that is kept equal to the key |
+//! | program | the process that reads the files. When it is notified of a version, it accepts or refuses it |
+//! | check | the user's command that may refuse a version before it is installed |
 //! | version | a set of files, identified by its hash. Fields call that hash `content` |
 //! | key version | the mesh's `Version` of one write. Setting the same files again gives a new key version |
 //! | revision | a version together with its key version |
+//! | wanted | the revision that should be at the path |
+//! | in place | the intact version that is at the path |
+//! | damage | a change or deletion of those files by somebody else. A periodic inspection finds it |
+//! | current | said of a watch whose daemon has no reason to think that it misses a write |
 //! | fallback | the saved version that a rollback restores |
+//! | on trial | said of a canary's version, which the [rollout](crate::rollout) may still reject |
 //! | target | the operator's statement of which version a pod should have. See [`crate::target`] |
 //! | report | the value in the mesh in which a follower says which version it has applied |
 //! | kubelet's volume | the pod's own ConfigMap volume, which is a second source of versions beside the mesh |
 //! | group | followers that install their files together, and notify the program once. Most groups have one member |
 //!
 //! Three futures run side by side: the *tracker* watches the mesh and the kubelet, the *driver* changes the files, and
-//! the *reporter* writes the result to the mesh.
+//! the *reporter* writes the result to the mesh. The driver asks the *selector* which version is wanted, and the
+//! *applier* what to do next. In both, points in time are durations since the follower started.
 //!
 //! | Modules | Purpose |
 //! | --- | --- |
@@ -114,8 +122,7 @@ impl Follower {
             members.push((follower, channels, reporter));
         }
 
-        // Each member has its own tracker and reporter. All members share the driver. `tracked` carries what the
-        // tracker knows to the driver and the reporter. `outcomes` carries the driver's results to the reporter.
+        // Each member has its own tracker and reporter. All members share the driver.
         let mut connections = Vec::new();
         for (follower, Channels { tracked, outcomes }, reporter) in &mut members {
             let tracker = Tracker::new(&follower.values, &follower.options, &follower.log, driver.began());
@@ -144,9 +151,7 @@ impl Follower {
 
     /// Runs several followers until `stop` is ready or a follower fails. All followers then remove their reports.
     ///
-    /// Followers with the same [`Reload`] notify the same program, which reloads all its files at once. So they change
-    /// their files one at a time, and a refusal is blamed on the right files. Followers of one group change their files
-    /// together: see `groups`.
+    /// Followers with the same [`Reload`] notify the same program, and so take turns, unless they form a group.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -155,16 +160,14 @@ impl Follower {
         report: &ReportOptions,
         stop: impl Future<Output = ()>,
     ) -> Result<(), FollowError> {
-        // `stop` cancels this token, and so does the first group that ends. The other groups then end in good order.
+        // The first group that ends cancels this token too, so that the others end in good order.
         let stopping = &CancellationToken::new();
         let groups = Self::groups(followers);
         let all_turns: Vec<Turns> = groups.iter().map(|_| Turns::new()).collect();
-        // Wakes the other groups when a program accepts a version, so that they retry their refused versions.
         let acceptances = Acceptances::new();
         let mut runs = Vec::new();
         for (index, group) in groups.iter().enumerate() {
             // Groups that notify the same program share one lock: the `Turns` of the first such group.
-            // A group holds that lock from its installation until the program has answered.
             let first_of_program = groups.iter().position(|other| other[0].notifies_same_program(group[0]));
             let turns = &all_turns[first_of_program.unwrap_or(index)];
             let driver = Driver::new(turns, acceptances.clone(), Until::Stopped);
@@ -183,10 +186,6 @@ impl Follower {
     }
 
     /// Groups the followers that switch their files together. No group is empty.
-    ///
-    /// Followers form a group if their rollouts have the operator's setting `newTemplates: Latest`, and they have the
-    /// same `Reload`. One commit may change two ConfigMaps, and the program may refuse either change without the other.
-    /// A reload command forms no group, because its environment names a single key and path.
     fn groups(followers: &[Self]) -> Vec<Vec<&Self>> {
         let mut groups: Vec<Vec<&Self>> = Vec::new();
         for follower in followers {
@@ -211,8 +210,7 @@ impl Follower {
         self.run_without_report(Until::FirstVersion).await
     }
 
-    /// Like [`Self::once`], but also succeeds without files if a current daemon has no value for the key. A daemon is
-    /// *current* if it is sure that it has missed no write.
+    /// Like [`Self::once`], but also succeeds without files if a current daemon has no value for the key.
     ///
     /// # Errors
     /// As [`Self::once`].

@@ -2,9 +2,6 @@
 //!
 //! A 2xx status accepts the version. A closed port or a 503 means that the program is not ready, and the follower
 //! retries. Anything else refuses the version. The request goes only to loopback, without a proxy or redirects.
-//!
-//! The *follower* is the process that has just installed the version's files. After a refusal, it normally restores the
-//! last good version.
 
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

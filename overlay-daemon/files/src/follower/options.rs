@@ -1,11 +1,4 @@
 //! The settings of a follower. They come from the flags of `value follow`, or from the operator.
-//!
-//! A *follower* keeps a file or folder equal to the value of a key. The *program* is the process that reads the files,
-//! and a *version* is one state of the files. For each version, the follower does this:
-//!
-//! 1. It downloads the version into a staging folder, and runs `check` on that *staged* version.
-//! 2. It installs the version at `path`.
-//! 3. It notifies the program as `reload` says. If the program *refuses* the version, the last good one is restored.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -84,9 +77,7 @@ pub enum Reload {
     Signal(ProcessSignal),
 }
 
-/// How a follower writes its *report*: a value in the mesh that says which version the follower has applied.
-///
-/// `value status` and the operator combine the reports of a key's followers into a *status*.
+/// How a follower writes its report.
 #[derive(Clone, Debug)]
 pub struct ReportOptions {
     /// The follower's name in a status, such as the pod's name. It contains no `/`.

@@ -1,18 +1,10 @@
 //! Lets a follower stand in for a ConfigMap volume that the pod has declared itself: the pod's *own volume*.
 //!
-//! A *follower* is the container that writes a ConfigMap's files from the mesh to a folder, which the program mounts in
-//! place of its own volume. A *version* is one state of the files. It is named by the hash of their archive, an
-//! `ObjectName`.
-//!
 //! The own volume may select and rename keys with `items`, for example `prod.yml` as `app.yml`. Its files then have a
 //! different hash from the whole ConfigMap in the mesh, and the follower could not compare the two.
 //!
 //! So the kubelet mounts the whole ConfigMap for the follower. Whether a version comes from there or from the mesh, the
 //! follower then applies `items` and modes as the kubelet would have done.
-//!
-//! In a *rollout*, a few pods try a changed ConfigMap while the others keep the *stable* version. With
-//! `newTemplates: Latest`, the pods of a new pod template start with the changed ConfigMap, since their image may not
-//! work with older files. The *template list* names the templates whose pods start with the stable version.
 
 use std::fs::{self, File};
 use std::io::{self, Cursor};
@@ -57,8 +49,7 @@ pub struct OwnVolume {
     pub(super) latest: Option<LatestVolumes>,
 }
 
-/// The further volumes of a pod that may start with the *latest* version, which is the user's ConfigMap, instead of the
-/// rollout's stable version.
+/// The further volumes of a pod that may start with the latest version.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LatestVolumes {
@@ -70,7 +61,7 @@ pub(super) struct LatestVolumes {
     /// than this ConfigMap, so the follower then retries for a while before it reports that the program refuses a
     /// version.
     pub(super) has_other_inputs: bool,
-    /// The hash of the pod's template. A pod starts with the latest version if the list lacks its template.
+    /// The hash of the pod's template.
     #[serde(skip)]
     pub(super) template: Option<TemplateHash>,
 }
@@ -109,7 +100,6 @@ impl OwnVolume {
         // These volumes are optional, so the kubelet mounts a missing ConfigMap as an empty folder.
         let empty = Snapshot::of_files([])?.content_name()?;
         Ok(KubeletVolumes::WithLatest {
-            // `copy` is the operator's copy of the stable version, which is mounted at `self.path`.
             copy: Mounted { content: stable, may_be_missing: stable == empty },
             // A pod whose own volume is optional has asked for an empty folder in place of a missing ConfigMap.
             latest: Mounted { content: latest, may_be_missing: latest == empty && !self.optional },
@@ -127,12 +117,10 @@ impl OwnVolume {
                 return unpack(Cursor::new(archive), folder, limits);
             }
         }
-        // The caller has the hash from an earlier `read`. `NotReady` makes the follower retry.
         Err(Failure::NotReady("the kubelet has just changed the pod's volume".to_owned()))
     }
 
-    /// Turns a folder with all keys of the ConfigMap into the volume that the program expects. The follower calls this
-    /// on each staged version, before the program can see it. Blocks.
+    /// Turns a folder with all keys of the ConfigMap into the volume that the program expects. Blocks.
     pub(super) fn project(&self, folder: &Path) -> Result<(), Failure> {
         if !self.items.is_empty() {
             self.select_items(folder)?;
@@ -146,8 +134,7 @@ impl OwnVolume {
         Ok(())
     }
 
-    /// Replaces the keys in `folder` with the files that `items` names. `Failure::Refused` means that this version does
-    /// not fit the items, so a retry would not help.
+    /// Replaces the keys in `folder` with the files that `items` names.
     fn select_items(&self, folder: &Path) -> Result<(), Failure> {
         // Move all keys aside first, since an item's path may be the name of another key.
         let listed = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
@@ -201,7 +188,8 @@ fn data_folder(volume: &Path) -> Result<PathBuf, SyncError> {
 fn read_archive(volume: &Path) -> Result<Vec<u8>, SyncError> {
     let version = data_folder(volume)?;
     let archive = Snapshot::scan(&version)?.content()?;
-    // The kubelet deletes a version after it has switched the symlink. If the symlink has moved, the archive may lack files.
+    // The kubelet deletes a version after it has switched the symlink. If the symlink has moved, the archive may lack
+    // files.
     if data_folder(volume).ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(volume.to_owned())) }
 }
 

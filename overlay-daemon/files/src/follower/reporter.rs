@@ -2,10 +2,6 @@
 //!
 //! A report has a lifetime, so that a killed follower drops out of the status. The reporter therefore writes when the
 //! report changes, before it expires, and after the mesh has lost its data. A failed write never stops the follower.
-//!
-//! A report has two sources. [`ApplyOutcome`] says which version the follower has applied or refused.
-//! [`SelectionReport`] comes from the *selector*, which chooses the version that this follower should have. It tells
-//! the operator which versions the pod started with, and which it knows as stable or rolled back.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -54,15 +50,13 @@ impl<'a> Reporter<'a> {
         Self { values, follow_options, options, log, key_to_withdraw: None, since_ms: None, has_warned: false }
     }
 
-    /// Keeps the report current until the future is dropped. `outcomes` has the latest result of applying a version.
-    /// `tracked` comes from the *tracker*, which reads the follower's watch on the mesh.
+    /// Keeps the report current until the future is dropped.
     pub(super) async fn run(
         &mut self,
         mut outcomes: watch::Receiver<ApplyOutcome>,
         mut tracked: watch::Receiver<Tracked>,
     ) -> Infallible {
-        // A write can't succeed before a daemon has answered the watch. The answer brings `remembers_since`, the time
-        // at which the mesh started or last lost data.
+        // A write can't succeed before a daemon has answered the watch.
         let mut remembers_since = wait_for_state(&mut tracked, Tracked::has_daemon_answered).await.remembers_since;
         let mut backoff = Backoff::up_to(LONGEST_REPORT_PAUSE);
         loop {
@@ -85,7 +79,6 @@ impl<'a> Reporter<'a> {
                     self.renewal_interval()
                 }
             };
-            // Write again when the report changes, the mesh loses data (`remembers_since` advances), or the pause ends.
             let has_news =
                 move |state: &Tracked| state.remembers_since != remembers_since || state.selector.report() != selection;
             tokio::select! {
@@ -137,10 +130,7 @@ impl<'a> Reporter<'a> {
         Ok(())
     }
 
-    /// How this follower's program confirms versions. Whether it has confirmed one is in the [`ApplyOutcome`].
-    ///
-    /// With `Notify`, the program itself accepts a version by answering a POST with 2xx. A command or a signal shows
-    /// only that the program was told.
+    /// How this follower's program confirms versions.
     fn confirmation_kind(&self) -> ConfirmationKind {
         match self.follow_options.reload {
             Some(Reload::Notify(_)) => ConfirmationKind::Accepted,

@@ -1,11 +1,8 @@
 //! Selects the version that a follower should have, from the mesh and the kubelet's volumes. Performs no I/O.
 //!
-//! A pod gets its ConfigMap in two ways. The key is fast, but goes stale while no operator runs. The kubelet's volume
-//! needs no operator, but lags. If the key has version A and the volume has B, either may be the newer one. So the
-//! operator keeps writing a [`Target`] that names the right version. A target *lapses* after [`LAPSE`].
+//! [`crate::target`] explains why that takes a [`Target`] from the operator, which *lapses* after [`LAPSE`].
 //!
-//! With a rollout, most pods have the *stable* version, while a few, the *canaries*, try the *new* version. The
-//! follower watches up to three keys: the followed key, the key with the new version, and the key with the target.
+//! The follower watches up to three keys: the followed key, the key with the new version, and the key with the target.
 //!
 //! The comments below refer to these rules:
 //!
@@ -16,14 +13,9 @@
 //! 4. Once the last target has lapsed, the follower follows the kubelet's volume.
 //! 5. The follower uses the key instead if the volume is missing, is immutable, or mounts a different ConfigMap from
 //!    the one in the last target.
-//! 6. A pod may be *pinned* to a version, which then replaces the stable version. With `newTemplates: Latest`, a pod
-//!    of a new template starts with the ConfigMap's latest version, which its image may need. `pinning` has the rules.
+//! 6. A pod may be pinned to a version, which then replaces the stable version. `pinning` has the rules.
 //!
 //! This file records the events, and `choice` derives the version from them.
-//!
-//! A watch is *current* while its daemon has no reason to think that it misses a write. Versions are identified by
-//! their hash, an [`ObjectName`], in fields named `content`. A `Revision` is one write of a key, with that hash. Points
-//! in time are durations since the follower started.
 
 mod pinning;
 mod choice;
@@ -90,7 +82,6 @@ pub(crate) struct VersionSelector {
 }
 
 impl VersionSelector {
-    /// `stored` is what an earlier run has left on the disk. `in_place` is the installed version, if intact.
     pub(crate) fn new(config_map: Option<String>, template: Option<TemplateHash>, stored: Stored) -> Self {
         let inherited = stored.in_place.map(|in_place| in_place.content);
         Self { config_map, template, state: stored.selector_state, inherited, ..Self::default() }
@@ -128,10 +119,9 @@ impl VersionSelector {
         self.key.value = key;
         self.has_seen_key |= key.is_some();
         self.new_version = new_version;
-        // A new pod without a kubelet's volume gets its first version from the key. With a volume, `record_start`
-        // notes the first version. The operator needs that version to tell whether the pod must restart.
+        // A new pod without a kubelet's volume gets its first version from the key. With a volume, `record_start` notes
+        // the first version.
         if self.config_map.is_none() && self.inherited.is_none() && self.targets.is_some() {
-            // `first` is the version that init containers read, if that is not the volume's `initial` version.
             self.state.first = self.state.first.or(key.map(|key| key.content));
         }
     }
@@ -139,7 +129,6 @@ impl VersionSelector {
     /// Records the versions in the kubelet's volumes, after the first read and whenever the kubelet has changed them.
     pub(crate) fn handle_volumes(&mut self, volumes: KubeletVolumes) {
         // The first usable read in the pod's life decides the version with which the pod starts (rules 1 and 6).
-        // `record_start` then sets `initial`, the volume's version at the start, which mounts with `subPath` keep.
         if self.state.initial.is_none() {
             self.record_start(&volumes);
         }
@@ -154,15 +143,12 @@ impl VersionSelector {
         }
         let new_version = target.new_version_for(follower);
         self.assignment = Some(Assignment { stable: target.content, new_version, lapses_at: now + LAPSE });
-        // Rule 5. The volume is *superseded* if the target names another ConfigMap, and *frozen* if the target calls
-        // the mounted one immutable. `is_frozen` is never cleared: the kubelet does not update a volume again once its
-        // ConfigMap was immutable.
+        // Rule 5. `is_frozen` is never cleared: the kubelet does not update a volume again once its ConfigMap was
+        // immutable.
         self.state.is_superseded = self.config_map.as_ref().is_some_and(|own| *own != target.config_map);
         self.state.is_frozen |= target.immutable && !self.state.is_superseded;
         self.state.pinned = self.pinned_after(target, follower);
         self.state.stable = Some(target.content);
-        // The version that was rolled back, if any. The user's ConfigMap may still have it, and `choice` must not fall
-        // back to that ConfigMap then.
         self.state.failed = target.failed;
         self.targets = Some(Targets::Heard);
     }
@@ -178,8 +164,6 @@ impl VersionSelector {
     }
 
     /// The selector's part of the follower's report to the operator.
-    ///
-    /// `stable` and `failed` repeat the last target, so that an operator that has lost its records can recover them.
     pub(crate) fn report(&self) -> SelectionReport {
         let SelectorState { initial, first, pinned, stable, failed, .. } = self.state;
         SelectionReport { targets: self.targets, initial, first, pinned, stable, failed }

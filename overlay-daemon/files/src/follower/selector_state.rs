@@ -1,13 +1,9 @@
 //! What a follower must remember across a restart to select the right version.
-//!
-//! A pod gets its ConfigMap both from the mesh and from a volume that the kubelet updates, and either may lag. So the
-//! operator writes a *target*, which says which version the pod should have. In a rollout, a few pods, the *canaries*,
-//! try a new version. It is then rolled back, or becomes the *stable* version for all pods.
 
 use overlay_client::ObjectName;
 use serde::{Deserialize, Serialize};
 
-/// The saved state of the `VersionSelector`. Each [`ObjectName`] is the hash of a version.
+/// The saved state of the `VersionSelector`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SelectorState {
@@ -16,8 +12,7 @@ pub(crate) struct SelectorState {
     pub(crate) initial: Option<ObjectName>,
     /// The follower's first version, which init containers have read. None if that is `initial`.
     pub(crate) first: Option<ObjectName>,
-    /// The version that this pod keeps instead of the stable version. A rollout can let the pods of a changed
-    /// Deployment start with a version that is not stable yet, since their image may not work with older files.
+    /// The version that this pod keeps instead of the stable version: see `selector::pinning`.
     pub(crate) pinned: Option<ObjectName>,
     /// The stable version, according to the last target.
     pub(crate) stable: Option<ObjectName>,

@@ -4,8 +4,7 @@
 //! helper with the same name, or a master that is still starting may die. So a process gets the signal only if no
 //! ancestor has the same name, if it has a handler, and if it is at least [`MIN_AGE`] old.
 //!
-//! The follower calls `Signaller::notify` after it has installed a version, and retries until the call succeeds. A
-//! program that starts only after the installation reads that version by itself, and gets no signal for it.
+//! A program that starts only after the installation reads that version by itself, and gets no signal for it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -74,7 +73,6 @@ impl SignalName {
 struct Process {
     pid: Pid,
     parent: i32,
-    /// The names that can match `ProcessSignal::process`.
     names: Vec<String>,
     /// The real user ID. It serves only for the advice in an error message.
     user: u32,

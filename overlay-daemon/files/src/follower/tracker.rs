@@ -1,15 +1,10 @@
 //! Feeds the [`VersionSelector`] from the mesh and the kubelet, and warns when the files may be stale.
 //!
-//! The follower's main loop, the *driver*, may spend a minute on one download or reload, and the watch must be read
-//! meanwhile. So the tracker runs beside the driver, and publishes its latest knowledge as [`Tracked`].
+//! The driver may spend a minute on one download or reload, and the watch must be read meanwhile. So the tracker runs
+//! beside the driver, and publishes its latest knowledge as [`Tracked`].
 //!
-//! The tracker watches the followed key. If the token permits, it also watches two keys that the operator writes:
-//! the [*target*](crate::target), which says which version each follower should have, and the new version of a rollout.
-//! The kubelet's volumes and the token are files, which the tracker polls.
-//!
-//! In a *rollout*, a few followers, the *canaries*, try a new version before the others get it. The *selector* decides
-//! from all these inputs which version this follower should have. The *reporter* is the task that writes the follower's
-//! report to the mesh, and also reads `Tracked`.
+//! The tracker watches the followed key. If the token permits, it also watches the [target](crate::target) and the new
+//! version of a rollout. The kubelet's volumes and the token are files, which the tracker polls.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -37,7 +32,6 @@ pub(super) struct Tracked {
     value: Option<Value>,
     /// The value that a rollout offers to its canaries.
     new_version: Option<Value>,
-    /// Chooses the version that the follower should have.
     pub(super) selector: VersionSelector,
     /// When the mesh started, or last lost data. None until a daemon has answered.
     pub(super) remembers_since: Option<SystemTime>,
@@ -70,7 +64,7 @@ pub(super) struct Tracker<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
     log: &'a Log,
-    /// When the follower started. The selector takes times as durations since then.
+    /// When the follower started.
     began: Instant,
     tracked: Tracked,
     mesh: MeshWatch,
@@ -155,7 +149,6 @@ impl<'a> Tracker<'a> {
     }
 
     /// Watches the followed key. If the token permits, one more filter, `both`, adds the target and the new version.
-    /// `Changes` opens the watch again by itself after an interruption.
     fn open_watch(&self) -> Changes {
         let mut keys = vec![(&self.options.key).into()];
         keys.extend(self.mesh.target_access.as_ref().map(|access| access.keys.both.clone()));
@@ -183,7 +176,6 @@ impl<'a> Tracker<'a> {
 
     /// Hashes the kubelet's volumes if the kubelet has switched any of them.
     async fn read_volumes(&mut self) {
-        // `own_volume` is the kubelet's volume of the same ConfigMap, which supplies versions without the mesh.
         let Some(volume) = self.options.own_volume.clone() else { return };
         let known_folders = self.volumes.data_folders.clone();
         let read = blocking(move || {
@@ -235,8 +227,7 @@ impl<'a> Tracker<'a> {
         let tracked = &mut self.tracked;
         match &self.mesh.target_access {
             Some(TargetAccess { keys, follower }) if key == keys.target.as_str() => {
-                // A deleted or unreadable target changes nothing. The last one stays in force until it *lapses*, which
-                // it does unless the operator keeps writing it.
+                // A deleted or unreadable target changes nothing. The last one stays in force until it lapses.
                 if let Some(target) = value.and_then(Value::bytes).and_then(|content| Target::decode(&content)) {
                     tracked.selector.handle_target(&target, *follower, self.began.elapsed());
                 }
@@ -246,7 +237,6 @@ impl<'a> Tracker<'a> {
             _ if key == self.options.key.as_str() => tracked.value = value.cloned(),
             _ => return,
         }
-        // A rollout's new version is *on trial*: the rollout may still reject it.
         let new_version = tracked.new_version.as_ref().map(|value| Revision::of(value).on_trial());
         tracked.selector.handle_values(tracked.value.as_ref().map(Revision::of), new_version);
     }
@@ -260,8 +250,6 @@ impl<'a> Tracker<'a> {
                 tracked.value.as_ref().filter(|value| predates_loss(value, &state)).map(Value::version);
         }
         tracked.remembers_since = tracked.remembers_since.max(state.remembers_since());
-        // A *doubt* is a reason to think that the watch misses writes. A watch without one is *current*. The selector
-        // obeys only the targets that arrive while the watch is current, since an earlier target may have any age.
         match state.doubt() {
             Some(_) => tracked.selector.handle_doubt(),
             None => tracked.selector.handle_current(self.began.elapsed()),
@@ -287,7 +275,7 @@ impl<'a> Tracker<'a> {
         self.mesh.warning.raise(self.log, format!("{} {consequence}: {cause}", self.options.path.display()));
     }
 
-    /// Why the files may be stale. `doubt` says why the watch is not current, and `unknown` why it may lack keys.
+    /// Why the files may be stale.
     fn staleness_cause(&self, state: &ValueState) -> Option<String> {
         let key = &self.options.key;
         match (state.doubt(), state.unknown(), &self.tracked.value) {

@@ -1,15 +1,14 @@
 //! Lets the followers of one program take turns.
 //!
-//! A *follower* installs the files of one key, tells a program to reload, and rolls back if the reload fails. One
-//! process can run several followers. Those that notify the same program share one `Turns`.
+//! Followers that notify the same program share one `Turns`.
 //!
 //! A program reloads all its files at once. If one follower installs a good `rules.yml` while another installs a broken
 //! `alerts.yml`, the reload fails and both would roll back. So a follower holds the *turn* from its installation until
 //! the program has answered.
 //!
 //! The followers also share the time of the last `--exec`, the user's command that makes the program reload. That
-//! command may edit the files of any of them. A follower normally treats an edit of its files as *damage*, and restores
-//! the files. Undoing the command's edits would only cause another reload, so those edits are kept.
+//! command may edit the files of any of them. Undoing the command's edits would only cause another reload, so those
+//! edits are kept.
 
 use std::time::{Duration, SystemTime};
 
@@ -60,8 +59,6 @@ impl Turns {
     }
 
     /// The latest run of a command, which may still be under way. None before the first.
-    ///
-    /// Before a follower inspects or installs files, it accepts the edits whose times this run `covers`.
     pub(super) fn last_run(&self) -> Option<CommandRun> {
         *self.last_run.borrow()
     }

@@ -1,11 +1,8 @@
 //! Writes a file or an archive from a stream to the disk.
 //!
-//! The value of a followed key is a single file, or a tar archive of a folder. Failures are of two kinds:
-//! `Failure::Refused` says that the version is bad, and `Failure::Volume` is an error of the disk, which is retried.
-//!
 //! An archive is untrusted, since anybody who may write the key chooses it. It could contain `../../etc/passwd`, or a
-//! symlink that leads there. So only files and folders are created, never symlinks or hard links. Each name must be relative and free of
-//! `..`, and the destination is a new folder. [`Limits`] bound the use of the disk.
+//! symlink that leads there. So only files and folders are created, never symlinks or hard links. Each name must be
+//! relative and free of `..`, and the destination is a new folder. [`Limits`] bound the use of the disk.
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
@@ -21,8 +18,8 @@ use crate::content::Mode;
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 /// The most bytes of a path in an archive, which also bounds its depth.
 const MAX_PATH_BYTES: usize = 1_024;
-/// The size of the buffer for copying. A read from a download returns at most one *piece*, a 64 KiB part of the value,
-/// so a larger buffer would stay unused.
+/// The size of the buffer for copying. A read from a download returns at most 64 KiB, so a larger buffer would stay
+/// unused.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The size limits of one version.
@@ -34,7 +31,7 @@ pub struct Limits {
     pub files: u64,
 }
 
-/// The refusal of a version that exceeds `limits.bytes`. The follower also uses it before it downloads a value.
+/// The refusal of a version that exceeds `limits.bytes`.
 pub(super) fn too_large(limits: Limits) -> Failure {
     Failure::Refused(format!("it has more than {} bytes: raise maxSize or --max-size", limits.bytes))
 }
@@ -43,7 +40,7 @@ fn invalid(cause: impl std::fmt::Display) -> Failure {
     Failure::Refused(format!("the archive is not valid: {cause}"))
 }
 
-/// Writes one file, and returns its size. `mode` says whether the file is executable. No limit is checked here.
+/// Writes one file, and returns its size. No limit is checked here.
 pub(super) fn write_file(content: impl Read, path: &Path, mode: Mode) -> Result<u64, Failure> {
     copy(content, disk::create_file(path, mode)?, &mut vec![0; BUFFER_BYTES])
 }
@@ -161,8 +158,7 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
-    /// Creates `path` and its missing parents. Each new folder counts, even if the archive has no entry for it. `name`
-    /// is the entry's name, for error messages.
+    /// Creates `path` and its missing parents. Each new folder counts, even if the archive has no entry for it.
     fn create_folders(&mut self, path: &Path, name: &Path) -> Result<(), Failure> {
         if path == self.folder || path.is_dir() {
             return Ok(());

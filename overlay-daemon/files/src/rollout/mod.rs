@@ -1,5 +1,9 @@
 //! Decides which pods get a new version first, and whether it becomes stable or is rolled back. Performs no I/O.
 //!
+//! The *stable* version of a ConfigMap is the last one that was rolled out successfully. The *latest* version is
+//! whatever the user's ConfigMap has now. While the two differ, the latest one is the *new* version, and a *rollout*
+//! tries it on a few pods, the *canaries*, before all pods get it.
+//!
 //! The operator gives a [`Judge`] the saved [`State`] and the [`Facts`]. It saves the state that it gets back, then writes the
 //! stable version to the key, and then [`State::target`]. It may end between any two of these.
 //!

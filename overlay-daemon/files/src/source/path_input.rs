@@ -51,8 +51,8 @@ pub struct PathOptions {
 
 /// A file or a folder on a disk.
 ///
-/// It finds changes by comparing metadata. Unlike inotify, that sees a switched symlink anywhere in the path, and works on any
-/// file system.
+/// It finds changes by comparing metadata. Unlike inotify, that sees a switched symlink anywhere in the path, and works
+/// on any file system.
 #[derive(Debug)]
 pub struct PathInput {
     /// Only threads that may block lock it.

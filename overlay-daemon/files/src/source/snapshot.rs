@@ -116,8 +116,8 @@ impl Snapshot {
         Ok(Self { root: Some(root.to_owned()), excludes: excludes.clone(), shape })
     }
 
-    /// Fails if the input has changed since the scan. Whatever was read between the two is of one version, even if a symlink
-    /// such as `..data` was switched. It blocks.
+    /// Fails if the input has changed since the scan. Whatever was read between the two is of one version, even if a
+    /// symlink such as `..data` was switched. It blocks.
     pub(super) fn verify(&self) -> Result<(), SyncError> {
         match &self.root {
             Some(root) if Self::scan_without(root, &self.excludes).ok().as_ref() != Some(self) => {

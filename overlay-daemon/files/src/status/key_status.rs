@@ -1,8 +1,6 @@
 //! The status of one key's followers, as a verdict for pipelines and a summary for people. Performs no I/O.
 //!
-//! A *follower* writes the value of a key to files, and *reports* to the mesh which version it has applied. A *version*
-//! is one state of those files, and fields named `content` hold its hash. A *wait* is a caller that asks for the
-//! verdict until its `Goal` is reached.
+//! A *wait* is a caller that asks for the verdict until its `Goal` is reached.
 //!
 //! One refusal fails a wait at once. Success needs more: enough followers have reported, all have applied the key's
 //! version, and there is no *doubt*, which is a reason to think that the value is stale or reports are missing.
@@ -133,7 +131,7 @@ impl Totals {
         }
     }
 
-    /// Judges whether the goal is reached. `doubt` is that of `KeyStatus`. A doubt delays success, but not a refusal.
+    /// Judges whether the goal is reached. A doubt delays success, but not a refusal.
     pub(super) fn verdict(self, key: &str, doubt: Option<&str>, goal: Goal) -> Verdict {
         // Reports count only once the key has the right version. A refusal of another version must not fail the wait.
         let Some(content) = self.content else {

@@ -1,8 +1,7 @@
 //! Decides whether the followers have had time to report after the mesh has started or lost its data.
 //!
-//! A *follower* keeps a key's files up to date in a folder. Its *report* is a value in the mesh that says which version
-//! it has applied. A *survey* watches keys and their reports, and computes a status from them. The survey passes the
-//! times that it sees to `Settling`, and adds a doubt to the status of each key with a value while `remaining` is Some.
+//! The survey passes the times that it sees to `Settling`, and adds a doubt to the status of each key with a value
+//! while `remaining` is Some.
 //!
 //! A data loss removes all reports. If the first of ten followers then reports again, the status reads "1 of 1 has
 //! applied", and a wait would succeed too early. So the status is not trusted until the reports have *settled*.

@@ -1,13 +1,11 @@
 //! Watches some keys and their followers' reports, and says how far the result can be trusted.
 //!
-//! A *follower* keeps files equal to a key, and writes a *report* of the version that it has applied. The [`Tally`]
-//! counts these reports, but counts alone can mislead:
+//! The [`Tally`] counts the reports, but counts alone can mislead:
 //!
 //! - A daemon that is cut off may show that all followers have applied a value which is no longer the newest.
 //! - After the mesh has lost its data, reports are missing until the followers write again. [`Settling`] times that.
 //!
-//! In such cases, the survey adds a *doubt* to the status: a text that says why the status may be wrong. A status with
-//! a doubt never gets the verdict `Applied`.
+//! In such cases, the survey adds a doubt to the status.
 
 use std::time::{Duration, SystemTime};
 
@@ -23,7 +21,7 @@ use crate::content::Revision;
 use crate::report::{Report, report_keys};
 use crate::retry::wait_until;
 
-/// A watch has at most 64 filters, and the reports need one. A *filter* is a key or a prefix of keys.
+/// A watch has at most 64 filters, and the reports need one.
 const MAX_KEYS: usize = 63;
 /// The most queued events that are handled in one batch.
 const MAX_BATCH: usize = 4_096;
@@ -37,7 +35,7 @@ pub struct Survey {
     values: Values,
     /// The surveyed keys, and the filter for all reports.
     filters: Vec<TopicFilter>,
-    /// The events of the watch. After an interruption, `Changes` opens a new watch by itself.
+    /// The events of the watch.
     changes: Changes,
     watch: WatchState,
     tally: Tally,
@@ -50,7 +48,6 @@ struct WatchState {
     state: Option<ValueState>,
     /// Why the last watch has ended.
     interruption: Option<ValueError>,
-    /// Says whether the followers have had time to report since the mesh started or lost its data.
     settling: Settling,
 }
 
@@ -70,7 +67,7 @@ impl Survey {
     }
 
     /// Keeps counting a follower whose report expires before it has applied the version. Otherwise a wait would succeed
-    /// as soon as the lagging followers have died. A report has a lifetime, and expires unless its follower renews it.
+    /// as soon as the lagging followers have died.
     pub fn keep_silent_followers(&mut self) {
         self.tally.keep_silent_followers();
     }
@@ -123,7 +120,6 @@ impl Survey {
             Event::Change(Change::State(state)) => self.handle_state(state),
             // `Change` is non-exhaustive. It has no other variants at present.
             Event::Change(_) => {}
-            // The watch has ended. The tally forgets its values and reports, and the next watch sends them again.
             Event::Interrupted(error) => {
                 self.watch = WatchState { interruption: Some(error), ..WatchState::default() };
                 self.tally.handle_new_watch();
@@ -156,15 +152,13 @@ impl Survey {
         let written_ms = value.version().unix_ms();
         self.watch.settling.handle_time(Duration::from_millis(written_ms), Instant::now());
         if self.is_surveyed(value.key()) {
-            // A `Revision` is the version of the write, with the hash of its content.
             return self.tally.handle_value(value.key(), Revision::of(value));
         }
 
         // Any report shows that followers can reach the mesh. Only reports about the surveyed keys are kept.
         let report = value.bytes().and_then(|content| Report::decode(&content));
         if let Some(report) = &report {
-            // `since_ms` is the time of the follower's first report since the mesh last lost data. That first report
-            // has no `since_ms` itself.
+            // A follower's first report since the last data loss has no `since_ms`.
             let reporting_since_ms = report.since_ms.unwrap_or(written_ms);
             self.watch.settling.handle_report(Duration::from_millis(reporting_since_ms));
         }
@@ -180,9 +174,6 @@ impl Survey {
     }
 
     /// The verdict of [`Self::status`], from cached totals. It is cheap enough to call after each report.
-    ///
-    /// A verdict is `Applied`, `Refused` or `Pending`. `goal` has the minimum number of followers, and optionally the
-    /// hash that the key must have.
     pub fn verdict(&mut self, key: &Topic, goal: Goal) -> Verdict {
         if !self.has_answer() {
             // The totals would count incomplete values. `status` counts nothing, and has only the doubt.
@@ -217,7 +208,6 @@ impl Survey {
                 None => "no daemon has answered".to_owned(),
             });
         };
-        // The daemon may miss writes.
         if let Some(doubt) = state.doubt() {
             return Some(doubt.to_string());
         }

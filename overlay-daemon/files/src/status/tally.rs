@@ -1,11 +1,7 @@
 //! Compares the followers' reports with the values of their keys. Performs no I/O.
 //!
-//! A *follower* writes the value of a key to files. Its *report* is a value under a key of its own, the *report key*,
-//! which names the follower. Inside the report, `report.key` is the followed key. A report expires unless its follower
-//! renews it. The *survey* watches both kinds of keys, and passes each event to the tally.
-//!
-//! For the latest write of a key, each follower is *applied*, *refused* or *pending*. The *totals* count these states.
-//! A `Revision` identifies a write: `key_version` is its version in the mesh, and `content` is the hash of its files.
+//! A follower's report is a value under a key of its own, the *report key*, which names the follower. Inside the
+//! report, `report.key` is the followed key.
 //!
 //! A missing report can hide a failure. For example, version B kills one of three pods, whose report then expires. The
 //! other two reports would read "2 of 2 have applied B". So on request, the tally keeps such a *silent* follower as
@@ -75,8 +71,6 @@ impl Tally {
     }
 
     /// A value or a report was deleted. A follower deletes its report when it is stopped.
-    ///
-    /// The survey also calls this for reports about keys that it ignores.
     pub(crate) fn handle_deleted(&mut self, key: &str) {
         let was_value = self.values.remove(key).is_some();
         let was_report = self.reports.remove(key).is_some();
@@ -126,8 +120,7 @@ impl Tally {
         totals
     }
 
-    /// Compares the followers of `key` with the value of `other`, which is `key` itself or a rollout's new version. The
-    /// caller fills in `doubt`, which says why the status may be stale.
+    /// Compares the followers of `key` with the value of `other`, which is `key` itself or a rollout's new version.
     pub(crate) fn status_against(&self, key: &str, other: &str) -> KeyStatus {
         let value = self.values.get(other).copied();
         let all_reports = self.reports.iter().chain(&self.silent);
@@ -138,7 +131,6 @@ impl Tally {
         reports.sort_by_key(|(report_key, _)| *report_key);
         let mut followers = Vec::new();
         for (report_key, report) in reports {
-            // The author is the application and the name in the report key. A malformed key names no follower.
             let Some(author) = Author::of_report_key(report_key) else { continue };
             followers.push(if self.silent.contains_key(report_key) {
                 // Passing no value makes the silent follower pending, whatever its last report says.
@@ -166,7 +158,6 @@ fn follower_state(outcome: &ApplyOutcome, value: Revision) -> FollowerState {
     // Reports of release 0.4 name no write, so only their hash is compared.
     let names_this_write =
         outcome.applied_version.as_ref().is_none_or(|version| *version == value.key_version.to_string());
-    // `applied` is the hash of the files that the follower has applied, and `problem` is why it failed with a write.
     match &outcome.problem {
         Some(problem) if problem.refuses(value.key_version) => FollowerState::Refused,
         None if names_this_write && outcome.applied == Some(value.content) => FollowerState::Applied,
@@ -192,9 +183,7 @@ fn follower_status(author: Author<'_>, report: &Report, value: Option<Revision>)
         state,
         content: report.outcome.applied,
         reason,
-        // How strongly the program has confirmed its files. That matters only if they are those of this write.
         answer: if state == FollowerState::Applied { report.confirmation } else { None },
-        // For the operator: what the follower knows of the operator's targets and of the kubelet's volume.
         selection: report.selection,
     }
 }

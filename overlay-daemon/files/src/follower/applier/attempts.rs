@@ -1,17 +1,8 @@
 //! Counts a follower's attempts to apply one write of the key.
 //!
-//! A *follower* downloads the files of a key, installs them, and tells a program to reload. Two things can undo that:
-//!
-//! - A *refusal*: the program rejects the files, or the user's check or a size limit does so before the installation.
-//! - *Damage*: something else changes or deletes the installed files. The follower then *restores* them.
-//!
-//! This type only holds the counts. The `Applier`, which decides the follower's next step, updates them.
-//!
 //! Some retries would never end. For example, a program rewrites its configuration at each reload, and the follower
 //! restores the files and causes the next reload. So the follower gives up after a refusal, or after too many restores.
 //! Setting the key again resets the counts, even if the files are the same.
-//!
-//! Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -25,15 +16,12 @@ pub(super) const MAX_RESTORES: u32 = 5;
 /// The write whose files should be in place, and the attempts to apply it.
 #[derive(Debug)]
 pub(super) struct Attempts {
-    /// Identifies the write: the key's version, and the hash of the files.
     pub(super) revision: Revision,
-    /// When the follower began the attempts at this write.
     wanted_since: Duration,
     /// When the next download is due, with a backoff after failures. `due()` is None once the follower has given up,
     /// which happens only after a refusal or after too much damage.
     pub(super) fetch: Retry,
-    /// How often the program itself has refused the revision. A first refusal gets a second attempt if the program may
-    /// only have been down.
+    /// How often the program itself has refused the revision.
     pub(super) refusals: u32,
     /// How often in a row the files were damaged. The count starts again if they have stayed intact for a minute.
     pub(super) damages: u32,
@@ -58,9 +46,6 @@ impl Attempts {
     }
 
     /// Whether the follower has given up because of a refusal, and not because of damage.
-    ///
-    /// The applier may retry a version that the program has refused when other files of the pod change, since the
-    /// version may have needed those files. That would not help against damage.
     pub(super) fn is_refused(&self) -> bool {
         self.fetch.due().is_none() && !self.is_damaged_too_often()
     }

@@ -1,11 +1,4 @@
 //! Decides when a follower with `--once` can end. Such a follower runs before a program starts, to provide its files.
-//!
-//! The `Applier` is the state machine that decides a follower's next action, and this file only reads its state.
-//!
-//! The watch's value is *believed* once it can't be a stale value from a lagging daemon. Only then is it wanted.
-//!
-//! `content` is the hash of a version's files, and a *key version* identifies one write of the key. The *wanted*
-//! revision is the write that should be in place. Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -30,9 +23,7 @@ pub(crate) enum Completion {
 }
 
 impl Applier {
-    /// Whether a run with `--once` can end now.
     pub(crate) fn completion(&self) -> Completion {
-        // `next` is the next action of a sequence that has begun, such as the installation after a download.
         let is_round_under_way = self.next.is_some();
         if is_round_under_way {
             return Completion::Working;

@@ -1,16 +1,7 @@
-//! The state of the files at a follower's path, and their timers. The `Applier` decides the next action from it.
+//! The state of the files at a follower's path, and their timers.
 //!
 //! Installed files are not yet *applied*. For example, nginx may be down when its configuration arrives. A write counts
 //! as applied only while its files are in place, intact, and accepted by the program.
-//!
-//! Files are identified by their hash, an [`ObjectName`]. A write of the key is identified by its *key version*, a
-//! [`Version`]. Writing the same files again changes only the key version.
-//!
-//! The *program* is the process that reads the files. After an installation, the follower *notifies* the program, which
-//! accepts or refuses the files. After a refusal, a *rollback* restores the last good files. An *inspection* is a
-//! periodic check for *damage*: somebody else has changed or deleted the files.
-//!
-//! The `Applier` updates these fields, mostly in `round.rs`. Points in time are durations since the follower started.
 
 use std::time::Duration;
 
@@ -22,16 +13,13 @@ use crate::timing::{INSPECTION_INTERVAL, LONGEST_NOTIFY_PAUSE, STARTUP_GRACE};
 
 #[derive(Debug)]
 pub(super) struct PathState {
-    /// The installed files. None if the path has no files, or they are damaged.
+    /// None if the path has no files, or they are damaged.
     pub(super) in_place: Option<InPlace>,
-    /// Whether the path was, at the follower's start, a single file that somebody else had changed. That is damage, but
-    /// a run with `--once` still succeeds with such a file if the mesh has no usable value.
+    /// Whether the path was, at the follower's start, a single file that somebody else had changed.
     pub(super) has_edited_file: bool,
-    /// Whether the program had accepted the files that the last installation replaced. If not, the program may only
-    /// have been down, so a first refusal of the new files is retried.
+    /// Whether the program had accepted the files that the last installation replaced.
     pub(super) has_accepted_predecessor: bool,
-    /// The time of the last installation or rollback. Damage soon after this time counts as repeated damage, and too
-    /// many repetitions make the follower give up.
+    /// The time of the last installation or rollback.
     pub(super) switched_at: Duration,
     /// The key version of the last write that is known to match the files. None at the start, after a rollback and
     /// after damage, until a write is installed or an inspection finds its files in place.
@@ -43,7 +31,6 @@ pub(super) struct PathState {
     /// When the program is next notified of the installed files, with a backoff between attempts.
     /// This timer is used only while the program has yet to accept the files.
     pub(super) notification: Retry,
-    /// When the files are next checked for damage.
     pub(super) inspect_at: Duration,
 }
 

@@ -1,26 +1,14 @@
 //! Decides what follows when the program that reads the files fails to load a version.
 //!
-//! If the program refuses a version, the follower restores the *fallback*, which is the last good version, and notifies
-//! the program again. But a failed reload does not always mean a bad version: `nginx -s reload` also fails while nginx
-//! restarts. So if the program fails on the previous version too, the refused version gets one more attempt.
-//!
-//! A *round* is one sequence of actions: fetch a version, install it, notify the program, and confirm or roll back. It
-//! ends with `Tidy`, which removes unused files. `self.next` is the next action of a round that is under way.
-//!
-//! `wanted.fetch` and `files.notification` schedule the next download and the next notification. `postpone` plans a
-//! later attempt, even after `give_up` has ended the attempts. `reset` makes an attempt due at once.
+//! If the program refuses a version, the follower restores the fallback, and notifies the program again. But a failed
+//! reload does not always mean a bad version: `nginx -s reload` also fails while nginx restarts. So if the program
+//! fails on the previous version too, the refused version gets one more attempt.
 //!
 //! A refusal passes through this file as follows:
 //!
 //! 1. The notification fails. `handle_not_accepted` sets `self.refusal`, and asks for a rollback.
 //! 2. The fallback is restored. `count_refusal` gives up the refused version, and the program is notified again.
 //! 3. If that notification fails too, `handle_not_accepted` runs again, and may schedule the second attempt.
-//!
-//! `files.in_place` describes the installed version. A `Setback` says why a version is not applied, and goes into the
-//! follower's report.
-//!
-//! `content` is the hash of a version's files. The *wanted* version is the one that should be in place. Points in time
-//! are durations since the follower started.
 
 use std::time::Duration;
 
@@ -51,9 +39,7 @@ impl Applier {
             return Action::Disk(DiskAction::Tidy);
         }
 
-        // `NotReady` means that the program is down. Until `grace_until`, it may still be starting. In both cases, its
-        // failure says nothing about the version. Only files without a fallback, and a follower's start, get that
-        // grace.
+        // The failure of a program that is down, or may still be starting, says nothing about the version.
         let is_refusal = !matches!(failure, Failure::NotReady(_)) && now >= self.files.grace_until;
         let kind = if is_refusal { ProblemKind::Refused } else { ProblemKind::Pending };
         let setback = Setback { content, kind, reason: failure.to_string() };
@@ -111,9 +97,7 @@ impl Applier {
 
     /// Whether the program has refused the wanted version, and the applier plans no further attempt.
     pub(crate) fn is_refused(&self) -> bool {
-        // `wanted.is_refused()` says that the downloads were given up, and not because of damaged files. That is also
-        // true if the user's check or a size limit has refused the version. `refusals` counts only the program's
-        // refusals.
+        // `wanted.is_refused()` is also true if the user's check or a size limit has refused the version.
         self.next.is_none() && self.wanted.as_ref().is_some_and(|wanted| wanted.refusals > 0 && wanted.is_refused())
     }
 

@@ -3,10 +3,6 @@
 //! The log gets every failure. The report gets only failures of the wanted version, since commands that wait for a
 //! version act on them. For example, if the program refuses B after the key has moved on to C, the wait for C must not
 //! fail.
-//!
-//! A *version* is a set of files, and `content` is its hash. A *key version* identifies one write of the key, and a
-//! [`Revision`] has both. The *wanted* revision is the one that should be in place.
-//! The *program* is the application that reads the files. It may be asked to accept or refuse each version.
 
 use overlay_client::{ObjectName, Version};
 
@@ -22,10 +18,8 @@ pub(crate) struct Setback {
     pub(crate) reason: String,
 }
 
-/// The results that the `Applier` has recorded so far, for the report and for the log.
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
-    /// What goes into the report: the applied version, and the present problem.
     outcome: ApplyOutcome,
     /// The latest setback that has not been logged yet.
     warning: Option<Setback>,
@@ -46,9 +40,8 @@ impl Reporting {
         self.warning = Some(setback.clone());
         let Setback { content, kind, reason } = setback;
         let Some(Revision { key_version, .. }) = wanted.filter(|wanted| wanted.content == content) else { return };
-        // A problem is either a refusal or `Pending`, which is expected to pass. A `Pending` setback always replaces
-        // the reported problem. A repeated refusal of one write keeps its first reason. Otherwise, a timestamp in the
-        // reason would cause a new report at each retry.
+        // A repeated refusal of one write keeps its first reason. Otherwise, a timestamp in the reason would cause a
+        // new report at each retry.
         let was_refused = self.outcome.problem.as_ref().is_some_and(|known| known.refuses(key_version));
         if kind == ProblemKind::Pending || !was_refused {
             self.outcome.problem = Some(Problem { version: key_version.to_string(), kind, reason });
@@ -70,17 +63,14 @@ impl Reporting {
         self.outcome.applied = None;
     }
 
-    /// Copies the applied version from `files` into the report. A write is *applied* while its files are in place,
-    /// intact, and accepted by the program.
+    /// Copies the applied version from `files` into the report.
     ///
-    /// `newest` is the last write that the follower has taken for the key's true value. A problem is cleared only when
-    /// that write is applied.
+    /// A problem is cleared only when the `newest` believed write is applied.
     pub(super) fn update(&mut self, files: &PathState, newest: Option<Version>) {
         let key_version = files.applied_key_version();
-        // `applied_version` names the write that is applied now. An empty text means that there is no such write. The
-        // field is never None, because None marks a report of release 0.4.
+        // This field is never None, because None marks a report of release 0.4.
         self.outcome.applied_version = Some(key_version.map(|key_version| key_version.to_string()).unwrap_or_default());
-        // `applied` is the hash of the last accepted files. It stays while newer files await the program's answer.
+        // `applied` stays while newer files await the program's answer.
         if let Some(in_place) = files.in_place.filter(|in_place| in_place.is_accepted) {
             self.outcome.applied = Some(in_place.content);
         }

@@ -1,8 +1,5 @@
 //! Lets a test end a follower between any two changes of the disk, or fill its volume. The faults belong to one thread.
 //!
-//! A *follower* is the process that writes a key's value to files, and must recover from a crash at any point. The
-//! functions in `disk.rs` call `fault_point` before they change the disk. Outside tests, that call does nothing.
-//!
 //! The simulator wraps each piece of disk work in `DiskFaults::during`. No process really ends: once the steps are used
 //! up, every further change fails, which leaves the disk as a crash would. The simulator then sees `has_ended`, drops
 //! the follower, and later starts a new one on the same files.
@@ -43,7 +40,6 @@ impl DiskFaults {
 }
 
 /// Counts one change of the disk. Fails if the simulated process has ended, or the volume is full.
-/// `space` says whether the change needs free space. Changes that need none still succeed on a full volume.
 pub(super) fn fault_point(space: Space) -> io::Result<()> {
     let mut faults = FAULTS.get();
     if let Some(steps) = &mut faults.steps_left {

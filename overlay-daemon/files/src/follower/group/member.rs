@@ -1,23 +1,6 @@
 //! One follower in a group, and its retries for late inputs. Performs no I/O.
 //!
-//! A *follower* keeps the files at one path equal to the value of a key. The *program* is the application that reads
-//! those files. A *group* has the followers that switch their files together, and `Group` calls the methods here. The
-//! follower's *applier* is the state machine that proposes each action. The *wanted* version is the one that the
-//! applier is trying to apply. A `Member` adds the retries that the applier does not make by itself.
-//!
-//! An input is *late* if the kubelet delivers it after the mesh has delivered the version that needs it. For example, a
-//! configuration names a new certificate, whose Secret reaches the pod up to 90 s later. So a refused version is
-//! retried. A signal gets no answer and shows no refusal, so it is repeated instead. The `RetryPolicy` chooses:
-//!
-//! | Policy | Remedy for a late input |
-//! | --- | --- |
-//! | `Never` | None. A refusal is final until the key is set again |
-//! | `Once` | One retry, two minutes after the first refusal |
-//! | `Patient` | A retry every 15 s for two minutes. Until then, the refusal is reported as pending |
-//! | `RepeatSignal` | A second signal, two minutes after the change |
-//!
-//! An attempt has three actions: `Fetch` downloads the version and runs the user's check, `Install` puts it in place,
-//! and `Notify` asks the program to load it. Points in time are durations since the follower started.
+//! A `Member` adds the retries that the applier does not make by itself. `late_inputs` decides when they are due.
 
 use std::time::Duration;
 
@@ -32,9 +15,7 @@ use crate::report::{ApplyOutcome, ProblemKind, shorten};
 
 #[derive(Debug)]
 pub(super) struct Member {
-    /// Proposes the follower's next action.
     pub(super) applier: Applier,
-    /// The timers for the next retry and for the repeated signal.
     late_inputs: LateInputs,
 }
 
@@ -49,7 +30,6 @@ impl Member {
     pub(super) fn handle_watch(&mut self, watched: Watched, now: Duration) {
         self.applier.handle_watch(watched, now);
         if let Some(wanted) = self.applier.wanted_revision() {
-            // This forgets the refusals of any other version. `content` is a version's hash.
             self.late_inputs.handle_wanted(wanted.content);
         }
         if self.retry_at().is_some_and(|time| time <= now) {
@@ -66,12 +46,10 @@ impl Member {
         in_place: Option<InPlace>,
         now: Duration,
     ) -> Option<ObjectName> {
-        // Only failures can set the retry timer. The applier gets every result below.
         if let Err(failure) = &result {
             self.schedule_retry(action, failure, now);
         }
 
-        // `applied` is the hash of the last version that the program has accepted. A change of it is a new acceptance.
         let applied_before = self.applier.outcome().applied;
         self.applier.handle_done(action, result, in_place, now);
         let accepted = self.applier.outcome().applied.filter(|applied| applied_before != Some(*applied))?;
@@ -98,7 +76,7 @@ impl Member {
             // retry here. But if a retry fails this early, the timer must advance, or that retry would repeat without
             // a pause.
             Action::Fetch(_) => !self.is_first_attempt(),
-            // These are `Install` and the other steps on the disk. The applier retries them after its own backoff.
+            // The applier retries these after its own backoff.
             Action::Disk(_) => false,
         };
         if sets_timer {
@@ -116,13 +94,12 @@ impl Member {
         }
     }
 
-    /// Whether the program has not refused the wanted version so far. Only a first attempt makes the group retry its
-    /// other members, or two refused versions would retry each other for ever.
+    /// Whether the program has not refused the wanted version so far.
     pub(super) fn is_first_attempt(&self) -> bool {
         self.late_inputs.is_first_attempt()
     }
 
-    /// Whether it is time to repeat the signal. The group then clears the timer, and sends one signal for all members.
+    /// Whether it is time to repeat the signal.
     pub(super) fn is_signal_due(&self, now: Duration) -> bool {
         self.late_inputs.signal_at.is_some_and(|time| time <= now)
     }
@@ -131,22 +108,17 @@ impl Member {
         self.late_inputs.signal_at = None;
     }
 
-    /// Whether the follower is about to change the program's files or to notify the program.
-    ///
-    /// The groups of one program take *turns* at this. A reload reads all files, so one group's broken version would
-    /// otherwise roll back another group's good version.
     pub(super) fn needs_turn(&self, now: Duration) -> bool {
         self.is_signal_due(now) || self.applier.poll_action(now).is_some_and(Action::needs_turn)
     }
 
-    /// When the earliest timer expires.
     pub(super) fn poll_timeout(&self) -> Duration {
         let timers = [self.retry_at(), self.late_inputs.signal_at];
         timers.into_iter().flatten().fold(self.applier.poll_timeout(), Ord::min)
     }
 
-    /// The outcome for the follower's report, which tells the mesh whether the version is applied. With the policy
-    /// `Patient`, a refusal is reported as pending while a retry remains, because the version itself may be good.
+    /// The outcome for the follower's report. With the policy `Patient`, a refusal is reported as pending while a retry
+    /// remains, because the version itself may be good.
     pub(super) fn outcome(&self) -> ApplyOutcome {
         let mut outcome = self.applier.outcome().clone();
         if let Some(problem) = &mut outcome.problem
@@ -163,7 +135,6 @@ impl Member {
     /// When the next retry is due. There is one only if the program has refused the wanted version, and the applier
     /// plans no attempt of its own.
     fn retry_at(&self) -> Option<Duration> {
-        // `is_refused` checks both conditions.
         if self.applier.is_refused() { self.late_inputs.retry_at() } else { None }
     }
 }

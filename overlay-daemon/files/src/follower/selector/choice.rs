@@ -1,28 +1,15 @@
 //! Derives the version that a follower should have from the selector's state, which it does not change.
 //!
-//! A pod gets its ConfigMap from a key in the mesh and from the kubelet's volume, and either may lag. So the operator
-//! keeps writing a *target*, which assigns a version to the pod. A target is in force until it *lapses* after
-//! [`LAPSE`]. By then, the kubelet's volume has caught up with it. A *canary* is a pod that tries a version before the
-//! other pods get it. The first row that applies decides:
+//! The first row that applies decides:
 //!
 //! | Situation | Version |
 //! | --- | --- |
-//! | a target in force makes the pod a canary | the *new* version, which the rollout is trying |
-//! | the pod is *pinned*, because its template needs a particular version | that version |
-//! | a target is in force | the *stable* version, the last one that was rolled out successfully |
+//! | a target in force makes the pod a canary | the new version |
+//! | the pod is pinned | the pinned version |
+//! | a target is in force | the stable version |
 //! | the kubelet's volume is not trusted | the key's version |
-//! | the follower restarted less than [`LAPSE`] ago | the version *inherited* from its earlier run |
+//! | the follower restarted less than [`LAPSE`] ago | the version inherited from its earlier run |
 //! | otherwise | the volume's version |
-//!
-//! Pinning comes from `newTemplates: Latest`: a pod of a new template starts with the ConfigMap's latest version, which
-//! its image may need. An inherited version may be ahead of the kubelet, so it stays as if a target had just named it.
-//!
-//! The mesh has two keys with files. `self.key` is the followed key, which has the stable version. `self.new_version`
-//! is the value of a second key, from which canaries get the new version.
-//!
-//! `content` is a version's hash. A *key version* identifies one write of the key, and is the default for files that
-//! don't come from the mesh. The *applier* installs the chosen version. Points in time are durations since the follower
-//! started.
 
 use std::time::Duration;
 
@@ -35,11 +22,7 @@ use crate::timing::{GROUP_TARGET_SKEW, LAPSE};
 
 impl VersionSelector {
     /// The value that the follower should have. If the result has no value, the files stay as they are.
-    ///
-    /// The applier distrusts an older write than it has seen, which may come from a lagging daemon. A *vouched* value
-    /// is exempt, because the operator or the kubelet's volume calls for exactly these files.
     pub(crate) fn choose(&self, now: Duration) -> Watched {
-        // `assignment` is what the last target says about this pod.
         let assignment = self.assignment.filter(|assignment| now < assignment.lapses_at);
 
         // A canary takes the new version, as soon as the mesh has exactly that version.
@@ -74,7 +57,7 @@ impl VersionSelector {
     fn available_revision(&self, content: ObjectName) -> Option<Revision> {
         // If both have the files, prefer the key: a status counts a report only if it names the key version.
         let of_key = self.key.value.filter(|key| key.content == content);
-        // `is_mounted`: one of the kubelet's volumes has these files, so they need no download.
+        // Files that don't come from the mesh have the default key version.
         let of_kubelet = self.is_mounted(content).then(|| Revision::new(Version::default(), content));
         of_key.or(of_kubelet)
     }
@@ -85,22 +68,17 @@ impl VersionSelector {
     /// newer, so the volume counts only at a first start, until the key has had a value.
     fn trusted_volume(&self) -> Option<ObjectName> {
         let is_starting = self.inherited.is_none() && !self.has_seen_key;
-        // The kubelet won't bring the next version in two cases. The volume is *superseded* if the last target names
-        // another ConfigMap than the mounted one. It is *frozen* if a target has called the mounted one immutable.
         let is_outdated = self.state.is_superseded || self.state.is_frozen;
         if is_outdated || (self.targets.is_none() && !is_starting) {
             return None;
         }
-        // With `newTemplates: Latest`, the pod mounts both the operator's copy of the stable version and the user's
-        // ConfigMap. If the copy is missing, the user's ConfigMap stands in for it, unless that ConfigMap has the
-        // `failed` version, which was rolled back.
         self.volumes.as_ref()?.stable(self.state.failed)
     }
 
     /// Chooses the key's value, whichever version that is. Used if neither a target nor the volume can decide.
     fn follow_key(&self) -> Watched {
-        // After a rollback, the key's write is older than the canary's files. The applier takes an older write at once
-        // only if it is *vouched* for. Here, that means that the last target, which has lapsed, named its version.
+        // After a rollback, the key's write is older than the canary's files. So it is vouched for if the last target,
+        // which has lapsed, named its version.
         let is_named =
             self.key.value.zip(self.assignment).is_some_and(|(key, assignment)| key.content == assignment.stable);
         Watched { is_vouched: is_named, ..self.key }
@@ -108,7 +86,6 @@ impl VersionSelector {
 
     /// Marks a value so that the applier takes it at once, even if it has seen a later write, as after a rollback.
     fn vouch(&self, value: Option<Revision>) -> Watched {
-        // `health` says whether the watch of the key is current, and is passed on unchanged.
         Watched { value, health: self.key.health, is_vouched: true }
     }
 

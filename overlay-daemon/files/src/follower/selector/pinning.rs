@@ -1,11 +1,8 @@
 //! Decides with which version a pod starts, and how long it keeps that version.
 //!
-//! A pod normally starts with the *stable* version, the last one that was rolled out successfully. But a Deployment
-//! that changes together with its ConfigMap may need the *latest* version: whatever the user's ConfigMap has now.
-//!
-//! If the user sets `newTemplates: Latest`, the operator *lists* the pod templates that start with the stable version.
-//! A pod of any other template starts with the latest version, and is *pinned* to it. It keeps that version, even in an
-//! outage, until the operator says otherwise in a [`Target`].
+//! With `newTemplates: Latest`, a pod whose template is not in the [`TemplateList`](crate::target::TemplateList) starts
+//! with the latest version, and is *pinned* to it. It keeps that version, even in an outage, until the operator says
+//! otherwise in a [`Target`].
 
 use overlay_client::ObjectName;
 
@@ -18,7 +15,6 @@ impl VersionSelector {
     ///
     /// Parts of a pod never see a later version, so the operator needs this record to tell whether the pod must restart.
     pub(super) fn record_start(&mut self, volumes: &KubeletVolumes) {
-        // `self.template` is the hash of the pod's template. It is None if the pod can't be pinned.
         self.state.pinned = self.template.and_then(|template| volumes.pinned_at_start(template));
 
         // Only a target can say that a version was rolled back, and none has come yet.

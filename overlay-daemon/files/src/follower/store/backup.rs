@@ -1,29 +1,15 @@
-//! Saves the *fallback*, the version that a rollback restores.
+//! Saves the fallback.
 //!
-//! If the program refuses version B, the follower must put A back, but the key no longer has A. So the `Store`, the
-//! follower's part that owns the disk, saves A at one of two moments:
+//! If the program refuses version B, the follower must put A back, but the key no longer has A. So the store saves A at
+//! one of two moments:
 //!
 //! - `install` calls `save_outgoing_if_needed` before it replaces A with B.
 //! - `confirm` calls `renew_fallback` as soon as the program has accepted A, unless A is on trial. That saves A earlier
 //!   if A is small.
 //!
-//! A replaced version is normally deleted, as by the kubelet (`Previous::Delete`). The fallback is then an *archive*, a
+//! A replaced version is normally deleted, as by the kubelet (`Previous::Delete`). The fallback is then an archive, a
 //! tar file in the follower's private state folder. If a replaced version may stay (`Previous::Keep`, by default above
-//! 1 MiB), the fallback is *retained* instead: its files are kept as they are, which saves the copy.
-//!
-//! Only the version *in place*, which the program sees now, is ever saved. `self.present` describes its files, and
-//! `self.record` says whether it is accepted or on trial. `stored().in_place` is a summary of those two.
-//!
-//! | Term | Meaning |
-//! | --- | --- |
-//! | content | the hash of a version |
-//! | record | the follower's saved state, which also names the fallback |
-//! | view | the folder that the program reads |
-//! | inventory | the list of a version's files, with their sizes and permissions |
-//! | layout | the code that arranges the versions of a single file, or of a folder, on the disk |
-//! | on trial | a version that a rollout tries on a few pods, the canaries, and may still reject |
-//! | acceptance | whether the program was not notified of a version, was `Asked`, or has `Accepted` it |
-//! | listener | how the follower learns whether the program accepts a version: by a command, an endpoint, or never |
+//! 1 MiB), the fallback is retained instead: its files are kept as they are, which saves the copy.
 
 use std::io;
 
@@ -40,10 +26,8 @@ impl Store {
     /// The listener to assume when deciding whether the installation of `incoming` needs a fallback. It is the
     /// follower's real listener, unless a pinned pod is about to become a canary.
     ///
-    /// A rollout can let the pods of a changed Deployment start with a version that is not stable yet, since their
-    /// image may not work with older files. Such a pod is *pinned* to that version. If the pod becomes a canary and the
-    /// trial fails, it must return to the pinned version. By then, the mesh and the kubelet's ConfigMap volume may
-    /// both lack that version. So the pod needs a fallback even if it notifies no program.
+    /// If the trial fails, the pod must return to the pinned version. By then, the mesh and the kubelet's ConfigMap
+    /// volume may both lack that version. So the pod needs a fallback even if it notifies no program.
     pub(super) fn listener_for_fallback(&self, incoming: Revision) -> Listener {
         let is_pinned_canary = incoming.is_on_trial && self.record.selector_state.pinned.is_some();
         // No endpoint is contacted because of this result. `Endpoint` only selects a rule of `becomes_fallback`: it is
@@ -89,10 +73,8 @@ impl Store {
     /// Saves the version in place as the fallback. If there is no intact version, the old fallback stays, and that is
     /// no error.
     ///
-    /// This function doesn't look for damage itself: `install` and `confirm` have just called `forget_if_damaged`,
-    /// which clears `present.content` if a file was changed or deleted.
+    /// This function doesn't look for damage itself: `install` and `confirm` have just called `forget_if_damaged`.
     fn save_fallback(&mut self, acceptance: Acceptance) -> io::Result<()> {
-        // `content` is None if that check has found damage, or if the path has no version yet.
         let Some(content) = self.present.content else { return Ok(()) };
         // Somebody may have removed the path since the check.
         if !self.options.path.exists() {

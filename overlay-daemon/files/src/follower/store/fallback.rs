@@ -1,8 +1,6 @@
-//! Decides which version is the *fallback*, which a follower restores after a refusal. Performs no I/O.
+//! Decides which version is the fallback. Performs no I/O.
 //!
-//! A follower installs each new version as files, and then notifies the *program* that reads them. If the program
-//! refuses the version, the follower puts the fallback back, which is a *rollback*. Only one fallback is kept. Before
-//! an installation, `backup.rs` asks `becomes_fallback` whether to save the outgoing version as that fallback.
+//! Only one fallback is kept.
 //!
 //! The previous version is not always the right one. For example, the program accepts A and goes down. B and C are
 //! installed meanwhile, and the program then refuses C. It has never run B, so the fallback must still be A.
@@ -50,7 +48,6 @@ pub(super) enum Acceptance {
 /// The saved version that a rollback restores. This description is a part of the follower's state on the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Fallback {
-    /// The hash of the version.
     pub(super) content: ObjectName,
     /// The version's acceptance when it was saved.
     #[serde(rename = "standing")]
@@ -66,7 +63,6 @@ pub(super) fn becomes_fallback(replaced: Acceptance, fallback: Option<Acceptance
     match (replaced, listener) {
         // A program that is never asked refuses nothing, so it needs no fallback.
         (_, Listener::Nobody) => false,
-        // The ordinary case: the program runs the replaced version.
         (Acceptance::Accepted, _) => true,
         // This follower asks nobody, so it creates no fallback. But a later follower may restore an existing one, which
         // must therefore not fall behind through many runs of `--once`.

@@ -1,15 +1,10 @@
 //! The [`Layout`] of a path that is a single file.
 //!
-//! A *follower* keeps a path equal to the value of a key. Its *store* does the work on the disk, and uses a layout for
-//! the steps that differ between a file and a folder. A *switch* is the step that puts a new version in place.
-//!
 //! A switch renames the new file over the old file, so a reader sees either version in full. A reader that has the old
-//! file open keeps it. Unlike a folder, a file therefore needs no *previous* version that stays for slow readers, and
-//! no repair after a crash.
+//! file open keeps it. Unlike a folder, a file therefore needs no previous version that stays for slow readers, and no
+//! repair after a crash.
 //!
-//! The *fallback* is the version that a rollback restores. To *retain* the file as the fallback, the layout hard-links
-//! it into the *state folder*, where the follower keeps its own files. If the store does not retain the file, it saves
-//! the fallback as a tar archive, which this layout never reads.
+//! To retain the file as the fallback, the layout hard-links it into the state folder.
 
 use std::fs::{self, File};
 use std::io;
@@ -25,8 +20,7 @@ use crate::follower::disk;
 /// The name in the follower's saved state for a fallback that is the file itself, and not an archive.
 pub(super) const RETAINED_FILE: &str = "file";
 
-/// Replaces one file. For a new version, the store calls `scan`, `retain` if it keeps the old file, and `switch`. It
-/// calls `restore` if the program refuses the version, and `tidy` at the end.
+/// Replaces one file.
 pub(super) struct FileLayout {
     path: PathBuf,
     /// Where the retained fallback is, in the state folder.
@@ -67,8 +61,7 @@ impl FileLayout {
 }
 
 impl Layout for FileLayout {
-    /// The file that an earlier run has left, if any, with its hash, size and modification time. Any content passes for
-    /// a version here. The store detects an edit by comparing the hash with its saved state.
+    /// Any content passes for a version here. The store detects an edit by comparing the hash with its saved state.
     fn find(&self) -> io::Result<Option<FileSet>> {
         let file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -78,23 +71,19 @@ impl Layout for FileLayout {
         Ok(Some(FileSet { content: hash(&file)?, inventory }))
     }
 
-    /// Repairs nothing, because a crash cannot leave a switch half done. False tells the store that another `find`
-    /// would give the same result.
+    /// Repairs nothing, because a crash cannot leave a switch half done.
     fn mend(&self) -> bool {
         false
     }
 
-    /// Describes the new file, which waits in the folder `staging`.
     fn scan(&self, staging: &Path) -> io::Result<Inventory> {
         Ok(Inventory::of_file(self.name(), &fs::metadata(staging.join(self.name()))?))
     }
 
-    /// Whether the file's folder still exists. If somebody has removed it, the store must be reopened.
     fn is_attached(&self) -> bool {
         self.path.parent().is_some_and(Path::is_dir)
     }
 
-    /// Moves the new file from the folder `staging` over the old file.
     fn switch(&self, staging: &Path, _files: &FileSet, _previous: Previous) -> io::Result<()> {
         self.replace_with(&staging.join(self.name()))
     }
@@ -107,7 +96,6 @@ impl Layout for FileLayout {
         Ok(RETAINED_FILE.to_owned())
     }
 
-    /// Moves the retained file back into place.
     fn restore(&self, _retained: &str) -> io::Result<Inventory> {
         // Some programs ignore a file that is older than the last one they have read.
         disk::touch(&self.fallback);

@@ -1,8 +1,8 @@
 //! The [`Layout`] of a folder, which looks and changes like a ConfigMap volume.
 //!
 //! No system call replaces several files at once. So each version has its own subfolder, the program's names lead
-//! through the symlink `..data`, and a switch renames that one symlink. Programs that watch a ConfigMap volume rely on the
-//! kubelet's sequence of events, so a switch takes the same steps in the same order.
+//! through the symlink `..data`, and a switch renames that one symlink. Programs that watch a ConfigMap volume rely on
+//! the kubelet's sequence of events, so a switch takes the same steps in the same order.
 //!
 //! | Name | Is |
 //! | --- | --- |
@@ -10,9 +10,6 @@
 //! | `..data` | a symlink to the present version |
 //! | `NAME` | a symlink to `..data/NAME`, for each entry of the present version |
 //! | `..previous` | a symlink to the version before it, if that is kept. The kubelet has no such symlink |
-//!
-//! A *retained* version is a subfolder that stays for a rollback. The *previous* version stays for slow readers that
-//! are still in it. `staging` is the folder in which a new version waits for its switch.
 //!
 //! A switch has these steps:
 //!
@@ -50,7 +47,7 @@ fn symlink_target(folder: &Path, symlink: &str) -> Option<String> {
     fs::read_link(folder.join(symlink)).ok()?.into_os_string().into_string().ok()
 }
 
-/// Parses the name of the subfolder to which a symlink leads. That name contains the version's hash and size.
+/// Parses the name of the subfolder to which a symlink leads.
 pub(super) fn symlinked_version(folder: &Path, symlink: &str) -> Option<VersionName> {
     VersionName::parse(&symlink_target(folder, symlink)?)
 }
@@ -81,8 +78,7 @@ fn entry_names(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl FolderLayout {
-    /// Locks the folder at `path`. `keep_previous` is the user's setting of whether a replaced version stays. Without
-    /// the setting, a version stays only if it or its successor is larger than a ConfigMap can be.
+    /// Locks the folder at `path`.
     pub(super) fn open(path: &Path, state: &StateFolder, keep_previous: Option<bool>) -> io::Result<Self> {
         let layout = Self { path: path.to_owned(), trash: state.trash(), lock: disk::lock(File::open(path)?)? };
         // Release a previous version that an earlier run has kept, unless this run would keep it too. As in a switch,
@@ -107,20 +103,21 @@ impl FolderLayout {
         fs::read_link(self.path.join(name)).is_ok_and(|target| target == Path::new(DATA).join(name))
     }
 
-    /// Whether `name` still needs its symlink. Python creates `__pycache__` beside the sources that it loads. That folder
-    /// stays and gets no symlink, even if the version has a `__pycache__` too.
+    /// Whether `name` still needs its symlink. Python creates `__pycache__` beside the sources that it loads. That
+    /// folder stays and gets no symlink, even if the version has a `__pycache__` too.
     fn lacks_symlink(&self, name: &Path) -> bool {
         let is_programs_cache = is_python_cache(name) && self.path.join(name).is_dir();
         !self.is_own_symlink(name) && !is_programs_cache
     }
 
-    /// Fails if a foreign file or folder has one of these names. A file that has replaced our symlink is not foreign, but
-    /// damage that may be overwritten: editors save files that way.
+    /// Fails if a foreign file or folder has one of these names. A file that has replaced our symlink is not foreign,
+    /// but damage that may be overwritten: editors save files that way.
     fn require_free(&self, names: &[PathBuf]) -> io::Result<()> {
         for name in names.iter().filter(|name| self.lacks_symlink(name)) {
             let path = self.path.join(name);
             let Ok(entry) = fs::symlink_metadata(&path) else { continue };
-            // A file can have replaced our symlink only if the present version has that name. A folder is always foreign.
+            // A file can have replaced our symlink only if the present version has that name. A folder is always
+            // foreign.
             if entry.is_dir() || !self.path.join(DATA).join(name).exists() {
                 let advice = "is in the way: remove it, or follow into a folder of its own";
                 return Err(io::Error::other(format!("{} {advice}", path.display())));
@@ -149,7 +146,7 @@ impl FolderLayout {
             _ => self.release_previous()?,
         }
 
-        // This rename is the switch. Afterwards, new names get symlinks, and names that the version lacks are removed.
+        // This rename is the switch.
         self.replace_symlink(DATA.as_ref(), version.as_ref())?;
         self.symlink_entries(names)?;
         for name in old_names {
@@ -166,8 +163,8 @@ impl FolderLayout {
     /// to the trash.
     fn delete_version(&self, name: &Path) -> io::Result<()> {
         let version = self.path.join(name);
-        // A symlink `..previous` shows that slow readers are expected. Then move the version away first, so that no reader
-        // finds it half deleted.
+        // A symlink `..previous` shows that slow readers are expected. Then move the version away first, so that no
+        // reader finds it half deleted.
         if self.path.join(PREVIOUS).is_symlink() && disk::move_to_trash(&version, &self.trash).is_ok() {
             return Ok(());
         }
@@ -176,12 +173,11 @@ impl FolderLayout {
 }
 
 impl Layout for FolderLayout {
-    /// The intact version that an earlier run has left, if any.
     fn find(&self) -> io::Result<Option<FileSet>> {
         Ok(intact_version(&self.path))
     }
 
-    /// Adds the symlinks that a crash within a switch has left out. Returns whether that has worked.
+    /// Adds the symlinks that a crash within a switch has left out.
     fn mend(&self) -> bool {
         entry_names(&self.path.join(DATA)).and_then(|names| self.symlink_entries(&names)).is_ok()
     }
@@ -190,12 +186,10 @@ impl Layout for FolderLayout {
         Ok(Inventory::scan(staging))
     }
 
-    /// Whether the locked folder is still at its path. Somebody may have removed it.
     fn is_attached(&self) -> bool {
         disk::is_at(self.lock.file(), &self.path)
     }
 
-    /// Installs the files in `staging` as a new version. `previous` says whether the replaced version stays.
     fn switch(&self, staging: &Path, files: &FileSet, previous: Previous) -> io::Result<()> {
         let names = entry_names(staging)?;
         self.require_free(&names)?;
@@ -233,7 +227,8 @@ impl Layout for FolderLayout {
         disk::remove(&self.path.join(PREVIOUS))
     }
 
-    /// Removes unneeded versions and our dangling symlinks. Goes on if a version cannot be deleted, and fails at the end.
+    /// Removes unneeded versions and our dangling symlinks. Goes on if a version cannot be deleted, and fails at the
+    /// end.
     fn tidy(&self, retained: Option<&str>) -> io::Result<()> {
         // Only one old version stays: the retained one, or else the previous one. So the folder has at most three
         // versions, even while the next one is installed.

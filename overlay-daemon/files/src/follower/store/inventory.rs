@@ -4,8 +4,7 @@
 //! follower compares each file's size and modification time with the inventory. Files that others add, such as a cache,
 //! are not listed and do not count as damage.
 //!
-//! A *follower* keeps a file or folder equal to the value of a key. It also uses the inventory to pack a version into a
-//! tar archive, from which a rollback restores that version.
+//! The follower also uses the inventory to pack the fallback into a tar archive.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -88,7 +87,7 @@ impl Inventory {
         earlier
     }
 
-    /// Keeps only the files whose relative path passes `stays`. The list of folders is unchanged.
+    /// Filters the files by their relative paths, and leaves the list of folders unchanged.
     pub(super) fn retain(&mut self, stays: impl Fn(&Path) -> bool) {
         self.files.retain(|name, _| stays(name));
     }

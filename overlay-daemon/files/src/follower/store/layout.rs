@@ -1,18 +1,12 @@
-//! A *layout* arranges the files at a path so that one rename switches the version.
-//!
-//! A *follower* keeps a *path*, a file or folder, equal to the value of a key. A *version* is one state of those files,
-//! and the *program* is the application that reads them. The follower's *store* does the work on the disk.
+//! A layout arranges the files at a path so that one rename switches the version.
 //!
 //! A single file is renamed itself (`file_layout`). A folder is switched by a symlink, like a ConfigMap volume
 //! (`folder_layout`). The store uses both through [`Layout`].
 //!
-//! Two old versions may outlive a switch: the *previous* version, for readers that are still in it, and a *retained*
-//! version, which is kept for a rollback.
-//!
 //! The store calls a layout in this order:
 //!
 //! 1. At the start, `find` looks for the version of an earlier run. If there is none, `mend` may repair the path.
-//! 2. A new version is written to a *staging* folder, apart from the program's files. `scan` lists its files.
+//! 2. `scan` lists the files of a new version in the staging folder.
 //! 3. `retain` may keep the present version. The store can instead pack that version into an archive, without a layout.
 //! 4. `switch` puts the new version in place. If the program refuses it, `restore` puts a retained version back.
 //! 5. `tidy` removes what is no longer needed.
@@ -30,9 +24,7 @@ pub(super) const MAX_CONFIG_MAP_BYTES: u64 = 1 << 20;
 /// A complete version on the disk: its hash and its files.
 #[derive(Debug)]
 pub(super) struct FileSet {
-    /// The version's hash.
     pub(super) content: ObjectName,
-    /// The list of the files with their sizes and times, by which the store notices later damage.
     pub(super) inventory: Inventory,
 }
 
@@ -61,7 +53,7 @@ pub(super) trait Layout: Send + Sync {
     /// Completes a switch that a crash has interrupted. Returns whether `find` is worth another try.
     fn mend(&self) -> bool;
 
-    /// Lists the files of the new version in `staging`. The store passes that list to `switch`, in `files`.
+    /// Lists the files of the new version in `staging`.
     fn scan(&self, staging: &Path) -> io::Result<Inventory>;
 
     /// Whether the program's folder is still at its path. Somebody may have removed it.
@@ -79,7 +71,6 @@ pub(super) trait Layout: Send + Sync {
     fn restore(&self, retained: &str) -> io::Result<Inventory>;
 
     /// Gives up the previous version, which the next `tidy` removes.
-    /// The store calls this to free space when a download has found the volume full.
     fn release_previous(&self) -> io::Result<()>;
 
     /// Removes the versions that nobody needs any more, and what a crash has left.

@@ -1,13 +1,17 @@
 //! Keeps the versions of one path on the disk, in a state that is valid wherever the process is killed.
 //!
 //! The *view* is the folder that the program reads: the path itself, or the parent of a single file. A program may load
-//! every file in there. So the staged version, the *fallback* for a rollback, and the *record* of the follower's state
-//! are in a separate state folder. For the view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`. The *layout*
-//! arranges the view. It may keep an old version there for slow readers, by default only for a large folder.
+//! every file in there. So the staged version, the fallback and the record are in a separate *state folder*. For the
+//! view `/etc/nginx/live`, that is `/etc/nginx/..live.overlay`.
 //!
-//! The store serves a *follower*, the process that keeps a path equal to a value of the mesh, and notifies the program.
-//! A *version* is one state of the files, and `content` is its hash. A *switch* puts a version in place with one
-//! rename. The program then accepts or refuses the version. After a refusal, the follower restores the fallback.
+//! | Term | Meaning |
+//! | --- | --- |
+//! | record | the follower's saved state |
+//! | inventory | the list of a version's files, with their sizes, times and permissions |
+//! | layout | arranges the view, for a single file or for a folder |
+//! | switch | the one rename that puts a version in place |
+//! | previous | the replaced version, which may stay in the view for slow readers, whether or not it is the fallback |
+//! | retained | said of a fallback whose files are kept as they are. Any other fallback is packed into an archive |
 //!
 //! | Modules | Purpose |
 //! | --- | --- |
@@ -89,9 +93,7 @@ impl From<FileSet> for Present {
 pub(crate) struct Store {
     // Settings.
     options: FollowOptions,
-    /// Whether the path is a single file or a folder.
     kind: PathKind,
-    /// How the follower learns whether the program accepts a version.
     listener: Listener,
 
     // The files that the program sees.
@@ -130,13 +132,9 @@ impl Store {
         };
         disk::create_folders(&view)?;
         disk::require_writable(&view)?;
-        // `own_volume` is the kubelet's volume of the same ConfigMap, in whose place the program mounts the view.
-        // Other volumes may be mounted inside the view. The container runtime can't create their mount points, since
-        // the program's mount is read-only.
         for mount_point in options.own_volume.iter().flat_map(|volume| volume.mount_points()) {
             disk::create_folders(&view.join(mount_point))?;
         }
-        // Release 0.4 kept its state among the program's files. `recover` takes that state over.
         let old_state = OldState::open(&path, kind)?;
         let state = StateFolder::open(&path, &view, options.state_dir.as_deref())?;
         let layout: Box<dyn Layout> = match kind {
@@ -165,8 +163,7 @@ impl Store {
         self.layout.is_attached() && self.state.is_attached()
     }
 
-    /// Describes the path, without reading the disk. The *applier*, a state machine without I/O, decides the next step
-    /// of applying a version from this description.
+    /// Describes the path, without reading the disk.
     pub(crate) fn stored(&self) -> Stored {
         let fallback = self.record.fallback.as_ref();
         let in_place = |content| InPlace {
@@ -175,10 +172,8 @@ impl Store {
             is_accepted: !self.listener.answers() || self.record.acceptance == Acceptance::Accepted,
             has_fallback: fallback.is_some_and(|fallback| fallback.content != content),
             is_fallback: fallback.is_some_and(|fallback| fallback.content == content),
-            // A version is on trial while a rollout tries it on a few pods, and may still reject it.
             is_on_trial: self.record.is_on_trial,
         };
-        // The last write of the key that a follower of this path has set out to apply.
         let newest = self.record.newest.as_ref().and_then(|version| version.parse().ok());
         Stored {
             in_place: self.present.content.map(in_place),
@@ -188,7 +183,7 @@ impl Store {
         }
     }
 
-    /// Saves the state of the *selector*, which chooses the version that the pod should have, for the next run.
+    /// Saves the selector's state for the next run.
     pub(crate) fn save_selector_state(&mut self, selector_state: SelectorState) -> io::Result<()> {
         if selector_state == self.record.selector_state {
             Ok(())
@@ -202,11 +197,9 @@ impl Store {
         match action {
             DiskAction::Inspect(wanted) => {
                 self.forget_if_damaged();
-                // Save which write of the key should be in place, so that an older one can't undo it after a restart.
                 self.record_wanted(wanted)
             }
             DiskAction::Install(revision) => self.install(revision),
-            // Record that the program has accepted the version in place.
             DiskAction::Confirm => self.confirm(),
             DiskAction::RollBack => self.roll_back(),
             DiskAction::Tidy => {
@@ -241,7 +234,6 @@ impl Store {
     }
 
     /// The acceptance of files that are new to the program. It is recorded before the notification, in case of a crash.
-    /// `Asked` means that the program's answer is outstanding, and `Unasked` that this follower expects no answer.
     fn initial_acceptance(&self) -> Acceptance {
         if self.listener.answers() { Acceptance::Asked } else { Acceptance::Unasked }
     }
@@ -265,13 +257,12 @@ impl Store {
         Previous::decide(self.options.keep_previous, bytes)
     }
 
-    /// Removes the staging folder, unused versions and the *trash*, a folder for old files whose deletion has failed or
-    /// was put off. A failure is only logged, and blocks no version.
+    /// Removes the staging folder, unused versions and the trash. A failure is only logged, and blocks no version.
     fn tidy(&mut self) {
         // Without a staging folder of this run, remove the one that a crash may have left in the state folder.
         let staging = self.staging.take().map_or(self.state.staging(), |staging| staging.root);
         let mut result = disk::remove_or_move(&staging, &self.state.trash());
-        // Each step runs even if an earlier one has failed. `and` keeps the first error.
+        // Each step runs even if an earlier one has failed.
         result = result.and(self.layout.tidy(self.retained()));
         if self.record.fallback.is_none() {
             result = result.and(disk::remove(&self.state.fallback()));

@@ -1,8 +1,5 @@
 //! Finds out whether a followed path is a file or a folder.
 //!
-//! A *follower* keeps a path equal to the value of a key. That value holds one file or a whole folder, and each state
-//! of those files is a *version*. The kind of the path decides how the follower puts a version in place.
-//!
 //! An existing path keeps its kind. A missing path becomes a folder if it ends with `/`, and otherwise takes the kind
 //! of the first value.
 
@@ -33,8 +30,7 @@ impl PathKind {
         }
     }
 
-    /// The kind that a missing path takes from its first value. `form` is what the value's content type says: a folder,
-    /// or a single file.
+    /// The kind that a missing path takes from its first value.
     pub(crate) fn of(form: Form) -> Self {
         if form == Form::Folder { Self::Folder } else { Self::File }
     }

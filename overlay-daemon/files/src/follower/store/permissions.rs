@@ -2,11 +2,7 @@
 //!
 //! A value says only whether a file is executable. If the user has made `secrets.yml` private with `chmod 600`, the
 //! next version must not make it public. So a file keeps the permissions of the file that it replaces, unless `--mode`
-//! or the pod's volume chooses a mode.
-//!
-//! A *followed* file is one that the *follower* keeps equal to a value of the mesh. The *source file* is the one from
-//! which that value was written. In a pod, the follower's files may stand in for a ConfigMap volume. That is *the pod's
-//! volume* (`own_volume`), and its `defaultMode` and `items` choose modes.
+//! or the pod's own volume chooses a mode.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -22,7 +18,6 @@ use crate::follower::options::FollowOptions;
 const READ_BITS: u32 = 0o444;
 const EXECUTE_BITS: u32 = 0o111;
 
-/// The mode, owner and group of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Permissions {
     pub(super) mode: u32,
@@ -36,8 +31,6 @@ impl Permissions {
     }
 
     /// Applies the user's `chosen` mode and the source file's executable bit to these permissions.
-    ///
-    /// `chosen` comes from `chosen_mode`. A `Mode` says only whether the owner may execute a file.
     pub(super) fn for_file(self, source_mode: Mode, chosen: Option<u32>) -> Self {
         let mode = chosen.unwrap_or(self.mode);
         let mode = match (source_mode, Mode::of_bits(mode)) {

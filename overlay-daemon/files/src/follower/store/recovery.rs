@@ -3,18 +3,6 @@
 //! The two may disagree. For example, a follower records version B and is killed before the switch, so the path still
 //! has A. The files decide which version is present. If the record names a different version, the program is notified
 //! again. Damaged files count as no version, and are fetched again.
-//!
-//! The *record* is the follower's saved state. The *inventory* is a saved list of the files, with their sizes and
-//! times. The *view* is the folder that the program reads, and `content` is a version's hash. The *fallback* is
-//! the version that a rollback restores. A *reload* is the user's command that notifies the program, and it may edit
-//! the files.
-//!
-//! A folder is arranged like a ConfigMap volume: the symlink `..data` points to a subfolder with the files. That
-//! subfolder's name contains the version's hash, and shows whether the release that wrote it kept a record.
-//!
-//! A *switch* puts another version in place with one rename. The store's `layout` does that, for a folder or for a
-//! single file. The store's `present` describes the version that is in place. The record's `acceptance` says whether
-//! the program has accepted its version.
 
 use std::io;
 
@@ -47,7 +35,6 @@ impl Store {
                 self.load_present(expected)?;
             }
         }
-        // Remove the staging folder and the unused versions that an earlier run has left.
         self.tidy();
         // The user may have changed `--mode` since the last run, and files that are in place are not installed again.
         self.update_modes(None);
@@ -56,7 +43,6 @@ impl Store {
 
     /// Corrects `record` for the present key and files, and makes it the store's record. Does not write it yet.
     fn adopt_record(&mut self, mut record: Record, old_state: &OldState<'_>) -> io::Result<()> {
-        // `newest` is the last write of the key that the follower has set out to apply. Older writes must not undo it.
         // The newest write and the fallback are useless if they belong to another key.
         if record.key != self.options.key.as_str() {
             record = Record { key: self.options.key.to_string(), newest: None, fallback: None, ..record };
@@ -65,7 +51,6 @@ impl Store {
         if old_state.is_unconfirmed() {
             record.fallback = old_state.save_fallback(&self.state, self.options.keep_previous)?;
         }
-        // `Asked` means that the program has yet to accept the files in place, so it is notified again.
         if old_state.is_unconfirmed() || record.content != self.present.content {
             record.acceptance = Acceptance::Asked;
         }
@@ -116,8 +101,7 @@ impl Store {
             (PathKind::Folder, None) => false,
         };
         if is_damaged {
-            // No version counts as present, so the files are fetched again. `--once` applies one version and exits.
-            // With `is_edited_file`, a run with `--once` still succeeds if the mesh has no usable value.
+            // No version counts as present, so the files are fetched again.
             self.present = Present { content: None, is_edited_file: self.kind == PathKind::File, ..found.into() };
         } else {
             self.present = found.into();
@@ -135,8 +119,6 @@ impl Store {
     /// files then count as `Unasked`, as they do if this follower gets no answers.
     fn first_record(&self) -> Record {
         let had_record = symlinked_version(&self.options.path, DATA).is_some_and(|version| version.has_record);
-        // A program answers through a reload command or an HTTP endpoint. `Unasked` means that it was not notified, but
-        // has probably started with these files.
         let acceptance =
             if self.listener.answers() && !had_record { Acceptance::Accepted } else { Acceptance::Unasked };
         Record { content: self.present.content, acceptance, ..Record::default() }

@@ -1,15 +1,8 @@
 //! The *staging folder*, in which the next version is downloaded and checked.
 //!
-//! A *follower* writes each *version* of a key's value to a file or folder. The *view* is the folder in which the
-//! user's *program* reads those files. The *check* is the user's command that may refuse a version before it is
-//! installed. The *state folder* has the follower's own files, and normally the staging folder too.
-//!
 //! The program must not see a version that is incomplete or unchecked. But a check such as `nginx -t` must see the
 //! files as the program will. So the staged files get their final permissions, and a single file gets symlinks to its
 //! future *neighbours*, the other entries of the view and of its parent.
-//!
-//! The store creates the folder. After the download, it calls `set_permissions`, and also `symlink_neighbours` if a
-//! single file is to be checked.
 
 use std::fs;
 use std::io;
@@ -49,7 +42,6 @@ impl StagingFolder {
     /// a crash.
     ///
     /// This is for a follower whose state folder is inside the view, where the program could load unchecked files.
-    /// `path` is the file or folder that the follower keeps up to date.
     pub(super) fn create_temporary(path: &Path, size: u64) -> io::Result<Self> {
         // After any error, the caller stages in the state folder after all.
         if size > MAX_TEMPORARY_BYTES {
@@ -57,8 +49,8 @@ impl StagingFolder {
         }
         let parent = std::path::absolute(std::env::temp_dir())?;
         disk::require_space(&parent, MAX_TEMPORARY_BYTES)?;
-        // Others can write to `$TMPDIR`. If a symlink or another user's folder has this name, `own_folder` returns another
-        // name. That folder is removed with any leftovers, and then created again.
+        // Others can write to `$TMPDIR`. If a symlink or another user's folder has this name, `own_folder` returns
+        // another name. That folder is removed with any leftovers, and then created again.
         let folder = disk::own_folder(&parent.join(unique_name(path)), 0o700)?;
         disk::remove(&folder)?;
         Self::create_at(&folder)
@@ -76,8 +68,7 @@ impl StagingFolder {
     }
 
     /// Gives each staged file the permissions of the file that it replaces. If that file was deleted, the inventory
-    /// `present` still has its permissions. An *inventory* lists files with their metadata, and `present` is that of
-    /// the installed version.
+    /// `present` still has its permissions.
     pub(super) fn set_permissions(
         &self,
         view: &Path,
@@ -96,8 +87,6 @@ impl StagingFolder {
             // A new file gets the group that it would get if it were created in the view.
             let of_new_file = Permissions { group: group.unwrap_or(staged.group), ..staged };
             let base = of_replaced.unwrap_or(of_new_file);
-            // A mode from `--mode` or from the pod's volume replaces that of `base`. The downloaded file contributes
-            // only whether it is executable.
             let wanted = base.for_file(Mode::of_bits(staged.mode), chosen_mode(options, name, group));
             if wanted == staged {
                 continue;
@@ -114,13 +103,15 @@ impl StagingFolder {
         Ok(())
     }
 
-    /// Creates symlinks to the entries of `view` and of its parent, so that a check can resolve a path such as `../mime.types`.
+    /// Creates symlinks to the entries of `view` and of its parent, so that a check can resolve a path such as
+    /// `../mime.types`.
     pub(super) fn symlink_neighbours(&self, view: &Path) -> io::Result<()> {
         // The staged files' folder mirrors the view, and `root` mirrors the view's parent.
         for (real_folder, mirror) in view.ancestors().zip([self.folder(), self.root.clone()]) {
             for entry in fs::read_dir(real_folder).into_iter().flatten().flatten().take(MAX_NEIGHBOURS) {
                 let symlink = mirror.join(entry.file_name());
-                // Skip the staged files' names, and a folder that contains `root`, since its symlink would form a cycle.
+                // Skip the staged files' names, and a folder that contains `root`, since its symlink would form a
+                // cycle.
                 if !symlink.exists() && !self.root.starts_with(entry.path()) {
                     disk::symlink(&entry.path(), &symlink)?;
                 }

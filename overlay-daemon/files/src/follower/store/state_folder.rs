@@ -1,17 +1,13 @@
-//! The *state folder*, in which a follower keeps the files that its program must not see.
+//! The state folder, in which a follower keeps the files that its program must not see.
 //!
-//! A *follower* keeps a *path*, a file or folder, equal to the value of a key. The *program* is the application that
-//! reads the path. A *version* is one state of those files, named by its hash.
-//!
-//! A program may load everything in its own folder, the *view*. That is the path itself, or the parent of a single
-//! file. So the state is beside the view if possible: for `/etc/nginx/live`, it is in `/etc/nginx/..live.overlay`. If
-//! the view is a volume of its own, or its parent is not writable, the state is a hidden folder inside the view.
+//! The state is beside the view if possible: for `/etc/nginx/live`, it is in `/etc/nginx/..live.overlay`. If the view
+//! is a volume of its own, or its parent is not writable, the state is a hidden folder inside the view.
 //!
 //! | Name | Is |
 //! | --- | --- |
 //! | `record` | the [`Record`], with the state that survives a restart. The follower holds a lock on it |
 //! | `candidate/` | the staging folder, with the next version |
-//! | `files` | the *inventory*: the size, time and permissions of each installed file |
+//! | `files` | the inventory |
 //! | `fallback` | the version that a rollback restores |
 //! | `trash/` | old files that are yet to be deleted, or that the follower may not delete |
 
@@ -53,16 +49,12 @@ pub(super) struct Record {
     pub(super) newest: Option<String>,
     /// The hash of the version that was last installed or accepted. The next two fields describe that version.
     pub(super) content: Option<ObjectName>,
-    /// Whether the program was notified of the version, and whether it has accepted the version.
     #[serde(rename = "standing")]
     pub(super) acceptance: Acceptance,
-    /// Whether the pod is a *canary*, on which a rollout tries the version before other pods get it. Such a version
-    /// never becomes the fallback, or a later rollback could restore a rejected version.
+    /// A version on trial never becomes the fallback, or a later rollback could restore a rejected version.
     #[serde(rename = "is_candidate")]
     pub(super) is_on_trial: bool,
-    /// The saved version that is restored if the program refuses a new one.
     pub(super) fallback: Option<Fallback>,
-    /// The state of the `VersionSelector`, which chooses between the versions from the mesh and from the kubelet.
     #[serde(rename = "origin")]
     pub(super) selector_state: SelectorState,
 }

@@ -1,27 +1,8 @@
 //! Installs, confirms and rolls back versions, in an order that survives a crash.
 //!
-//! A *follower* keeps a file or folder equal to the value of a key, and notifies the *program* that reads the files. It
-//! calls `install` for a new version, and then `confirm` if the program accepts the version, or `roll_back` if it
-//! refuses.
-//!
 //! For example, a follower installs version B and is killed before it notifies the program. The next run must still
-//! notify the program, and must be able to restore A. So an installation first saves A as the *fallback*, then writes B
+//! notify the program, and must be able to restore A. So an installation first saves A as the fallback, then writes B
 //! to the record as not yet accepted, and only then switches the files.
-//!
-//! | Term | Meaning |
-//! | --- | --- |
-//! | record | the follower's saved state |
-//! | view | the folder that the program reads |
-//! | retained | a fallback whose files are kept as they are. Any other fallback is packed into an archive |
-//! | on trial | a canary's version, which the rollout may still reject |
-//! | previous | the replaced version, which may stay in the view for slow readers, whether or not it is the fallback |
-//! | acceptance | whether the program was not notified of a version, was `Asked`, or has `Accepted` it |
-//! | listener | how the follower learns whether the program accepts a version |
-//! | content | the hash of a version |
-//! | present | the files that are in the view now, with an *inventory* of their sizes, times and permissions |
-//! | damaged | changed or deleted by somebody else. `forget_if_damaged` then clears `present.content` |
-//! | staging folder | where a version is prepared before the program can see it |
-//! | layout | arranges the view, and *switches* it to another version with one rename |
 
 use std::io;
 
@@ -37,19 +18,14 @@ use super::state_folder::Record;
 use crate::content::Revision;
 
 impl Store {
-    /// Puts the version in the staging folder in place. `revision` is the write of the key that has brought this
-    /// version.
+    /// Puts the version in the staging folder in place.
     pub(super) fn install(&mut self, revision: Revision) -> io::Result<()> {
         let folder = self.staging.as_ref().ok_or(io::ErrorKind::NotFound)?.folder();
         let files = FileSet { content: revision.content, inventory: self.layout.scan(&folder)? };
-        // By default, the replaced version stays for slow readers if either of the two versions is large.
         let previous = self.previous_policy(files.inventory.bytes().max(self.present.inventory.bytes()));
 
         // Damaged files must not become the fallback.
         self.forget_if_damaged();
-        // The listener decides whether a fallback is needed. It is the follower's own, with one exception. A *pinned*
-        // pod keeps another version than the other pods, and may be unable to fetch that version again. As a canary,
-        // such a pod counts as notifying its program, so that it keeps a fallback.
         let listener = self.listener_for_fallback(revision);
         self.save_outgoing_if_needed(listener)?;
 
@@ -57,14 +33,11 @@ impl Store {
         let old_record = self.record.clone();
         self.save_record(Record {
             key: old_record.key.clone(),
-            // With this, an older write of the key can't undo this one after a restart.
             newest: Some(revision.key_version.to_string()),
             content: Some(files.content),
             acceptance: self.initial_acceptance(),
             is_on_trial: revision.is_on_trial,
-            // The state of the choice among a rollout's versions, such as a pin. An installation doesn't change it.
             selector_state: old_record.selector_state,
-            // A program that is never notified refuses nothing, so it needs no fallback.
             fallback: if listener == Listener::Nobody { None } else { old_record.fallback.clone() },
         })?;
         if let Err(error) = self.layout.switch(&folder, &files, previous) {
@@ -83,7 +56,6 @@ impl Store {
     /// Puts the fallback in place. The program must then accept it like any other version.
     pub(super) fn roll_back(&mut self) -> io::Result<()> {
         let Fallback { content, acceptance, retained } = self.record.fallback.clone().ok_or(io::ErrorKind::NotFound)?;
-        // Somebody may have removed the view or the folder of the record. The store must then be reopened first.
         if !self.is_attached() {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -155,7 +127,6 @@ impl Store {
             return Ok(());
         }
         self.forget_if_damaged();
-        // `forget_if_damaged` clears the hash of damaged files, which must not be recorded as accepted.
         let Some(content) = self.present.content else { return Ok(()) };
         self.record.content = Some(content);
         self.record.acceptance = Acceptance::Accepted;
@@ -163,8 +134,6 @@ impl Store {
         if self.record.is_on_trial {
             return self.state.write(&self.record);
         }
-        // The old fallback is obsolete now. A small version is saved as the new one at once, and a large one before the
-        // next installation.
         self.renew_fallback(content)
     }
 }

@@ -1,11 +1,8 @@
 //! Takes a path over from a follower of release 0.4, which kept its state among the program's files.
 //!
-//! A *follower* keeps a *path*, a file or folder, equal to the value of a key. It notifies the *program* that reads the
-//! path, which accepts or refuses each version. Today's follower keeps its state in a separate `StateFolder`.
-//!
 //! An upgrade may happen while the program has yet to accept a version, and a rollback must still work afterwards. So
-//! the old follower's last good version is saved as the *fallback*, which a rollback restores. Then the old state
-//! files are removed. `NAME` is the name of the followed file:
+//! the old follower's last good version is saved as the fallback. Then the old state files are removed. `NAME` is the
+//! name of the followed file:
 //!
 //! | In a folder | Beside a file | Was |
 //! | --- | --- | --- |
@@ -34,7 +31,6 @@ use crate::follower::disk;
 /// The state files that release 0.4 may have left at a path.
 pub(super) struct OldState<'a> {
     path: &'a Path,
-    /// Whether the path is a single file or a folder.
     kind: PathKind,
 }
 
@@ -68,17 +64,15 @@ impl<'a> OldState<'a> {
     /// Saves the last good version as the fallback. Call it only if [`Self::is_unconfirmed`]. The old files stay, so
     /// this can be repeated after a crash.
     ///
-    /// Returns None if there is no such version. `keep_previous` is the user's choice of whether a replaced version
-    /// stays in the program's folder. Without a choice, only a version that is too large for a ConfigMap stays.
+    /// Returns None if there is no such version.
     ///
-    /// A fallback is either packed into an archive in the state folder, or *retained*: kept unpacked, under the name in
-    /// `Fallback::retained`. It counts as `Accepted` by the program, since it was the last good version.
+    /// The fallback counts as `Accepted` by the program, since it was the last good version.
     pub(super) fn save_fallback(
         &self,
         state: &StateFolder,
         keep_previous: Option<bool>,
     ) -> io::Result<Option<Fallback>> {
-        // `state.fallback()` is the path of the saved file or archive. An interrupted attempt may have left one.
+        // An interrupted attempt may have left a fallback.
         disk::remove(&state.fallback())?;
         if self.kind == PathKind::File {
             let good = self.state_file("good");
@@ -86,7 +80,6 @@ impl<'a> OldState<'a> {
             let Ok(file) = File::open(&good) else { return Ok(None) };
             // A hard link can fail, for example if the state folder is on another volume.
             fs::hard_link(&good, state.fallback()).or_else(|_| disk::copy_file(&good, &state.fallback()))?;
-            // `retained` is None only for an archive. A single file is saved as it is, under a fixed name.
             return Ok(Some(Fallback {
                 acceptance: Acceptance::Accepted,
                 content: hash(&file)?,
@@ -96,13 +89,12 @@ impl<'a> OldState<'a> {
         // In a folder, `..unconfirmed` contains the name of the last good version's subfolder.
         let name = fs::read_to_string(self.state_file("unconfirmed"))?;
         let folder = self.path.join(&name);
-        // A subfolder's name contains the version's hash and size. Any other text names no version to go back to.
         let Some(version) = VersionName::parse(&name) else { return Ok(None) };
         if !folder.is_dir() {
             return Ok(None);
         }
-        // `Previous::Delete` means that the old version must leave the program's folder, so it is packed into an
-        // archive. Otherwise, or if packing fails, its subfolder is retained in place.
+        // An old version that must leave the program's folder is packed into an archive. Otherwise, or if packing
+        // fails, its subfolder is retained in place.
         let pack = |archive| Inventory::scan(&folder).pack(&folder, archive);
         let is_packed = Previous::decide(keep_previous, version.bytes) == Previous::Delete
             && disk::create_private_file(&state.fallback()).and_then(pack).is_ok();

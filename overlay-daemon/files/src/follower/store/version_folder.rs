@@ -1,11 +1,7 @@
 //! Names and verifies the subfolder that holds one version of a followed folder.
 //!
-//! A *follower* keeps a folder equal to a key of the mesh. As in a ConfigMap volume, each version has a subfolder, and
-//! the symlink `..data` leads to the installed one.
-//!
-//! The follower's saved state, its *record*, says which version is installed, and whether the program has accepted that
-//! version. The record may be missing, for example after somebody has copied the folder. So the subfolder's name says
-//! enough to verify the files: `..v1_HASH_BYTES_RANDOM_r`.
+//! The record may be missing, for example after somebody has copied the folder. So the subfolder's name says enough to
+//! verify the files: `..v1_HASH_BYTES_RANDOM_r`.
 //!
 //! | Part | Meaning |
 //! | --- | --- |
@@ -69,8 +65,8 @@ impl VersionName {
 
     /// Returns this version's files in `folder`, or None if they are damaged.
     ///
-    /// `installed_at` is the modification time of `..data`, the symlink to this subfolder. Somebody else has edited, added
-    /// or copied any file that is newer.
+    /// `installed_at` is the modification time of `..data`, the symlink to this subfolder. Somebody else has edited,
+    /// added or copied any file that is newer.
     pub(super) fn verify(&self, folder: &Path, installed_at: SystemTime) -> Option<FileSet> {
         // If the files from before the installation add up to the right size, none was edited or deleted, and no
         // hashing is needed. Newer files, such as a program's cache, are no damage and stay out of the inventory.

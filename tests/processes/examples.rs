@@ -1,6 +1,7 @@
 //! The applications in `deploy/examples/apps`. A subscriber gets every number of its publisher once and in order, also
 //! when the daemon of both is killed.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -125,6 +126,44 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
     export(r#"{"revoked/3": true}"#)?;
     let _sidecar = start_sidecar()?;
     says("trusted 1")
+}
+
+/// `deploy/examples/cache`. Two keys change, but only one is invalidated. The other stays cached until a gap.
+#[test]
+#[ignore = "needs Python: tests/run processes"]
+fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
+    const BURST: usize = 5_000;
+    let spec = "replicas: 1, sidecar: {publish: [cache], subscribe: [cache]}";
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, spec))?;
+    let daemons = mesh.ready()?;
+    let database = tempfile::tempdir()?;
+    let set_both = |value: &str| ["a", "b"].iter().try_for_each(|key| fs::write(database.path().join(key), value));
+    set_both("old")?;
+    let command = ["python3".into(), source("../cache/replica.py"), database.path().into(), "a".into(), "b".into()];
+    let replica = start("replica", &command, &mesh, &daemons)?;
+    let answers = |line: &str| {
+        wait::until(line, || {
+            let log = replica.log();
+            Ok(if log.lines().last() == Some(line) { Poll::Ready(()) } else { Poll::Pending(log) })
+        })
+    };
+    answers("a=old (cache), b=old (cache)")?;
+
+    set_both("new")?;
+    let script = format!("(seq {BURST}; echo b) | python3 \"$0\"");
+    let command = ["sh".into(), "-c".into(), script.into(), source("../cache/invalidate.py")];
+    let mut writer = start("writer", &command, &mesh, &daemons)?;
+    ensure!(writer.wait()?.success(), "{}", writer.log());
+    let log = writer.log();
+    let batches: Vec<usize> =
+        log.lines().filter_map(|line| line.strip_prefix("published a batch of ")?.parse().ok()).collect();
+    ensure!(batches.iter().sum::<usize>() == BURST + 1, "not every key was published once:\n{log}");
+    ensure!(batches.iter().any(|keys| *keys > 1), "no keys were packed");
+    answers("a=old (cache), b=new (cache)")?;
+
+    // The only daemon loses its history, so the subscription gets a gap.
+    local_mesh::kill(mesh.process_of(&daemons[0])?)?;
+    answers("a=new (cache), b=new (cache)")
 }
 
 fn source(name: &str) -> PathBuf {

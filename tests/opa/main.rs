@@ -39,9 +39,9 @@ fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
     release(1, 0)?;
 
     // The manual has the configuration. Without long polling, this one would ask again only after a day.
-    let page = fs::read_to_string(programs::repository().join("overlay-daemon/docs/value-reads.md"))?;
+    let page = fs::read_to_string(programs::repository().join("overlay-daemon/docs/file-recipes.md"))?;
     let config =
-        page.split("```yaml\n").find(|block| block.starts_with("services:")).and_then(|it| it.split("```").next());
+        page.split("```yaml\n").find(|block| block.starts_with("# opa.yaml")).and_then(|it| it.split("```").next());
     let config = config.context("the manual has no configuration for OPA")?;
     let slow = config
         .replace("min_delay_seconds: 1, max_delay_seconds: 2", "min_delay_seconds: 86400, max_delay_seconds: 86400");

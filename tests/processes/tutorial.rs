@@ -1,5 +1,5 @@
-//! What the README, the tutorial and the page on the requirement do on a laptop: every command as it stands there, with
-//! the output that they show.
+//! What the README, the tutorial, two guides and the page on the requirement do on a laptop: each command as it stands
+//! there, with the output that they show.
 
 use std::fs;
 use std::process::Command;
@@ -21,10 +21,22 @@ fn the_first_commands_of_the_readme_work() -> Result<()> {
 #[ignore = "needs curl: tests/run processes"]
 fn the_tutorial_works_on_a_laptop() -> Result<()> {
     let mut steps = Vec::new();
-    for heading in ["## Start a mesh", "## Read a flag", "## Get a file", "## Send a message"] {
+    for heading in ["## Start a mesh", "## Send a message", "## Read a flag", "## Get a file"] {
         steps.extend(manual::steps("operator/docs/tutorial.md", heading)?);
     }
     follow(&steps)
+}
+
+#[test]
+#[ignore = "needs curl and Python: tests/run processes"]
+fn the_guide_to_messages_works() -> Result<()> {
+    follow_guide("overlay-daemon/docs/messages.md", &["## Subscribe", "## Publish", "## Invalidate a cache"])
+}
+
+#[test]
+#[ignore = "needs curl: tests/run processes"]
+fn the_guide_to_values_works() -> Result<()> {
+    follow_guide("overlay-daemon/docs/values.md", &["## Set and delete", "## Read", "## Watch"])
 }
 
 #[test]
@@ -41,9 +53,12 @@ fn the_overlaynode_of_the_readme_is_valid() -> Result<()> {
 
 /// The tests with a kubelet run the tutorial's commands, and compare their output.
 #[test]
-fn the_rollback_of_the_readme_is_that_of_the_tutorial() -> Result<()> {
+fn the_cluster_message_of_the_readme_is_that_of_the_tutorial() -> Result<()> {
     let tutorial = manual::steps("operator/docs/tutorial.md", "## Move to a cluster")?;
-    for step in manual::steps("README.md", "## Roll out a ConfigMap")? {
+    let mut steps = manual::steps("README.md", "## Run it on a cluster")?;
+    steps.retain(|step| step.command.starts_with("kubectl exec"));
+    ensure!(steps.len() == 2, "the README does not publish and subscribe: {steps:?}");
+    for step in steps {
         let is_tested = tutorial.iter().any(|tested| tested.command == step.command && tested.shown == step.shown);
         ensure!(is_tested, "the tutorial lacks {step:?}");
     }
@@ -57,6 +72,18 @@ fn the_requirement_holds_on_a_laptop() -> Result<()> {
     let text = fs::read_to_string(programs::repository().join(page))?;
     let mut steps = Vec::new();
     for heading in text.lines().filter(|line| line.starts_with("## ")) {
+        steps.extend(manual::steps(page, heading)?);
+    }
+    follow(&steps)
+}
+
+/// Runs sections of a guide beside the README's mesh, with the tutorial's function `api`.
+fn follow_guide(page: &str, headings: &[&str]) -> Result<()> {
+    let mut steps = manual::steps("README.md", "# RustyOnions overlay")?;
+    steps.retain(|step| step.command.contains("overlay-operator local"));
+    let tutorial = manual::steps("operator/docs/tutorial.md", "## Start a mesh")?;
+    steps.extend(tutorial.into_iter().filter(|step| step.command.starts_with("api()")));
+    for heading in headings {
         steps.extend(manual::steps(page, heading)?);
     }
     follow(&steps)

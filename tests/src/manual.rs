@@ -17,9 +17,11 @@ use crate::programs;
 use crate::wait::{self, Poll};
 
 /// The files of the repository that the pages use.
-const EXAMPLES: [&str; 4] = [
+const EXAMPLES: [&str; 6] = [
     "deploy/examples/mesh.yaml",
     "deploy/examples/files.yaml",
+    "deploy/examples/cache/replica.py",
+    "deploy/examples/cache/invalidate.py",
     "deploy/examples/requirement/mesh.yaml",
     "deploy/examples/requirement/send-compressed",
 ];

@@ -27,4 +27,6 @@ pub use write::to_yaml;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
+mod manual_tests;
+#[cfg(test)]
 mod syntax_tests;

@@ -79,30 +79,6 @@ fn the_example_is_valid() {
     assert_eq!((names::name(&nodes[0].node), nodes[0].node.spec.replicas), ("mesh", 3));
 }
 
-/// Most of them are only the content of `spec`.
-#[test]
-fn the_examples_in_the_manual_are_valid() {
-    let pages = concat!(
-        include_str!("../../docs/overlaynode.md"),
-        include_str!("../../docs/restarts.md"),
-        include_str!("../../docs/sidecars.md"),
-        include_str!("../../docs/sizing.md"),
-        include_str!("../../../overlay-daemon/docs/limits.md"),
-        include_str!("../../../charts/overlay-operator/docs/upgrade.md"),
-        include_str!("../../docs/tokens.md"),
-    );
-    let blocks: Vec<_> = pages.split("```yaml\n").skip(1).collect();
-    assert!(blocks.len() > 4);
-    for block in blocks {
-        let example = block.split("```").next().unwrap();
-        let text = match example.starts_with("apiVersion") {
-            true => example.to_owned(),
-            false => format!("{HEAD}metadata: {{name: mesh}}\nspec:\n  {}", example.replace('\n', "\n  ")),
-        };
-        assert_eq!(parse(&text, "README.md").unwrap().len(), 1);
-    }
-}
-
 #[test]
 fn missing_fields_get_their_defaults() {
     let node = parse_one("metadata: {name: m}\nspec: {}\n");

@@ -122,7 +122,8 @@ impl Drop for Fleet {
     }
 }
 
-fn wait_until_listening(sidecar: &mut Process) -> Result<SocketAddr> {
+/// The address at which a sidecar that has just started listens.
+pub(crate) fn wait_until_listening(sidecar: &mut Process) -> Result<SocketAddr> {
     wait::until("a sidecar to listen", || {
         sidecar.check()?;
         let log = sidecar.log();

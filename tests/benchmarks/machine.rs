@@ -36,6 +36,26 @@ fn pin(core: usize) -> Result<()> {
     sched_setaffinity(None, &set).context("sched_setaffinity")
 }
 
+/// The time of all processors since the machine has started.
+#[derive(Clone, Copy)]
+pub(crate) struct CpuTicks {
+    idle: u64,
+    total: u64,
+}
+
+impl CpuTicks {
+    pub(crate) fn read() -> Result<Self> {
+        let text = fs::read_to_string("/proc/stat")?;
+        let ticks: Vec<u64> = text.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
+        let [user, nice, system, idle, iowait, irq, softirq, steal] = *ticks.first_chunk().context("/proc/stat")?;
+        Ok(Self { idle: idle + iowait, total: user + nice + system + idle + iowait + irq + softirq + steal })
+    }
+
+    pub(crate) fn busy_percent_since(self, earlier: Self) -> f64 {
+        100.0 - 100.0 * self.idle.saturating_sub(earlier.idle) as f64 / (self.total - earlier.total) as f64
+    }
+}
+
 /// Processors, memory, kernel, compiler and load average.
 pub(crate) fn describe() -> String {
     let field = |path: &str, name: &str| -> Option<String> {

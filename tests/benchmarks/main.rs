@@ -14,6 +14,7 @@ mod gossip;
 mod idle;
 mod latency;
 mod link;
+mod links;
 mod machine;
 mod nats_cluster;
 mod nginx;
@@ -37,7 +38,7 @@ use machine::Cores;
 /// Measures sessions of the daemon, beside nats-server, zenoh, and rustls and sockets alone (the floor).
 ///
 /// Servers run on one core and the load generator on another. Every figure is the median of the rounds, with their
-/// minimum and maximum. All traffic stays on loopback.
+/// minimum and maximum. All traffic stays on loopback, or in network namespaces of its own.
 #[derive(Parser)]
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
 #[command(after_help = "`tests/bench scale` simulates meshes of 100 and 1,000 daemons.\n\
@@ -100,6 +101,10 @@ enum Row {
         #[arg(long, value_enum, value_delimiter = ',', value_name = "SYSTEM,...", default_values_t = applications::KINDS)]
         only: Vec<applications::Kind>,
     },
+    /// Thin links beside nats-server and a TCP copy, in one round: delivered against offered load, and an outage
+    ///
+    /// It needs root, iproute2, and a kernel with the token bucket filter (tbf).
+    Links(links::Options),
     /// Values beside NATS KV and etcd: reads, a write to 100 watchers, 100,000 values to a new one, and what they cost
     Values {
         /// Only these tables
@@ -191,6 +196,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         }
         Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
         Some(Row::Applications { only }) => applications::rows(scale, &only),
+        Some(Row::Links(options)) => links::rows(&options, scale),
         Some(Row::Values { tables }) => values::rows(scale, &tables),
         Some(Row::Files(options)) => files::rows(&options, scale),
         Some(Row::Objects) => objects::rows(scale),

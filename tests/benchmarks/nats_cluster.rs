@@ -1,4 +1,4 @@
-//! Three nats-servers with JetStream.
+//! A cluster of nats-servers, and its clients.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay_tests::control_plane::free_ports;
+use overlay_tests::network::{Host, Network};
 use overlay_tests::tls_options::TlsOptions;
 use overlay_tests::trust::Authority;
 use overlay_tests::wait::{DEADLINE, now};
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::dialect::CLIENT;
-use crate::servers::{self, Server};
+use crate::servers::{self, NATS_RAISED, Server};
 use crate::wire::{Sender, Wire, dial};
 
 /// What protects the connections with clients and between the servers.
@@ -26,12 +27,19 @@ pub(crate) enum Security {
     Plain,
 }
 
+/// The TLS configuration of routes. It verifies nothing, since the certificates have no host names.
+fn route_tls(folder: &str) -> String {
+    let files = format!(r#"cert_file: "{folder}/tls.crt", key_file: "{folder}/tls.key", ca_file: "{folder}/ca.crt""#);
+    format!("tls {{ {files}, insecure: true }}")
+}
+
 pub(crate) struct NatsCluster {
     servers: Vec<Server>,
     tls: Option<TlsConnector>,
 }
 
 impl NatsCluster {
+    /// Starts three servers on loopback, with JetStream and raised limits.
     pub(crate) fn start(security: Security) -> Result<Self> {
         let authority = Authority::new()?;
         let program = servers::nats_program()?;
@@ -39,16 +47,13 @@ impl NatsCluster {
         let routes: Vec<String> = ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
         let start = |port| {
             servers::nats_with(&program, &authority, |folder| {
-                let files = format!(
-                    r#"cert_file: "{folder}/tls.crt", key_file: "{folder}/tls.key", ca_file: "{folder}/ca.crt""#
-                );
                 let (client_tls, route_tls) = match security {
-                    // The certificates have no host names.
-                    Security::Tls => (servers::nats_tls(folder), format!("tls {{ {files}, insecure: true }}")),
+                    Security::Tls => (servers::nats_tls(folder), route_tls(folder)),
                     Security::Plain => Default::default(),
                 };
                 format!(
-                    "{client_tls}server_name: s{port}\njetstream {{ store_dir: \"{folder}\", max_mem: 4GB }}\n\
+                    "{NATS_RAISED}{client_tls}server_name: s{port}\n\
+                     jetstream {{ store_dir: \"{folder}\", max_mem: 4GB }}\n\
                      cluster {{ name: c, listen: \"127.0.0.1:{port}\", routes: {routes:?}\n{route_tls} }}\n"
                 )
             })
@@ -61,6 +66,23 @@ impl NatsCluster {
             servers: ports.into_iter().map(start).collect::<Result<_>>()?,
             tls: (security == Security::Tls).then_some(Arc::new(offer.config()?).into()),
         })
+    }
+
+    /// Starts a server on each host, with the default limits and without JetStream. Only the routes have TLS. Clients
+    /// must connect on the host of their server.
+    pub(crate) fn start_on(network: &Network, hosts: &[Host], route_port: u16) -> Result<Self> {
+        let authority = Authority::new()?;
+        let program = servers::nats_program()?;
+        let routes: Vec<String> = hosts.iter().map(|host| format!("nats://{}:{route_port}", host.address())).collect();
+        let mut servers = Vec::new();
+        for host in hosts {
+            let listen = format!("{}:{route_port}", host.address());
+            let config = |folder: &str| {
+                format!("cluster {{ name: c, listen: {listen:?}, routes: {routes:?}\n{} }}\n", route_tls(folder))
+            };
+            servers.push(network.on(*host, || servers::nats_with(&program, &authority, config))?);
+        }
+        Ok(Self { servers, tls: None })
     }
 
     pub(crate) fn process_ids(&self) -> Vec<u32> {

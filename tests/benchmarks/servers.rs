@@ -51,9 +51,13 @@ pub(crate) fn floor(authority: &Authority) -> Result<Server> {
     listening(process, folder, |log| log.lines().next()?.parse().ok())
 }
 
+/// Limits of nats-server above the load.
+pub(crate) const NATS_RAISED: &str =
+    "max_payload: 2MB\nmax_pending: 256MB\nmax_connections: 20000\nping_interval: \"1h\"\nwrite_deadline: \"30s\"\n";
+
 /// Starts nats-server with TLS and limits above the load.
 pub(crate) fn nats(program: &Path, authority: &Authority) -> Result<Server> {
-    nats_with(program, authority, nats_tls)
+    nats_with(program, authority, |folder| format!("{NATS_RAISED}{}", nats_tls(folder)))
 }
 
 /// The configuration with which nats-server takes its certificate from a folder.
@@ -61,16 +65,12 @@ pub(crate) fn nats_tls(folder: &str) -> String {
     format!("tls {{ cert_file: \"{folder}/tls.crt\", key_file: \"{folder}/tls.key\", timeout: 10 }}\n")
 }
 
-/// Starts nats-server with limits above the load. `more` gets its folder, and adds to its configuration.
+/// Starts nats-server. `more` gets its folder, and adds to its configuration.
 pub(crate) fn nats_with(program: &Path, authority: &Authority, more: impl FnOnce(&str) -> String) -> Result<Server> {
     let folder = folder(authority)?;
     let ports = folder.path().join("ports");
     fs::create_dir(&ports)?;
-    let config = format!(
-        "listen: \"127.0.0.1:-1\"\nports_file_dir: {:?}\nmax_payload: 2MB\nmax_pending: 256MB\nmax_connections: 20000\n\
-         ping_interval: \"1h\"\nwrite_deadline: \"30s\"\n",
-        ports.display().to_string(),
-    );
+    let config = format!("listen: \"127.0.0.1:-1\"\nports_file_dir: {:?}\n", ports.display().to_string(),);
     fs::write(folder.path().join("nats.conf"), config + &more(&folder.path().to_string_lossy()))?;
     let process = Process::start("nats-server", program, &folder.path().join("log"), |command| {
         command.arg("-c").arg(folder.path().join("nats.conf"));

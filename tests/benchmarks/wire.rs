@@ -1,5 +1,5 @@
-//! The connections of the load generator in `applications` and `values`. Whatever the server, it only looks for markers in what
-//! arrives, so that reading costs the same for all.
+//! The connections of the load generator in `applications`, `values` and `links`. Whatever the server, it only looks
+//! for markers in what arrives, so that reading costs the same for all.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -20,7 +20,9 @@ const DIGITS: usize = 10;
 
 /// A text of `bytes` bytes with a number.
 pub(crate) fn payload(number: usize, bytes: usize) -> String {
-    format!("{:x<bytes$}", format!("{MARKER}{number:0DIGITS$}"))
+    let head = format!("{MARKER}{number:0DIGITS$}");
+    let padding = "x".repeat(bytes.saturating_sub(head.len()));
+    head + &padding
 }
 
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin {}

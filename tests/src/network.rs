@@ -1,4 +1,5 @@
-//! A private network whose links can be cut. Each host is a network namespace, and one more routes between them.
+//! A private network whose links can be cut or made thin. Each host is a network namespace, and one more routes between
+//! them.
 //!
 //! The namespaces have no names and no link to the machine's own network. They end with their processes, which the
 //! kernel kills if the test is killed. Needs root, iproute2 and util-linux.
@@ -19,6 +20,10 @@ use crate::wait;
 
 /// Priority of the routing rules that drop packets. It comes before that of the main table.
 const RULE_PRIORITY: u32 = 100;
+/// A thin link drops a packet that would wait longer than this in its queue.
+const QUEUE_MS: u32 = 200;
+/// After a pause, a thin link sends at once what it carries in this time. At 1 Mbit/s that still holds a whole packet.
+const BURST_MS: u32 = 20;
 
 /// A network namespace, and the idle process that keeps it.
 struct Namespace {
@@ -45,6 +50,19 @@ impl Namespace {
 
     fn nsenter_option(&self) -> String {
         format!("--net={}", Self::path_of(&self.keeper).display())
+    }
+
+    /// Moves the calling thread into this namespace.
+    fn enter(&self) -> Result<()> {
+        let namespace = File::open(Self::path_of(&self.keeper))?;
+        Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+    }
+
+    /// Runs a command of tc(8) in this namespace, and returns its output.
+    fn tc(&self, words: &str) -> Result<Vec<u8>> {
+        let output = Command::new("nsenter").arg(self.nsenter_option()).arg("tc").args(words.split(' ')).output()?;
+        ensure!(output.status.success(), "tc {words}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(output.stdout)
     }
 
     /// Runs commands of ip(8) in this namespace.
@@ -95,8 +113,7 @@ impl Network {
     pub fn run<T: Send>(test: impl FnOnce(Self) -> Result<T> + Send) -> Result<T> {
         let on_router = || {
             let router = Namespace::new()?;
-            let namespace = File::open(Namespace::path_of(&router.keeper))?;
-            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+            router.enter()?;
             // These files belong to the namespace of the thread that opens them. A filter by the reverse path would
             // turn a cut in one direction into a cut in both.
             for (name, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/default/rp_filter", "0")] {
@@ -161,6 +178,49 @@ impl Network {
         Process::start(name, Path::new("nsenter"), log, |command| {
             prepare(command.arg(self.hosts[usize::from(host.0)].nsenter_option()).arg("--").arg(program));
         })
+    }
+
+    /// Runs `work` on a host, and returns to the router. The sockets and processes that it creates stay on the host.
+    ///
+    /// # Errors
+    /// The thread cannot change its namespace, or `work` fails.
+    pub fn on<T>(&self, host: Host, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.hosts[usize::from(host.0)].enter()?;
+        let result = work();
+        self.router.enter()?;
+        result
+    }
+
+    /// Gives new TCP connections between the present hosts the congestion control CUBIC, whatever the machine prefers.
+    ///
+    /// # Errors
+    /// A command fails.
+    pub fn use_cubic(&self) -> Result<()> {
+        for (namespace, index) in self.hosts.iter().zip(0..=u8::MAX) {
+            namespace.ip(&[format!("route replace default via {} congctl cubic", Host(index).gateway())])?;
+        }
+        Ok(())
+    }
+
+    /// Limits each direction of a host's link to so many Mbit/s, including the headers of Ethernet.
+    ///
+    /// # Errors
+    /// The kernel has no token bucket filter.
+    pub fn limit_rate(&self, host: Host, mbit: u32) -> Result<()> {
+        let burst_bytes = mbit * 1_000 / 8 * BURST_MS;
+        let filter = format!("root tbf rate {mbit}mbit burst {burst_bytes} latency {QUEUE_MS}ms");
+        self.router.tc(&format!("qdisc replace dev {} {filter}", host.link()))?;
+        self.hosts[usize::from(host.0)].tc(&format!("qdisc replace dev uplink {filter}")).map(drop)
+    }
+
+    /// The bytes that a link has carried to its host since [`Self::limit_rate`], with all headers.
+    ///
+    /// # Errors
+    /// A command fails.
+    pub fn bytes_to(&self, host: Host) -> Result<u64> {
+        let output = self.router.tc(&format!("-json -statistics qdisc show dev {}", host.link()))?;
+        let filters: serde_json::Value = serde_json::from_slice(&output)?;
+        filters[0]["bytes"].as_u64().with_context(|| format!("no bytes in {filters}"))
     }
 
     /// Drops every packet from one of `sources` to one of `targets`, and tells neither.

@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use overlay_tests::programs::repository;
 
-use crate::svg::Panel;
+use crate::svg::{Chart, Curve, Panel};
 
 const RESULTS: &str = "tests/RESULTS.md";
 const PICTURE: &str = "tests/results.svg";
 
-/// Draws tests/results.svg from the tables of `files --cluster`, `values` and `gossip` in tests/RESULTS.md.
+/// Draws tests/results.svg from the tables of `files --cluster`, `links`, `values` and `gossip` in tests/RESULTS.md.
 #[derive(Parser)]
 #[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
 struct Arguments {}
@@ -28,7 +28,7 @@ fn main() -> Result<()> {
 
 fn picture() -> Result<String> {
     let page = fs::read_to_string(repository().join(RESULTS)).context(RESULTS)?;
-    let panels = [time_to_every_pod(&page)?, ready_pods(&page)?, reads(&page)?, gossip_cpu_time(&page)?];
+    let panels = [time_to_every_pod(&page)?, delivered_load(&page)?, reads(&page)?, gossip_cpu_time(&page)?];
     Ok(svg::draw(&panels)?)
 }
 
@@ -39,24 +39,27 @@ fn time_to_every_pod(page: &str) -> Result<Panel<'_>> {
         title: "Time until a changed ConfigMap is in every pod",
         note: "10 pods, from kubectl apply · less is better",
         unit: " ms",
-        bars: vec![
+        chart: Chart::Bars(vec![
             ("overlay, without canaries", figure("overlay-operator")?),
             ("ConfigMap volume, if you annotate the pods", figure("a ConfigMap volume, with pods that are annotated")?),
             ("ConfigMap volume", figure("a ConfigMap volume")?),
-        ],
+        ]),
     })
 }
 
-fn ready_pods(page: &str) -> Result<Panel<'_>> {
-    let figure = |method| results::figure(page, &["fails the probe", method], "fewest ready of 12").context(RESULTS);
+fn delivered_load(page: &str) -> Result<Panel<'_>> {
+    let offered = vec![50, 100, 200, 400];
+    let curve = |name| -> Result<Curve> {
+        let column = format!("{name}: delivered");
+        let figure = |percent| results::figure(page, &["60 kB", "2 Mbit/s", &format!("{percent} %")], &column);
+        Ok(Curve { name, figures: offered.iter().map(figure).collect::<Result<_>>().context(RESULTS)? })
+    };
+    let curves = vec![curve("overlay")?, curve("nats-server")?, curve("TCP copy")?];
     Ok(Panel {
-        title: "Fewest ready pods after a bad change",
-        note: "the change fails the readiness probe · more is better",
-        unit: " of 12",
-        bars: vec![
-            ("overlay, with canaries", figure("`rollout: {}`")?),
-            ("rolling restart", figure("a rolling restart")?),
-        ],
+        title: "Delivered against offered load on a thin link",
+        note: "messages of 60 kB, in % of 2 Mbit/s · more is better",
+        unit: " %",
+        chart: Chart::Curves { x_name: "offered", x_values: offered, curves },
     })
 }
 
@@ -66,11 +69,11 @@ fn reads(page: &str) -> Result<Panel<'_>> {
         title: "Reads a second",
         note: "one value of 100 bytes, 16 readers · more is better",
         unit: "",
-        bars: vec![
+        chart: Chart::Bars(vec![
             ("overlay, from the sidecar's local copy", figure("overlay-daemon")?),
             ("NATS KV, from its servers", figure("NATS KV")?),
             ("etcd, from its servers", figure("etcd")?),
-        ],
+        ]),
     })
 }
 
@@ -81,11 +84,11 @@ fn gossip_cpu_time(page: &str) -> Result<Panel<'_>> {
         title: "CPU time for each gossiped message",
         note: "1 KiB, at each of 32 nodes · less is better",
         unit: " µs",
-        bars: vec![
+        chart: Chart::Bars(vec![
             ("overlay", figure("overlay-daemon")?),
             ("iroh-gossip", figure("iroh-gossip")?),
             ("gossipsub", figure("gossipsub")?),
-        ],
+        ]),
     })
 }
 

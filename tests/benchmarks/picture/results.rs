@@ -9,7 +9,7 @@ pub(crate) struct Figure<'a> {
     pub(crate) value: f64,
 }
 
-/// The figure in `column` of the one row that has all `keys` as cells.
+/// The figure in `column` of the one row whose first cells are `keys`.
 pub(crate) fn figure<'a>(text: &'a str, keys: &[&str], column: &str) -> Result<Figure<'a>> {
     let mut index = None;
     let mut found = Vec::new();
@@ -18,14 +18,17 @@ pub(crate) fn figure<'a>(text: &'a str, keys: &[&str], column: &str) -> Result<F
         match index {
             _ if !line.starts_with('|') => index = None,
             None => index = cells.iter().position(|cell| *cell == column),
-            Some(index) if keys.iter().all(|key| cells.contains(key)) => found.extend(cells.get(index).copied()),
+            Some(index) if cells[1..].starts_with(keys) => found.extend(cells.get(index).copied()),
             Some(_) => {}
         }
     }
     let [cell] = found[..] else { bail!("expected one row {keys:?} with a column {column:?}, found {}", found.len()) };
     let text = cell.split(' ').next().unwrap_or_default().trim_end_matches(',');
-    let value = text.replace(',', "").parse().ok().filter(|value: &f64| value.is_finite() && *value > 0.0);
-    Ok(Figure { text, value: value.with_context(|| format!("{column:?} of {keys:?} is no positive number: {cell}"))? })
+    let value = text.replace(',', "").parse().ok().filter(|value: &f64| value.is_finite() && *value >= 0.0);
+    Ok(Figure {
+        text,
+        value: value.with_context(|| format!("{column:?} of {keys:?} is negative or no number: {cell}"))?,
+    })
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ pub mod admission;
 pub mod backoff;
 pub mod flood;
 pub mod memory;
+pub mod quic_window;
 
 pub mod freshness;
 pub mod session;

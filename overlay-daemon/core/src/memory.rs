@@ -23,6 +23,9 @@
 //! queue holds it. Counting it for each queue would shed writes for a 64 KiB message to a
 //! thousand subscribers, as if it took 64 MiB.
 //!
+//! On a long link, QUIC's windows borrow [spare memory](MemoryBudget::spare). Loans are not counted, so they never cause
+//! a rejection.
+//!
 //! A full budget rejects sessions, streams and uploads, and subscribers miss messages. Writes are
 //! rejected earlier, at `readiness.shed_at_percent` (I-6).
 
@@ -30,7 +33,7 @@ use crate::percent::utilization;
 
 /// Bytes of an idle session: tasks, TLS state and map entries. `tests/bench idle` measures somewhat less.
 pub const SESSION_BYTES: u64 = 20 * 1024;
-/// Bytes that a QUIC session may buffer in each direction. For TCP, the kernel holds these.
+/// Bytes that a QUIC session may always buffer in each direction. For TCP, the kernel holds these.
 pub const QUIC_WINDOW_BYTES: u64 = 64 * 1024;
 /// Bytes that a QUIC session takes beyond [`SESSION_BYTES`], at most: both windows, reserved in full
 /// because QUIC doesn't report its buffers, and 40 KiB of connection state (measured).
@@ -119,6 +122,15 @@ impl MemoryBudget {
         u128::from(used) * 100 <= u128::from(self.limit) * u128::from(percent)
     }
 
+    /// Bytes that may be lent to [QUIC's windows](crate::quic_window): those that are unused below `percent` of the
+    /// limit. A loan can't be recalled at once when the budget fills, so they are at most a sixteenth of the limit.
+    #[must_use]
+    pub fn spare(&self, others: u64, percent: u8) -> u64 {
+        let threshold = self.limit / 100 * u64::from(percent);
+        let used = self.reserved.saturating_add(others);
+        threshold.saturating_sub(used).min(self.limit / 16)
+    }
+
     /// How full the budget is together with `others`, 0 to 100.
     #[must_use]
     pub fn utilization(&self, others: u64) -> u8 {
@@ -129,6 +141,13 @@ impl MemoryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_memory_is_spare_at_the_threshold() {
+        let mut budget = MemoryBudget::new(1_600);
+        budget.reserve(1_000);
+        assert_eq!([0, 250, 280, u64::MAX].map(|others| budget.spare(others, 80)), [100, 30, 0, 0]);
+    }
 
     /// Sums saturate, and nothing fits above the limit.
     #[test]

@@ -25,6 +25,7 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Metrics;
+use overlay_transport::WindowMemory;
 use overlay_transport::clock::Clock;
 
 mod input;
@@ -53,6 +54,8 @@ pub struct Hub {
     pub metrics: Arc<Metrics>,
     /// The memory of all read buffers, and of frames in [`Self::inputs`].
     pub read_bytes: ByteCounter,
+    /// The memory from which QUIC's windows grow. The hub keeps it at what the node can spare.
+    pub window_memory: WindowMemory,
     /// The configured peers.
     pub peers: Peers,
     /// Events.
@@ -80,6 +83,7 @@ impl Hub {
             clock,
             metrics,
             read_bytes,
+            window_memory,
             peers,
             mut inputs,
             mut idle_writers,
@@ -105,6 +109,7 @@ impl Hub {
                 () = &mut timer => wake_at = Millis::NEVER,
             }
             state.begin_turn(read_bytes.total());
+            window_memory.resize(state.spare_memory());
             if readiness.has_changed().unwrap_or(false) {
                 state.handle_readiness(readiness.borrow_and_update().clone());
             }

@@ -105,6 +105,10 @@ impl HubState {
         self.node.poll_object_events()
     }
 
+    pub(super) fn spare_memory(&self) -> u64 {
+        self.node.spare_memory()
+    }
+
     /// Begins a turn. `read_bytes` is the memory of all read buffers, which counts against the node's memory budget.
     pub(super) fn begin_turn(&mut self, read_bytes: u64) {
         self.time = self.clock.time();

@@ -140,6 +140,7 @@ impl Starter {
             clock: self.sessions.clock,
             metrics: Arc::clone(&self.sessions.metrics),
             read_bytes: self.sessions.read_bytes.clone(),
+            window_memory: self.sessions.window_memory.clone(),
             peers,
             inputs,
             idle_writers,

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 
 use crate::hub::{BatchSender, Input};
 use crate::metrics::Metrics;
-use overlay_transport::LiveConfig;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::TokenVerifier;
+use overlay_transport::{LiveConfig, WindowMemory};
 
 /// The channels and services that all sessions share.
 #[derive(Clone)]
@@ -31,6 +31,8 @@ pub struct SessionContext {
     pub metrics: Arc<Metrics>,
     /// Counts the memory of read buffers.
     pub read_bytes: ByteCounter,
+    /// The spare memory from which QUIC's windows grow.
+    pub window_memory: WindowMemory,
     next_id: Arc<AtomicU64>,
 }
 
@@ -47,7 +49,17 @@ impl SessionContext {
     ) -> Self {
         let read_bytes = ByteCounter::default();
         let next_id = Arc::new(AtomicU64::new(1));
-        Self { hub, idle_writers, verifier, config, clock, metrics, read_bytes, next_id }
+        Self {
+            hub,
+            idle_writers,
+            verifier,
+            config,
+            clock,
+            metrics,
+            read_bytes,
+            window_memory: WindowMemory::default(),
+            next_id,
+        }
     }
 
     /// The same context with the timeouts and limits of `transport`.

@@ -57,7 +57,8 @@ pub enum Opened {
 /// its CA is removed from the trust bundle.
 ///
 /// `trust_digest` is that of the trust bundle in the handshake.
-pub async fn run(context: &SessionContext, connection: Connection, opened: Opened, trust_digest: blake3::Hash) {
+pub async fn run(context: &SessionContext, mut connection: Connection, opened: Opened, trust_digest: blake3::Hash) {
+    connection.stream.borrow_from(&context.window_memory);
     let clock = context.clock;
     let dialed = match opened {
         Opened::Accepted => None,

@@ -49,7 +49,7 @@ pub use happy_eyeballs::first_success;
 pub use quic::{IncomingQuic, QuicEndpoints, QuicListener, dial_quic};
 pub use resolver::resolve;
 pub use socks::{CircuitIsolation, Reply, SocksError};
-pub use stream::{QuicStream, Stream};
+pub use stream::{QuicStream, Stream, WindowMemory};
 pub use tls_listener::{IncomingTls, TlsListener};
 pub use tor::{ProxyHealth, TorRoute, dial_tor};
 pub use unix::{LocalConnection, LocalError, LocalListener};

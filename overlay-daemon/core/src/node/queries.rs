@@ -81,6 +81,12 @@ impl Node {
         self.cx.sessions.gossip_frames
     }
 
+    /// Bytes that the windows of all QUIC sessions may borrow now.
+    #[must_use]
+    pub fn spare_memory(&self) -> u64 {
+        self.cx.sessions.spare_memory(self.cx.config.readiness.shed_at_percent)
+    }
+
     /// The limits that are in force.
     #[must_use]
     pub fn limits(&self) -> &Overlay {

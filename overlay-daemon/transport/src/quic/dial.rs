@@ -106,6 +106,6 @@ fn start(
 
 async fn handshake(connecting: Connecting, deadline: Instant) -> Result<Connection, HandshakeError> {
     let connection = connecting.await?;
-    let stream = QuicStream::new(connection.open_bi().await?);
+    let stream = QuicStream::new(&connection, connection.open_bi().await?);
     Connection::from_quic(&connection, stream, deadline)
 }

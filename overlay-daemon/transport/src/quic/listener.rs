@@ -169,7 +169,7 @@ impl IncomingQuic {
         // The connection is not a session yet, so no other limit counts it. Dialers send HELLO at once:
         // the stream arrives with the end of the handshake unless a packet is lost.
         let stream = tokio::select! {
-            stream = connection.accept_bi() => QuicStream::new(stream?),
+            stream = connection.accept_bi() => QuicStream::new(&connection, stream?),
             () = give_way(STREAM_FRACTION) => return Err(HandshakeError::Evicted),
         };
         drop(permit);

@@ -3,11 +3,12 @@
 //!
 //! quinn does not report the key exchange, so QUIC requires a policy that allows only the hybrid one.
 //! Data in flight is buffered in this process instead of the kernel, and bounded by flow control
-//! ([`QUIC_WINDOW_BYTES`] each way).
+//! ([`QUIC_WINDOW_BYTES`] each way at first: see [`overlay_core::quic_window`]).
 
 use std::sync::Arc;
 
 use overlay_core::memory::QUIC_WINDOW_BYTES;
+use overlay_core::quic_window::MAX_WINDOW_BYTES;
 use quinn::{IdleTimeout, VarInt};
 
 mod dial;
@@ -33,7 +34,8 @@ fn parameters(peer_streams: u8) -> Arc<quinn::TransportConfig> {
         .max_concurrent_bidi_streams(VarInt::from(peer_streams))
         .max_concurrent_uni_streams(VarInt::from(0_u8))
         .datagram_receive_buffer_size(None)
-        .stream_receive_window(VarInt::from(window))
+        // Only the connection's window can change later, so that one is the limit.
+        .stream_receive_window(VarInt::from_u64(MAX_WINDOW_BYTES).unwrap_or(VarInt::MAX))
         .receive_window(VarInt::from(window))
         .send_window(QUIC_WINDOW_BYTES)
         .crypto_buffer_size(CRYPTO_BUFFER_BYTES)

@@ -1,16 +1,22 @@
 //! Handshakes over loopback. `tests/attacks` has hostile clients.
 
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use overlay_core::config::KeyExchange;
 use overlay_core::status::Reason;
 use overlay_core::transport::Transport;
 use quinn::crypto::rustls::QuicClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, sleep_until};
 
 use super::*;
 use crate::clock::Clock;
 use crate::credentials::{KeyExchangeGroup, KeySet, QuicKeys};
 use crate::testing::{CONFIG, DAEMON, TestCa, keys};
-use crate::{DialError, HandshakeError, TransportConfig};
+use crate::{DialError, HandshakeError, TransportConfig, WindowMemory};
 
 fn client_keys(keys: &KeySet) -> Option<&Arc<QuicClientConfig>> {
     keys.quic().map(QuicKeys::client)
@@ -119,4 +125,78 @@ async fn t1_a_client_without_a_stream_gives_way() {
     };
     let ((first, second), _kept) = tokio::join!(accept, dial);
     assert!(matches!(first, Err(HandshakeError::Evicted)) && second.is_ok(), "{first:?} {second:?}");
+}
+
+/// Carries datagrams between one client and `server`, with a round trip of 250 ms.
+async fn long_link(socket: UdpSocket, server: SocketAddr) {
+    let mut client = server;
+    let mut queue: VecDeque<(Instant, SocketAddr, Vec<u8>)> = VecDeque::new();
+    let mut buffer = vec![0; 65_536];
+    loop {
+        let due_at = queue.front().map_or_else(Instant::now, |(at, ..)| *at);
+        tokio::select! {
+            biased;
+            Ok((length, from)) = socket.recv_from(&mut buffer) => {
+                if from != server {
+                    client = from;
+                }
+                let to = if from == server { client } else { server };
+                queue.push_back((Instant::now() + Duration::from_millis(125), to, buffer[..length].to_vec()));
+            }
+            () = sleep_until(due_at), if !queue.is_empty() => {
+                let (_, to, datagram) = queue.pop_front().unwrap();
+                socket.send_to(&datagram, to).await.unwrap();
+            }
+        }
+    }
+}
+
+/// Sends 2 MiB, and returns the most bytes that were written and not yet read.
+async fn peak_in_flight(from: &mut crate::Stream, to: &mut crate::Stream) -> u64 {
+    const TOTAL: usize = 2 << 20;
+    let bytes = vec![7; TOTAL];
+    let mut buffer = vec![0; 65_536];
+    let mut written = 0;
+    let mut read = 0;
+    let mut peak = 0;
+    while read < TOTAL {
+        tokio::select! {
+            count = from.write(&bytes[written..]), if written < TOTAL => written += count.unwrap(),
+            count = to.read(&mut buffer) => read += count.unwrap(),
+        }
+        peak = peak.max(written - read);
+    }
+    peak as u64
+}
+
+#[tokio::test(start_paused = true)]
+async fn windows_grow_on_a_long_link_if_memory_is_spare() {
+    let keys = keys(&TestCa::new(), KeyExchange::RequireHybrid);
+    let current = keys.current();
+    let config = TransportConfig { handshake_timeout: Duration::from_secs(600), ..CONFIG };
+    let mut listener = listener(&keys, config);
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    let mut tasks = tokio::task::JoinSet::new();
+    tasks.spawn(long_link(socket, listener.local_addr().unwrap()));
+    let endpoints = QuicEndpoints::default();
+    let dial = async {
+        let mut dialed = dial_quic(&address, client_keys(&current), &config, Clock::start(), &endpoints).await.unwrap();
+        dialed.stream.write_u8(0).await.unwrap();
+        dialed.stream
+    };
+    let accept = async { listener.accept().await.unwrap().handshake(&current).await.unwrap().stream };
+    let (mut client, mut daemon) = tokio::join!(dial, accept);
+    let memory = WindowMemory::default();
+    daemon.borrow_from(&memory);
+    daemon.read_u8().await.unwrap();
+
+    for (spare, expected) in [(0, 1..=QUIC_WINDOW_BYTES), (8 << 20, 3 * QUIC_WINDOW_BYTES..=MAX_WINDOW_BYTES)] {
+        memory.resize(spare);
+        let up = peak_in_flight(&mut client, &mut daemon).await;
+        let down = peak_in_flight(&mut daemon, &mut client).await;
+        assert!(expected.contains(&up) && expected.contains(&down), "{spare} spare: {up} up, {down} down");
+    }
+    drop(daemon);
+    assert_eq!(memory.lock().lent(), 0);
 }

@@ -9,9 +9,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+mod windows;
 mod quic;
 
 pub use quic::QuicStream;
+pub use windows::WindowMemory;
 
 /// An authenticated byte stream.
 #[derive(Debug)]
@@ -23,6 +25,13 @@ pub enum Stream {
 }
 
 impl Stream {
+    /// Lets QUIC's windows grow only from `memory`. Call it before the first read or write.
+    pub fn borrow_from(&mut self, memory: &WindowMemory) {
+        if let Self::Quic(stream) = self {
+            stream.borrow_from(memory);
+        }
+    }
+
     /// Registers a TCP socket with the calling task's runtime. Otherwise the runtime that accepted it
     /// would go on waking its tasks. QUIC sockets belong to their endpoint and stay where they are.
     ///

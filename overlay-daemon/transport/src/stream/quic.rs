@@ -8,10 +8,13 @@ use std::task::{Context, Poll, ready};
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::windows::{WindowMemory, Windows};
+
 /// The only stream of a QUIC connection. Dropping it closes the connection.
 pub struct QuicStream {
     send: SendStream,
     recv: RecvStream,
+    windows: Box<Windows>,
     /// Set by the first shutdown. Resolves when the other side has acknowledged all data.
     acknowledged: Option<Acknowledged>,
 }
@@ -19,8 +22,12 @@ pub struct QuicStream {
 type Acknowledged = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send + Sync>>;
 
 impl QuicStream {
-    pub(crate) fn new((send, recv): (SendStream, RecvStream)) -> Self {
-        Self { send, recv, acknowledged: None }
+    pub(crate) fn new(connection: &quinn::Connection, (send, recv): (SendStream, RecvStream)) -> Self {
+        Self { send, recv, windows: Box::new(Windows::new(connection.clone())), acknowledged: None }
+    }
+
+    pub(super) fn borrow_from(&mut self, memory: &WindowMemory) {
+        self.windows.borrow_from(memory);
     }
 }
 
@@ -32,13 +39,24 @@ impl fmt::Debug for QuicStream {
 
 impl AsyncRead for QuicStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().recv).poll_read(cx, buf)
+        let this = self.get_mut();
+        let filled_before = buf.filled().len();
+        ready!(Pin::new(&mut this.recv).poll_read(cx, buf))?;
+        this.windows.handle_read(buf.filled().len() - filled_before);
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for QuicStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        AsyncWrite::poll_write(Pin::new(&mut self.get_mut().send), cx, buf)
+        let this = self.get_mut();
+        let written = AsyncWrite::poll_write(Pin::new(&mut this.send), cx, buf);
+        match written {
+            Poll::Pending => this.windows.handle_blocked(),
+            Poll::Ready(Ok(_)) => this.windows.handle_written(),
+            Poll::Ready(Err(_)) => {}
+        }
+        written
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -93,6 +93,11 @@ impl SessionTable {
         self.memory.reserved() + self.other_memory
     }
 
+    /// See [`MemoryBudget::spare`].
+    pub(in crate::node) fn spare_memory(&self, percent: u8) -> u64 {
+        self.memory.spare(self.other_memory, percent)
+    }
+
     /// The size of the working memory.
     pub(in crate::node) fn memory_limit(&self) -> u64 {
         self.memory.limit()

@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use super::events::{Arrival, Output, SessionId};
 use super::peer_problem::PeerProblem;
+use super::publisher::Publisher;
 use super::request_kind::RequestKind;
 use super::session_state::{ClientRecords, SessionKind, SessionState, StreamKind};
 use super::{Node, admission, answers, flow_control, uploads};
@@ -75,10 +76,7 @@ impl Node {
             }
             Event::Start(start) => self.handle_start(id, &start, token, arrival),
             Event::Request(frame) => self.handle_request(id, frame, arrival),
-            Event::End(frame) => {
-                self.cx.sessions.count_useless(id, 1);
-                self.streams.handle_end(&mut self.cx, id, &frame);
-            }
+            Event::End(frame) => self.handle_end(id, &frame),
             // A response on a stream that this daemon has opened to a peer. On a stream for objects, it may carry data.
             // Any other response is about a gossip stream, and carries none.
             Event::Response(frame) if frame.app == AppProto::OBJECTS => self.handle_peer_stream_response(id, frame),
@@ -118,12 +116,21 @@ impl Node {
                 }
             }
             // The stream ends as usual, from the header alone. Any other frame is dropped without an answer.
-            Some(Event::End(_)) => self.streams.handle_end(&mut self.cx, id, &header),
+            Some(Event::End(_)) => self.handle_end(id, &header),
             Some(_) => self.cx.sessions.count_useless(id, 1),
             None => return,
         }
         flow_control::acknowledge(&mut self.cx, id, &header);
         flow_control::check_flood(&mut self.cx, id, time.now);
+    }
+
+    /// Ends a stream. The END is useless unless the stream has carried a message: a publisher with many topics ends a
+    /// stream for each message, and only its quota may limit it.
+    fn handle_end(&mut self, id: SessionId, frame: &Frame) {
+        if !uploads::publisher(&self.cx, id, frame.corr_id).is_some_and(Publisher::has_published) {
+            self.cx.sessions.count_useless(id, 1);
+        }
+        self.streams.handle_end(&mut self.cx, id, frame);
     }
 
     /// Runs a frame through the session's protocol state machine. Returns None if the session is closing, or if the
@@ -250,10 +257,10 @@ impl Node {
     /// Handles a record from an old peer, by translating it into the current format.
     fn handle_version1_record(&mut self, id: SessionId, link: LinkId, frame: &Frame, time: Time) {
         // A record that can't be translated is not an error: version 1 has a PRUNE without a current counterpart.
-        let Some(received) = Received::decode(copy_payload(frame), frame.tenant) else { return };
-        if let Some(record) = received.record() {
-            flow_control::limit_gossip(&mut self.cx, id, Some(record), time.now);
-        }
+        let Some(received) = Received::decode(copy_payload(frame), frame.tenant) else {
+            return self.cx.sessions.count_useless(id, 1);
+        };
+        flow_control::limit_gossip(&mut self.cx, id, received.record(), time.now);
         let result = self.cx.gossip.handle_version1_record(link, frame.tenant, &received, time, &mut self.cx.sessions);
         self.finish_gossip(result, time.now);
     }
@@ -271,7 +278,8 @@ impl Node {
         if let Record::LogPage(page) = &record
             && page.frames.iter().any(|frame| !self.cx.accepts_gossip(id, frame.tenant))
         {
-            return self.cx.sessions.count_rejection(Reason::Auth);
+            self.cx.sessions.count_rejection(Reason::Auth);
+            return self.cx.sessions.count_useless(id, 1);
         }
         flow_control::limit_gossip(&mut self.cx, id, Some(&record), time.now);
         // The peer needs a second session for objects. This daemon dialed the first, so it must dial that one too.

@@ -55,6 +55,7 @@ impl Answer {
 pub(super) struct Publisher {
     id: PublisherId,
     last: LastMessage,
+    has_published: bool,
     answers: VecDeque<Answer>,
 }
 
@@ -62,7 +63,7 @@ impl Publisher {
     /// Creates a publisher. `after` is its last message on an earlier stream, if it resumes.
     pub(super) fn new(id: PublisherId, after: Option<LastMessage>) -> Self {
         let none = LastMessage { number: 0, id: MessageId::NONE };
-        Self { id, last: after.unwrap_or(none), answers: VecDeque::new() }
+        Self { id, last: after.unwrap_or(none), has_published: false, answers: VecDeque::new() }
     }
 
     pub(super) fn id(&self) -> PublisherId {
@@ -72,6 +73,16 @@ impl Publisher {
     /// The last message that was published. The next message names it as its predecessor, which keeps them in order.
     pub(super) fn last(&self) -> LastMessage {
         self.last
+    }
+
+    /// Whether a message was published on this stream.
+    pub(super) fn has_published(&self) -> bool {
+        self.has_published
+    }
+
+    /// Whether the publisher's last message was on an earlier stream.
+    pub(super) fn is_resuming(&self) -> bool {
+        self.last.number > 0 && !self.has_published
     }
 
     /// Checks the `number` that the client gave a message, and returns the number to use. 0 stands for the next number.
@@ -91,6 +102,7 @@ impl Publisher {
     /// already counts the message as confirmed.
     pub(super) fn handle_published(&mut self, message: LastMessage, answer: MessageId, waiting: Option<Request>) {
         self.last = message;
+        self.has_published = true;
         self.answers.push_back(match waiting {
             Some(request) => Answer::Unconfirmed { message: message.id, answer, request },
             None => Answer::Accepted(answer),

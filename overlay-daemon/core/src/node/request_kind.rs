@@ -97,6 +97,8 @@ pub(super) enum RequestKind {
     MalformedMessage,
     /// A message of one frame, or the START of a publish stream.
     Publish,
+    /// The first message of a stream on which a publisher resumes, if it has one frame.
+    ResumedPublish,
     /// A message of over 64 KiB, which arrives in several frames.
     ChunkedPublish,
     Subscribe,
@@ -182,6 +184,8 @@ impl RequestKind {
             // The client must learn that a retry is useless, so no limit may answer with a temporary rejection first.
             Self::MalformedMessage => (Route::Publish, Access::Control, Rate::Exempt, InFlight::Exempt),
             Self::Publish => (Route::Publish, Access::Write, Rate::All, InFlight::Bound),
+            // The START has paid for it. A client with more topics than streams opens a stream for each message.
+            Self::ResumedPublish => (Route::Publish, Access::Write, Rate::Counted, InFlight::Bound),
             Self::ChunkedPublish => (Route::Publish, Access::Write, Rate::All, InFlight::BoundToHalf),
             // These two hold their slot only until the stream is open.
             Self::Subscribe => (Route::Subscribe, Access::Read, Rate::All, InFlight::Bound),

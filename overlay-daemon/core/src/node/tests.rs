@@ -22,13 +22,13 @@ use super::session_state::StreamKind;
 use super::*;
 use crate::config::{Peer, PeerTable};
 use crate::control::DaemonHello;
-use crate::control::{Operation, json};
+use crate::control::{LastMessage, Operation, json};
 use crate::frame::AppProto;
 use crate::frame::Flags;
 use crate::grant::{Grant, Principal};
 use crate::identity::TenantId;
 use crate::message::Digest;
-use crate::message::MessageId;
+use crate::message::{MessageId, PublisherNonce};
 use crate::record::{Publish, Record, split_chunks};
 use crate::session::State;
 use crate::status::Reason;
@@ -167,6 +167,41 @@ fn requests_above_the_rate_limit_get_429() {
     sim.run(50);
     let codes: Vec<u16> = sim.client_frames(0, publisher).iter().map(|frame| frame.code).collect();
     assert_eq!((codes.iter().filter(|c| **c == 200).count(), codes.iter().filter(|c| **c == 429).count()), (10, 11));
+}
+
+/// A client with more topics than streams does this. The rate is above the limit on useless frames.
+#[test]
+fn a_publisher_that_opens_a_stream_for_each_message_gets_its_whole_rate() {
+    const RATE: u32 = 5_000;
+    let mut sim = Sim::with(1, |config| {
+        config.overlay.rps = RATE;
+        config.overlay.per_peer_rps = RATE;
+    });
+    let resume = |after| Operation::Publish { topic: TOPIC.parse().unwrap(), nonce: Some(PublisherNonce(1)), after };
+    let first = sim.client_with_stream(0, &resume(None));
+    publish(&mut sim, 0, first, 3, &message("first"));
+    sim.run(10);
+    let id = MessageId(sim.client_frames(0, first).last().unwrap().payload[..].try_into().unwrap());
+
+    // Each stream repeats the second message, so that the log does not fill.
+    let client = sim.client(0);
+    let open = json(&resume(Some(LastMessage { number: 1, id })));
+    for number in 1..=u64::from(RATE) {
+        let corr_id = 2 * number + 1;
+        let frame = |flags, payload| Frame::new(Flags::REQ | flags, AppProto::PUBSUB, TenantId(0), corr_id, payload);
+        sim.client_sends_frame(0, client, frame(Flags::START, open.clone()), Some(sim.grant()));
+        sim.client_sends_frame(0, client, frame(Flags::REQ, message("x").encode()), None);
+        sim.client_sends_frame(0, client, frame(Flags::END, Bytes::new()), None);
+        if number % 10 == 0 {
+            sim.run(1);
+        }
+    }
+    sim.run(50);
+    let rejection = sim.client_frames(0, client).into_iter().find(|frame| frame.code != 200);
+    assert_eq!((rejection.map(|frame| frame.payload), sim.paused(0, client)), (None, None));
+    let accepted =
+        sim.client_frames(0, client).into_iter().filter(|frame| frame.code == 200 && frame.payload.len() == 32);
+    assert_eq!(accepted.count(), RATE as usize);
 }
 
 /// 200 says that another daemon has the message too. Without one, a publisher is told to come back.

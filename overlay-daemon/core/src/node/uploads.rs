@@ -14,6 +14,7 @@
 
 use super::context::Context;
 use super::events::{Arrival, SessionId};
+use super::publisher::Publisher;
 use super::request::Request;
 use super::request_kind::RequestKind;
 use super::session_state::{Announcement, OpenUpload, StreamKind, Upload};
@@ -43,13 +44,27 @@ pub(super) fn begin_message(
     size: u32,
     arrival: Arrival,
 ) -> Result<Request, Rejection> {
-    let kind = if size as usize > CHUNK_BYTES { RequestKind::ChunkedPublish } else { RequestKind::Publish };
+    let kind = if size as usize > CHUNK_BYTES {
+        RequestKind::ChunkedPublish
+    } else if publisher(cx, id, corr_id).is_some_and(Publisher::is_resuming) {
+        RequestKind::ResumedPublish
+    } else {
+        RequestKind::Publish
+    };
     let request = admission::begin_request(cx, id, kind, size.into(), arrival)?;
     if let Err(rejection) = check_stream(cx, id, corr_id, number, arrival.time) {
         cx.sessions.end_request(id, request);
         return Err(rejection);
     }
     Ok(request)
+}
+
+/// The publisher of a stream. None if there is no such publish stream.
+pub(super) fn publisher(cx: &Context, id: SessionId, corr_id: u64) -> Option<&Publisher> {
+    match &cx.sessions.stream(id, corr_id)?.kind {
+        StreamKind::Publish { publisher, .. } => Some(publisher),
+        _ => None,
+    }
 }
 
 /// Checks that the stream's token is valid, and that `number` is the next in the publisher's sequence.

@@ -1,8 +1,10 @@
 //! Clients with a valid token, and peers, that use all they may to harm others.
 
 use super::*;
+use crate::flood::FRAMES_AT_ONCE;
 use crate::identity::TopicFilter;
 use crate::message::{Envelope, MessageId, Origin, PublisherId};
+use crate::record::{LogFrame, LogPage, Next, VERSION};
 
 /// M1: subscriptions take memory. Sessions open as many streams as they may, each with the longest
 /// topics. They are rejected once the budget is used up, and ended streams release their memory.
@@ -59,6 +61,27 @@ fn peer_sends(sim: &mut Sim, node: usize, record: &Record) {
     let (id, corr_id) = gossip_in(sim, node);
     let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, TenantId(0), corr_id, record.encode());
     sim.client_starts(node, id, frame, None);
+}
+
+/// F6: a record that is dropped before it reaches the gossip engine counts as useless.
+#[test]
+fn f6_a_flood_of_dropped_records_is_throttled() {
+    let record = Record::Prune(Incarnation(7));
+    let foreign = LogFrame { tenant: TenantId(99), logged_ms: 0, published_ms: 0, missed: 0, record: record.encode() };
+    let page = Record::LogPage(LogPage { next: Next::End, history_ms: 0, frames: vec![foreign] });
+    let is_paused = [(1, record), (VERSION, page)].map(|(version, record)| {
+        let mut sim = Sim::new(2);
+        sim.full_mesh();
+        let (id, _) = gossip_in(&sim, 0);
+        sim.nodes[0].cx.sessions.get_mut(id).unwrap().peer_mut().unwrap().records = version;
+        for _ in 0..=FRAMES_AT_ONCE {
+            peer_sends(&mut sim, 0, &record);
+        }
+        sim.run(1);
+        assert_eq!(sim.rejected(0, Reason::Protocol), 0, "the records are well-formed");
+        sim.paused(0, id).is_some()
+    });
+    assert_eq!(is_paused, [true, true]);
 }
 
 /// G3, F6: a peer that floods with well-formed records of any kind is read more and more slowly, but

@@ -176,7 +176,14 @@ impl Engine {
         let state = &mut self.state;
         match event {
             Event::Opened(id, tenant, Purpose::PeerStream { daemon, shares_node, knows_leases }) => {
-                let stream = PeerStream { tenant, daemon, shares_node, knows_leases, drain: DrainReports::default() };
+                let stream = PeerStream {
+                    tenant,
+                    daemon,
+                    shares_node,
+                    knows_leases,
+                    drain: DrainReports::default(),
+                    piece_at: Millis(0),
+                };
                 self.handle_peer_stream_opened(id, stream);
             }
             Event::Opened(id, tenant, purpose) => self.clients.open(state, id, tenant, purpose),
@@ -319,6 +326,7 @@ impl Engine {
     }
 
     fn handle_piece(&mut self, stream: StreamId, key: ObjectKey, index: u32, piece: &ObjectRecord) {
+        self.state.cx.peer_streams.handle_piece(stream, self.state.cx.time.now);
         match receive::handle_piece(&mut self.state, stream, key, piece) {
             PieceOutcome::Ignored | PieceOutcome::Stored => {}
             PieceOutcome::PassedThrough => self.clients.handle_passing_piece(&mut self.state, key, index, piece),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::context::Context;
 use super::events::StreamId;
 use super::key::ObjectKey;
+use super::peer_streams::MAX_QUEUED_MS;
 use super::pieces::to_ranges;
 use super::search::{MAX_HOPS, Search};
 use crate::object::{Layout, ObjectRecord};
@@ -16,11 +17,14 @@ use crate::time::Millis;
 /// readers ask again.
 const MAX_OBJECTS: usize = 512;
 const MAX_WANTED: usize = 8_192;
-/// After this time without a piece, the object is searched for again, and the requests are repeated.
+/// After this time without a piece, the object is searched for again. The requests are repeated too, unless the
+/// source is sending other pieces.
 const STALLED_MS: u64 = 1_000;
 /// After this time without a piece, another peer becomes the source, even if its route is longer.
 const SOURCE_TIMEOUT_MS: u64 = 8_000;
-/// A piece or an object that nobody has asked for within this time is forgotten. A peer repeats its request sooner.
+/// A piece that nobody has asked for within this time is forgotten. A peer repeats its request sooner.
+const UNWANTED_MS: u64 = MAX_QUEUED_MS + 5_000;
+/// An object without wanted pieces is forgotten this long after the last request.
 const UNUSED_MS: u64 = 10_000;
 
 /// Who waits for a piece.
@@ -92,9 +96,14 @@ impl PassThrough {
             self.progress_at = now;
             self.retried_at = now;
         }
-        let is_stalled = now.since(self.progress_at.max(self.retried_at)) >= STALLED_MS;
-        if is_stalled || self.source.is_none() {
+        let is_late = now.since(self.progress_at.max(self.retried_at)) >= STALLED_MS;
+        let is_queued =
+            self.source.is_some_and(|source| cx.peer_streams.stalled_ms(source, self.progress_at, now) < STALLED_MS);
+        let is_stalled = is_late && !is_queued;
+        if is_late || self.source.is_none() {
             search.ask(cx, key, MAX_HOPS);
+        }
+        if is_stalled || self.source.is_none() {
             self.choose_source(search, key, now);
             self.in_flight = 0;
             self.retried_at = now;
@@ -147,7 +156,7 @@ impl PassThrough {
     }
 
     fn forget_unused_pieces(&mut self, now: Millis) {
-        let unused = self.wanted.iter().filter(|(_, piece)| now.since(piece.wanted_at) >= UNUSED_MS);
+        let unused = self.wanted.iter().filter(|(_, piece)| now.since(piece.wanted_at) >= UNWANTED_MS);
         let indexes: Vec<u32> = unused.map(|(index, _)| *index).collect();
         for index in indexes {
             self.remove_piece(index);
@@ -235,7 +244,7 @@ impl PassThroughs {
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.objects.retain(|_, object| now.since(object.used_at) < UNUSED_MS);
+        self.objects.retain(|_, object| !object.queue.is_empty() || now.since(object.used_at) < UNUSED_MS);
         for object in self.objects.values_mut() {
             object.forget_unused_pieces(now);
         }

@@ -17,9 +17,13 @@ use super::key::ObjectKey;
 use crate::config::MAX_PEERS;
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectRecord;
+use crate::time::Millis;
 
 /// How many banned daemons are remembered. Beyond this, the oldest ban is evicted.
 const MAX_BANNED: usize = 4 * MAX_PEERS;
+/// For how long other pieces excuse a piece that has not come. That leaves time to ask another peer before a transfer is
+/// given up.
+pub(super) const MAX_QUEUED_MS: u64 = 15_000;
 
 /// The peer at the other end of a peer stream.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +37,8 @@ pub(super) struct PeerStream {
     /// Whether the peer has version 0.4 or later. That version added both roll calls and leases.
     pub(super) knows_leases: bool,
     pub(super) drain: DrainReports,
+    /// When a piece last arrived in the stream's session.
+    pub(super) piece_at: Millis,
 }
 
 /// The reports about draining that have crossed a peer stream, in both directions.
@@ -143,6 +149,25 @@ impl PeerStreams {
 
     pub(super) fn matching(&self, matches: impl Fn(&PeerStream) -> bool) -> Vec<StreamId> {
         self.by_stream.iter().filter(|(_, stream)| matches(stream)).map(|(id, _)| *id).collect()
+    }
+
+    /// Records the arrival of a piece. All streams of its session share one connection.
+    pub(super) fn handle_piece(&mut self, id: StreamId, now: Millis) {
+        for (other, stream) in &mut self.by_stream {
+            if other.session == id.session {
+                stream.piece_at = now;
+            }
+        }
+    }
+
+    /// For how long a request has waited without progress. Pieces queue on a thin link, so any piece of any object
+    /// counts as progress, until the request is [`MAX_QUEUED_MS`] old.
+    pub(super) fn stalled_ms(&self, id: StreamId, requested_at: Millis, now: Millis) -> u64 {
+        let age_ms = now.since(requested_at);
+        match self.by_stream.get(&id) {
+            Some(stream) if age_ms < MAX_QUEUED_MS => age_ms.min(now.since(stream.piece_at)),
+            _ => age_ms,
+        }
     }
 
     /// Records a peer's announcement that it is leaving.

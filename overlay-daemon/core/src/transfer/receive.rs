@@ -18,6 +18,7 @@ use crate::status::{Refusal, Rejection, Status};
 /// The most objects that are fetched at the same time. Further ones are passed through.
 const MAX_FETCHES: usize = 32;
 /// After this time without a new piece, the object is searched for again, and another peer is asked to relay it.
+/// No peer is asked while the pieces only wait behind those of other objects.
 const STALLED_MS: u64 = 1_000;
 /// After this time without a new piece, a transfer is given up.
 pub(super) const ABANDONED_MS: u64 = 20_000;
@@ -117,7 +118,7 @@ pub(super) fn handle_piece(state: &mut State, stream: StreamId, key: ObjectKey, 
     let is_for_pass_through = pass_throughs.is_wanted(key, index);
     let mut is_for_fetch = false;
     if let Some(fetch) = copies.fetch_mut(key) {
-        let was_requested = fetch.end_request(stream, index);
+        let was_requested = fetch.end_request(stream, index, cx.time.now);
         is_for_fetch = (was_requested || is_for_pass_through) && !fetch.has(index);
     }
 
@@ -163,14 +164,17 @@ fn advance_fetch(state: &mut State, key: ObjectKey, fetches: usize) {
     for announcement in fetch.poll_announcements() {
         state.cx.peer_streams.send(announcement.stream, &ObjectRecord::Have(key.name, announcement.ranges));
     }
-    for request in fetch.poll_requests(fetches, state.cx.limits.pieces_in_flight, now) {
+    for request in fetch.poll_requests(&state.cx.peer_streams, fetches, state.cx.limits.pieces_in_flight, now) {
         state.cx.peer_streams.send(request.stream, &ObjectRecord::Read(key.name, request.ranges));
     }
     let stalled_ms = fetch.stalled_ms(now);
     if stalled_ms >= ABANDONED_MS {
         state.copies.remove(&mut state.cx, key);
     } else if stalled_ms >= STALLED_MS {
+        let is_queued = fetch.has_progress_within(STALLED_MS, &state.cx.peer_streams, now);
         state.search.ask(&mut state.cx, key, MAX_HOPS);
-        ask_for_relay(state, key);
+        if !is_queued {
+            ask_for_relay(state, key);
+        }
     }
 }

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::events::StreamId;
+use super::peer_streams::PeerStreams;
 use super::pieces::{PieceSet, select, to_ranges};
 use crate::time::Millis;
 
@@ -23,10 +24,15 @@ const LOOKAHEAD: u32 = 512;
 const SMALL_PIECES: u32 = 16;
 /// A fetch is starved if it has had nothing to request for this long.
 const STARVED_MS: u64 = 250;
-/// A piece that has not come after this time is requested from another peer.
+/// A piece is requested from another peer after this time without progress: see [`PeerStreams::stalled_ms`].
 const OVERDUE_MS: u64 = 2_000;
-/// After this time, a request is forgotten, so that its peer may be asked again.
-const FORGOTTEN_MS: u64 = 8_000;
+/// A request is forgotten when it has been overdue for this long, so that its peer may be asked again.
+const FORGOTTEN_MS: u64 = 6_000;
+/// A peer whose pieces take longer than this gets fewer requests at a time. Searches wait behind these pieces, and a
+/// faster peer might have sent them.
+const SLOW_MS: u64 = 2_000;
+/// The requests that a slow peer still gets at a time, so that its link stays busy.
+const MIN_DEPTH: usize = 2;
 
 /// The pieces whose index leaves `remainder` when it is divided by `readers`.
 #[derive(Clone, Copy, Debug)]
@@ -56,11 +62,13 @@ struct SwarmPeer {
     stripe: Option<Stripe>,
     /// When each piece was requested that it has not sent yet.
     requests: BTreeMap<u32, Millis>,
+    /// The most requests that its speed allows at a time.
+    max_depth: usize,
 }
 
 impl SwarmPeer {
-    fn has_overdue_request(&self, now: Millis) -> bool {
-        self.requests.values().any(|at| now.since(*at) >= OVERDUE_MS)
+    fn has_overdue_request(&self, stream: StreamId, peer_streams: &PeerStreams, now: Millis) -> bool {
+        self.requests.values().any(|at| peer_streams.stalled_ms(stream, *at, now) >= OVERDUE_MS)
     }
 }
 
@@ -120,6 +128,11 @@ impl Fetch {
         now.since(self.progress_at)
     }
 
+    /// Whether any request has made progress within this time.
+    pub(super) fn has_progress_within(&self, ms: u64, peer_streams: &PeerStreams, now: Millis) -> bool {
+        !self.in_flight(ms, peer_streams, now).is_empty()
+    }
+
     pub(super) fn knows_peer(&self, stream: StreamId) -> bool {
         self.peers.contains_key(&stream)
     }
@@ -141,7 +154,12 @@ impl Fetch {
 
     /// Adds the peer if it is new.
     fn peer_mut(&mut self, stream: StreamId) -> &mut SwarmPeer {
-        let new_peer = || SwarmPeer { has: PieceSet::new(self.pieces), stripe: None, requests: BTreeMap::new() };
+        let new_peer = || SwarmPeer {
+            has: PieceSet::new(self.pieces),
+            stripe: None,
+            requests: BTreeMap::new(),
+            max_depth: usize::MAX,
+        };
         self.peers.entry(stream).or_insert_with(new_peer)
     }
 
@@ -151,10 +169,15 @@ impl Fetch {
     }
 
     /// Ends the request for a piece that a peer has sent. Returns whether there was one.
-    pub(super) fn end_request(&mut self, stream: StreamId, index: u32) -> bool {
+    pub(super) fn end_request(&mut self, stream: StreamId, index: u32, now: Millis) -> bool {
         let Some(peer) = self.peers.get_mut(&stream) else { return false };
-        let requested_at = peer.requests.remove(&index);
-        requested_at.is_some()
+        let Some(requested_at) = peer.requests.remove(&index) else { return false };
+        peer.max_depth = if now.since(requested_at) < SLOW_MS {
+            peer.max_depth.saturating_add(1)
+        } else {
+            peer.requests.len().max(MIN_DEPTH)
+        };
+        true
     }
 
     /// Notes that a piece is verified and stored.
@@ -181,11 +204,18 @@ impl Fetch {
 
     /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the peer streams
     /// and `max_in_flight` requests.
-    pub(super) fn poll_requests(&mut self, fetches: usize, max_in_flight: usize, now: Millis) -> Vec<PeerPieces> {
-        for peer in self.peers.values_mut() {
-            peer.requests.retain(|_, at| now.since(*at) < FORGOTTEN_MS);
+    pub(super) fn poll_requests(
+        &mut self,
+        peer_streams: &PeerStreams,
+        fetches: usize,
+        max_in_flight: usize,
+        now: Millis,
+    ) -> Vec<PeerPieces> {
+        for (&stream, peer) in &mut self.peers {
+            // The request must first have been overdue for a while, or its peer would be asked again before any other.
+            peer.requests.retain(|_, at| peer_streams.stalled_ms(stream, at.after(OVERDUE_MS), now) < FORGOTTEN_MS);
         }
-        let in_flight = self.in_flight(now);
+        let in_flight = self.in_flight(OVERDUE_MS, peer_streams, now);
         let has_seed = self.peers.values().any(|peer| peer.stripe.is_some());
         if in_flight.is_empty() && has_seed {
             self.widen_if_starved(now);
@@ -193,7 +223,7 @@ impl Fetch {
             self.idle_since = now;
         }
 
-        let requests = self.pick_pieces(in_flight, self.pipeline_depth(fetches, max_in_flight), now);
+        let requests = self.pick_pieces(peer_streams, in_flight, self.pipeline_depth(fetches, max_in_flight), now);
         for request in &requests {
             let peer = self.peer_mut(request.stream);
             for index in request.ranges.iter().cloned().flatten() {
@@ -203,10 +233,14 @@ impl Fetch {
         requests
     }
 
-    /// The pieces that are requested and not overdue.
-    fn in_flight(&self, now: Millis) -> BTreeSet<u32> {
-        let requests = self.peers.values().flat_map(|peer| &peer.requests);
-        requests.filter(|(_, at)| now.since(**at) < OVERDUE_MS).map(|(index, _)| *index).collect()
+    /// The pieces whose requests have made progress within `ms`.
+    fn in_flight(&self, ms: u64, peer_streams: &PeerStreams, now: Millis) -> BTreeSet<u32> {
+        let mut pieces = BTreeSet::new();
+        for (&stream, peer) in &self.peers {
+            let live = peer.requests.iter().filter(|(_, at)| peer_streams.stalled_ms(stream, **at, now) < ms);
+            pieces.extend(live.map(|(index, _)| *index));
+        }
+        pieces
     }
 
     /// The readers of the other stripes may be out of reach. So a starved fetch takes its next pieces from a seed
@@ -230,15 +264,22 @@ impl Fetch {
     }
 
     /// Fills the pipeline of each peer that answers in time. The peer with the fewest requests gets the first pieces.
-    fn pick_pieces(&self, mut in_flight: BTreeSet<u32>, pipeline_depth: usize, now: Millis) -> Vec<PeerPieces> {
-        let mut responsive: Vec<_> = self.peers.iter().filter(|(_, peer)| !peer.has_overdue_request(now)).collect();
+    fn pick_pieces(
+        &self,
+        peer_streams: &PeerStreams,
+        mut in_flight: BTreeSet<u32>,
+        pipeline_depth: usize,
+        now: Millis,
+    ) -> Vec<PeerPieces> {
+        let mut responsive: Vec<_> =
+            self.peers.iter().filter(|(stream, peer)| !peer.has_overdue_request(**stream, peer_streams, now)).collect();
         responsive.sort_by_key(|(_, peer)| peer.requests.len());
         let leechers: Vec<&SwarmPeer> =
             responsive.iter().map(|(_, peer)| *peer).filter(|peer| peer.stripe.is_none()).collect();
 
         let mut requests = Vec::new();
         for (&stream, peer) in responsive {
-            let free_slots = pipeline_depth.saturating_sub(peer.requests.len());
+            let free_slots = pipeline_depth.min(peer.max_depth).saturating_sub(peer.requests.len());
             let unrequested = self.wanted_from(peer, &leechers).filter(|index| !in_flight.contains(index));
             let picked: Vec<u32> = unrequested.take(free_slots).collect();
             if !picked.is_empty() {

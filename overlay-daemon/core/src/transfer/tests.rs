@@ -4,6 +4,7 @@ mod mesh;
 mod memory_disk;
 
 mod spreading;
+mod thin_links;
 mod keeping;
 mod operations;
 mod bounds;

@@ -1,7 +1,7 @@
 //! Most decisions about objects involve several daemons, so the tests run whole meshes of engines in virtual time. The
 //! mesh stands in for the nodes: it opens peer streams, carries records with a delay, and plays the clients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -94,6 +94,43 @@ struct PeerStream {
     delay_ms: u64,
 }
 
+/// A bottleneck before one member. Its links take turns, with one piece each.
+pub(super) struct ThinLink {
+    member: usize,
+    bytes_per_ms: u64,
+    queues: VecDeque<(StreamId, VecDeque<Bytes>)>,
+    free_at: Millis,
+}
+
+impl ThinLink {
+    pub(super) fn new(member: usize, bytes_per_ms: u64) -> Self {
+        Self { member, bytes_per_ms, queues: VecDeque::new(), free_at: Millis(0) }
+    }
+
+    fn push(&mut self, id: StreamId, payload: Bytes) {
+        match self.queues.iter_mut().find(|(link, _)| *link == id) {
+            Some((_, queue)) => queue.push_back(payload),
+            None => self.queues.push_back((id, VecDeque::from([payload]))),
+        }
+    }
+
+    /// Begins to carry the next record, which arrives at `free_at`.
+    fn pop(&mut self, now: Millis) -> Option<Event> {
+        if now < self.free_at {
+            return None;
+        }
+        let (id, mut queue) = self.queues.pop_front()?;
+        let payload = queue.pop_front()?;
+        if !queue.is_empty() {
+            // Turns are about equal in bytes, so a small record does not end one.
+            let position = if payload.len() < 4_096 { 0 } else { self.queues.len() };
+            self.queues.insert(position, (id, queue));
+        }
+        self.free_at = now.after((payload.len() as u64).div_ceil(self.bytes_per_ms));
+        Some(Event::Record(id, payload))
+    }
+}
+
 pub(super) struct Mesh {
     engines: BTreeMap<usize, Process>,
     pub(super) limits: ObjectLimits,
@@ -112,6 +149,7 @@ pub(super) struct Mesh {
     /// The events that each member gets at each time.
     events: BTreeMap<(Millis, usize), Vec<Event>>,
     pub(super) tamper: Option<Tamper>,
+    pub(super) thin_link: Option<ThinLink>,
     /// The tenant of new clients. Peer streams carry the tenants 0 and 1.
     pub(super) tenant: TenantId,
     pub(super) random: Jitter,
@@ -150,6 +188,7 @@ impl Mesh {
             clients: BTreeMap::new(),
             events: BTreeMap::new(),
             tamper: None,
+            thin_link: None,
             tenant: TenantId(0),
             random: Jitter::new(seed),
             now: Millis(1_000),
@@ -330,6 +369,11 @@ impl Mesh {
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now = self.now.after(1);
+            if let Some(link) = &mut self.thin_link
+                && let Some(event) = link.pop(self.now)
+            {
+                self.events.entry((link.free_at, link.member)).or_default().push(event);
+            }
             for member in 0..self.peers.len() {
                 self.step(member);
             }
@@ -389,6 +433,12 @@ impl Mesh {
     fn send_to_peer(&mut self, sender: usize, id: StreamId, payload: Bytes) {
         let Some(&stream) = self.peer_streams.get(&id) else { return };
         let receiver = if stream.ends[0] == sender { stream.ends[1] } else { stream.ends[0] };
+        if let Some(thin_link) = &mut self.thin_link
+            && thin_link.member == receiver
+        {
+            thin_link.push(id, payload);
+            return;
+        }
         let Some(tamper) = &mut self.tamper else {
             self.tell(receiver, stream.delay_ms, Event::Record(id, payload));
             return;

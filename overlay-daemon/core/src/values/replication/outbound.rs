@@ -22,7 +22,6 @@ use bytes::Bytes;
 use super::feed::{Checkpoint, Difference, Feed, Outgoing, Sequence};
 use crate::values::records::peer_record::{Availability, Comparison};
 use crate::values::storage::accounting::BUCKETS;
-use crate::values::storage::table::ValueTable;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbound {
@@ -44,7 +43,8 @@ pub(crate) struct Outbound {
 struct Mismatch {
     bucket: usize,
     /// Identifies the difference, so that the next comparison can tell whether the bucket differs in the same way.
-    xor_of_digests: u64,
+    /// Digests are sums, so an entry that both daemons add leaves it unchanged.
+    difference: u64,
 }
 
 impl Outbound {
@@ -123,7 +123,7 @@ impl Outbound {
     /// The next record, which the caller must send. `outgoing` is this daemon's table and status.
     pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
         if let Some(comparison) = self.comparison.take() {
-            let difference = self.compare(&comparison.digests, outgoing.table);
+            let difference = self.compare(&comparison.digests, outgoing.table.digests(), outgoing.table.store().head());
             self.feed = Some(Feed::new(comparison.first_number, difference, self.acknowledged, outgoing.table.store()));
         }
         self.feed.as_mut()?.poll(outgoing)
@@ -132,15 +132,15 @@ impl Outbound {
     /// Compares the peer's digests with the table's. None if they are equal.
     ///
     /// Also remembers the buckets that differ, for `has_lasting_mismatch`.
-    fn compare(&mut self, peer_digests: &[u64], table: &ValueTable) -> Option<Difference> {
+    fn compare(&mut self, peer_digests: &[u64], own_digests: &[u64], head: u64) -> Option<Difference> {
         let mut mismatches = Vec::new();
         let mut buckets = vec![false; BUCKETS];
         for (bucket, differs) in buckets.iter_mut().enumerate() {
-            let ours = table.digests().get(bucket).copied().unwrap_or(0);
+            let ours = own_digests.get(bucket).copied().unwrap_or(0);
             let theirs = peer_digests.get(bucket).copied().unwrap_or(0);
             if ours != theirs {
                 *differs = true;
-                mismatches.push(Mismatch { bucket, xor_of_digests: ours ^ theirs });
+                mismatches.push(Mismatch { bucket, difference: ours.wrapping_sub(theirs) });
             }
         }
         self.has_lasting_mismatch = mismatches.iter().any(|mismatch| self.mismatches.binary_search(mismatch).is_ok());
@@ -149,6 +149,21 @@ impl Outbound {
             return None;
         }
         // `head` is the position of the table's latest entry. The feed sends all later entries, whatever their bucket.
-        Some(Difference { head: table.store().head(), buckets })
+        Some(Difference { head, buckets })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mismatch_lasts_while_both_daemons_add_the_same_entries() {
+        let mut outbound = Outbound::default();
+        outbound.compare(&[4], &[5], 0);
+        outbound.compare(&[4 + 3], &[5 + 3], 0);
+        assert!(outbound.has_lasting_mismatch());
+        outbound.compare(&[7], &[8 + 3], 0);
+        assert!(!outbound.has_lasting_mismatch());
     }
 }

@@ -140,6 +140,12 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.last_received.max(self.last_written)
     }
 
+    /// When the daemon last took a part of a backlog, or sent a part of a frame that is still incomplete. Unlike in
+    /// [`Self::last_progress`], pings don't count.
+    pub(super) fn last_transfer(&self) -> Instant {
+        if self.received.is_empty() { self.last_written } else { self.last_progress() }
+    }
+
     /// Pings the daemon from now on as [`overlay_core::freshness`] says, even while frames arrive. Call it together with
     /// the START, which is the first question.
     pub(super) fn keep_fresh(&mut self) {
@@ -364,7 +370,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.reserve_read()?;
         let deadline = match self.pending_ping {
             None => self.asked_at.unwrap_or(self.last_received) + timeouts::PING_AFTER,
-            Some((_, sent)) => sent.max(self.last_received) + (timeouts::IDLE - timeouts::PING_AFTER),
+            // The ping may still wait behind a backlog.
+            Some((_, sent)) => sent.max(self.last_progress()) + (timeouts::IDLE - timeouts::PING_AFTER),
         };
         tokio::select! {
             // Writes come first, so that a flood of events cannot delay an END. Timers come last:

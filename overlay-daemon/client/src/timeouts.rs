@@ -20,6 +20,8 @@ pub(crate) const IDLE: Duration = Duration::from_secs(15);
 /// If the daemon neither sends nor reads anything for this long, while messages wait for its answers, the session has
 /// failed. A daemon that no peer confirms a message to says so within 3 s.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
+/// The longest wait for the answer to a write of values whose last bytes are still leaving.
+pub(crate) const SLOW_WRITE: Duration = Duration::from_secs(30);
 /// How long a reader of values waits for its daemon before it tries another. Each further attempt waits twice as long.
 pub(crate) const FIRST_READ: Duration = Duration::from_millis(1_500);
 /// From publishing a message to its acceptance, unless the client is configured otherwise.

@@ -61,7 +61,7 @@ impl Values {
     /// Sends a request that has a single answer, and returns the payload of that answer.
     async fn ask(&self, session: &mut RequestSession, request: &Request, limit: Duration) -> Result<Bytes, ValueError> {
         let mut stream = self.open_stream(session, request).await?;
-        let answer = stream.next_answer("a request", limit).await?;
+        let answer = stream.next_answer("a request", limit, self.timeout).await?;
         Ok(answer.payload)
     }
 }
@@ -146,7 +146,7 @@ impl Exchange for KeyVersionExchange<'_> {
         for frame in write.batches().chain([question]) {
             stream.send(frame).await?;
         }
-        let offer = stream.next_answer("a write", timeouts::SILENCE).await?;
+        let offer = stream.next_write_answer().await?;
         stream.close().await?;
 
         let version = values.with_view(|view, time| values::handle_begun(&self.key.into(), &offer.payload, view, time));
@@ -221,7 +221,7 @@ impl WriteExchange<'_> {
         stream.send(commit).await?;
 
         loop {
-            let answer = stream.next_answer("a write", timeouts::SILENCE).await?;
+            let answer = stream.next_write_answer().await?;
             if answer.flags.has(Flags::END) {
                 let accepted = values.with_view(|view, time| self.write.handle_accepted(&answer.payload, view, time));
                 return Ok(accepted?);

@@ -23,6 +23,8 @@ use super::watch::Watch;
 
 /// How long the first read of a key waits for the copy to load it, before it asks a daemon itself.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
+/// The read waits on while keys arrive at most this far apart.
+const MAX_PAUSE_MS: u64 = 1_000;
 
 impl Values {
     /// The value of a key, or None if it is absent.
@@ -118,9 +120,9 @@ impl Values {
     async fn get_after_miss(&self, key: &Topic, token: &TokenSnapshot) -> Result<Answer, ValueError> {
         let began = Instant::now();
         if let Some(mut watch) = self.add_to_copy(key.into(), token) {
-            let limit = LOAD_TIMEOUT.min(self.timeout / 2);
             // If the key is not loaded for whatever reason, the request to a daemon will report the error.
-            let _ = timeout(limit, watch.wait_until_loaded()).await;
+            // A quarter of the time is left for that request.
+            let _ = timeout(self.timeout * 3 / 4, self.wait_for_copy(&mut watch)).await;
             if let Some(answer) = self.get_from_copy(key, token) {
                 return Ok(answer);
             }
@@ -129,6 +131,20 @@ impl Values {
             // The copy may have noticed meanwhile that the mesh is away, and then answers with what it has.
             Err(error @ ValueError::Unavailable(_)) => self.get_from_copy(key, token).ok_or(error),
             result => result,
+        }
+    }
+
+    /// Waits briefly until the copy has loaded a key, and for longer while keys keep arriving on a slow link.
+    async fn wait_for_copy(&self, watch: &mut Watch) -> Result<(), ValueError> {
+        let limit = LOAD_TIMEOUT.min(self.timeout / 2);
+        loop {
+            if let Ok(result) = timeout(limit, watch.wait_until_loaded()).await {
+                return result;
+            }
+            let is_receiving = watch.with_mirror(|mirror, _, time| mirror.is_receiving_keys(MAX_PAUSE_MS, time.now))?;
+            if !is_receiving {
+                return Ok(());
+            }
         }
     }
 

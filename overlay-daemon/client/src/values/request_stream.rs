@@ -6,7 +6,7 @@ use bytes::Bytes;
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::{Incarnation, TenantId};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::shared_session::BorrowedSession;
 use crate::endpoint::AnySession;
@@ -82,10 +82,35 @@ impl RequestStream<'_> {
         }
     }
 
-    /// Waits up to `limit` for the next frame. The error for a timeout says that `what` got no answer.
-    pub(super) async fn next_answer(&mut self, what: &'static str, limit: Duration) -> Result<Frame, SessionError> {
-        let received = timeout(limit, self.next_frame()).await.map_err(|_| SessionError::Timeout(what, limit))?;
-        let frame = received?;
+    /// Waits for the next answer to a write.
+    pub(super) async fn next_write_answer(&mut self) -> Result<Frame, SessionError> {
+        self.next_answer("a write", timeouts::SILENCE, timeouts::SLOW_WRITE).await
+    }
+
+    /// Waits up to `limit` for the next frame. While the request is still leaving or the answer is arriving, that time
+    /// begins anew, up to `slow_limit` in all. The error for a timeout says that `what` got no answer.
+    pub(super) async fn next_answer(
+        &mut self,
+        what: &'static str,
+        limit: Duration,
+        slow_limit: Duration,
+    ) -> Result<Frame, SessionError> {
+        let began = Instant::now();
+        let mut deadline = began + limit;
+        let frame = loop {
+            if let Ok(received) = timeout_at(deadline, self.next_frame()).await {
+                break received?;
+            }
+            let progress_at = match self {
+                Self::Own { session, .. } => session.last_transfer(),
+                Self::Borrowed { .. } => began,
+            };
+            let extended = (progress_at + limit).min(began + slow_limit);
+            if extended <= deadline {
+                return Err(SessionError::Timeout(what, limit));
+            }
+            deadline = extended;
+        };
         check_status(&frame)?;
         Ok(frame)
     }
@@ -104,11 +129,72 @@ impl RequestStream<'_> {
     /// Ends a write that waits for a commit, so that its session can be used again.
     pub(super) async fn close(mut self) -> Result<(), SessionError> {
         self.send_with(Flags::REQ | Flags::END, Bytes::new()).await?;
-        self.next_answer("a write", timeouts::SILENCE).await?;
+        self.next_write_answer().await?;
         Ok(())
     }
 }
 
 async fn within_silence<T>(sending: impl Future<Output = Result<T, SessionError>>) -> Result<T, SessionError> {
     timeout(timeouts::SILENCE, sending).await.unwrap_or(Err(SessionError::Timeout("a write", timeouts::SILENCE)))
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::codec;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::testing::{ScriptedDaemon, connection};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    async fn connected() -> (RequestSession, ScriptedDaemon) {
+        let (stream, mut daemon) = connection(4_096);
+        let (session, ()) = tokio::join!(AnySession::establish(Box::new(stream)), daemon.answer_hello(1));
+        (session.unwrap().into(), daemon)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_waits_while_its_batches_leave_but_not_for_ever() {
+        for (pause, is_answered, seconds) in [(1, true, 20), (2, false, 30), (60, false, 5)] {
+            let (mut session, mut daemon) = connected().await;
+            let mut stream = session.start(TenantId(0), "a.b.c".into(), Bytes::new()).await.unwrap();
+            for _ in 0..20 {
+                stream.send(vec![0; 50_000].into()).await.unwrap();
+            }
+            let reading = async {
+                let start = daemon.receive().await.unwrap();
+                for _ in 0..20 {
+                    sleep(pause * SECOND).await;
+                    daemon.receive().await.unwrap();
+                }
+                daemon.end(&start).await;
+                std::future::pending().await
+            };
+            let began = Instant::now();
+            let answer = tokio::select! {
+                answer = stream.next_write_answer() => answer,
+                never = reading => never,
+            };
+            assert_eq!((answer.is_ok(), began.elapsed().as_secs()), (is_answered, seconds));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_waits_while_its_answer_arrives_but_not_for_ever() {
+        for (bytes, is_answered) in [(500, true), (2_000, false)] {
+            let (mut session, mut daemon) = connected().await;
+            let mut stream = session.start(TenantId(0), "a.b.c".into(), Bytes::new()).await.unwrap();
+            let answering = async {
+                let start = daemon.receive().await.unwrap();
+                let answer = codec::encoded(&Frame::response(&start, 200, true, vec![0; bytes].into())).unwrap();
+                for part in answer.chunks(100) {
+                    sleep(SECOND).await;
+                    daemon.send_bytes(part).await;
+                }
+            };
+            let (answer, ()) = tokio::join!(stream.next_answer("a read", timeouts::FIRST_READ, 10 * SECOND), answering);
+            assert_eq!(answer.is_ok(), is_answered);
+        }
+    }
 }

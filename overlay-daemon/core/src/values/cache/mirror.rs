@@ -266,6 +266,16 @@ impl Mirror {
         self.session.is_up_to_date
     }
 
+    /// Whether the daemon still has to send single keys but no prefix, and was heard within `ms`. A first read then
+    /// waits for its key, since a second request would only share the link. A prefix may take much longer than a read.
+    #[must_use]
+    pub fn is_receiving_keys(&self, ms: u64, now: Millis) -> bool {
+        let is_live =
+            self.session.standing.is_some() && !self.session.has_ended && now.since(self.session.heard_at) < ms;
+        let mut outstanding = self.session.selection.outstanding().peekable();
+        is_live && outstanding.peek().is_some() && outstanding.all(|filter| filter.prefix().is_none())
+    }
+
     /// Records that a frame has come, unless it ends a long silence.
     pub(crate) fn handle_frame(&mut self, now: Millis) -> Result<(), StaleSession> {
         if now.since(self.session.heard_at) >= SILENCE_MS {

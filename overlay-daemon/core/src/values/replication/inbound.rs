@@ -25,6 +25,9 @@ use crate::values::records::peer_record::{Entries, ReplicaStatus};
 pub(crate) const WINDOW: u64 = 16;
 /// The most marks that are held back. Further ones are dropped, and come again with the next comparison.
 const MAX_HELD_MARKS: usize = 256;
+/// For how long after a comparison a backlog postpones the next one. Records also look queued after the peer's clock
+/// was set back, and only a comparison ends that.
+const MAX_POSTPONED_MS: u64 = 120_000;
 
 /// Whether a record is the one that was expected.
 ///
@@ -109,6 +112,12 @@ impl Inbound {
         self.busy_since.is_some_and(|since| now.since(since) > BACKLOG_MS) || self.queueing.is_recent(now)
     }
 
+    /// Whether a comparison that is not urgent has to wait. Its digests would lack the entries that are on their way, so
+    /// the peer would send those again, and all others of their buckets.
+    pub(crate) fn postpones_comparison(&self, now: Millis) -> bool {
+        self.is_lagging(now) || (self.has_backlog(now) && now.since(self.compared_at) < MAX_POSTPONED_MS)
+    }
+
     /// Abandons the present comparison, so that the next flush sends a new one.
     ///
     /// Besides after a gap, that happens when the link's stream reopens, to fetch entries that were dropped for lack of
@@ -159,7 +168,7 @@ impl Inbound {
     /// again just to measure the peer's clock, without interrupting a transfer.
     pub(crate) fn is_idle_for(&self, ms: u64, now: Millis) -> bool {
         let is_answered = !self.owes_comparison() && !self.awaits_first_answer() && self.busy_since.is_none();
-        is_answered && now.since(self.compared_at) >= ms
+        is_answered && !self.postpones_comparison(now) && now.since(self.compared_at) >= ms
     }
 
     /// Checks the number of a record, and counts the record if it is in order.
@@ -209,5 +218,21 @@ impl Inbound {
     pub(crate) fn handle_ack_sent(&mut self) {
         self.unacknowledged = 0;
         self.owes_ack = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queued_entries_postpone_a_comparison_but_not_for_ever() {
+        for (delayed_at, now, may_compare) in
+            [(59_000, 60_000, false), (50_000, 60_000, true), (120_000, 121_000, true)]
+        {
+            let mut inbound = Inbound { expected_number: Some(5), ..Inbound::default() };
+            inbound.queueing.delayed_at = Some(Millis(delayed_at));
+            assert_eq!(inbound.is_idle_for(10_000, Millis(now)), may_compare, "{delayed_at}");
+        }
     }
 }

@@ -465,11 +465,11 @@ impl Replica {
         }
     }
 
-    /// Starts the periodic comparison. Links that are loading or lagging are left out, since they would begin again.
+    /// Starts the periodic comparison. Links that are loading or have a backlog are left out.
     fn compare_routinely(&mut self, now: Millis) {
         self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
         for link in self.peers.all_mut() {
-            if link.inbound.progress().is_some() && !link.inbound.is_lagging(now) {
+            if link.inbound.progress().is_some() && !link.inbound.postpones_comparison(now) {
                 link.inbound.compare_again();
             }
         }

@@ -305,3 +305,17 @@ fn reads_of_a_few_keys_do_not_keep_a_prefix_that_was_listed_once() {
     assert_eq!(view.mirrored_entries(), 1);
     assert_eq!(next_change(&mut view, id), KeyChange { after: None, added: filters(&["a"]), removed: filters(&["*"]) });
 }
+
+#[test]
+fn a_first_read_waits_only_while_single_keys_arrive() {
+    for (other, is_drained, silent_ms, waits) in
+        [("b", false, 499, true), ("b", false, 500, false), ("b", true, 0, false), ("b/*", false, 0, false)]
+    {
+        let mut view = View::default();
+        let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+        let _reader = view.open(id, filters(&["a", other]), TIME.now).unwrap();
+        next_change(&mut view, id);
+        view.handle_update(id, Update { is_drained, ..update(&[value("a", 2_000)]) }, TIME).unwrap();
+        assert_eq!(view.mirror(id).unwrap().is_receiving_keys(500, Millis(silent_ms)), waits);
+    }
+}

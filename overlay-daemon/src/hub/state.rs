@@ -11,10 +11,10 @@
 //! gets them as one batch. If the writer is still sending, the messages stay in the node until the writer is done.
 //!
 //! Other tasks can't read the node. So the hub regularly publishes a [`Heartbeat`], a snapshot of the node's state for
-//! the readiness monitor and the *drain* (the graceful shutdown), and updates the metrics.
+//! the readiness monitor and the drain, and updates the metrics.
 //!
-//! The *hub* is the one task that owns the node. Each session has a *reader* task, which sends its frames to the hub as
-//! `Input`s, and a *writer* task. A session is *established* once the node has accepted its first request, HELLO.
+//! Each session has a *reader* task, which sends its frames to the hub as `Input`s, and a *writer* task. A session is
+//! *established* once the node has accepted its first request, HELLO.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -148,7 +148,6 @@ impl HubState {
                     self.remove_session(id);
                 }
             }
-            // If the frame opens a stream, `grant` is the result of the reader's verification of its token.
             Input::Frame { id, frame, grant, received, memory } => {
                 let arrival = Arrival { time: self.time, received_at: received.duration_since(self.clock_origin) };
                 self.node.handle_frame(id, frame, grant, arrival);
@@ -168,17 +167,14 @@ impl HubState {
                 self.remove_session(id);
             }
             Input::DialFailed(peer, error) => self.node.handle_dial_failed(peer, error),
-            // The credentials were reloaded: the keys that verify tokens, and the tokens that this daemon shows peers.
             Input::Keys { generation, token_keys, peer_tokens } => {
                 self.node.handle_keys(generation, token_keys);
                 self.node.handle_token(peer_tokens);
             }
             Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
-            // A large value is stored as an object. No daemon has these objects any more, so their values are lost.
             Input::LostObjects(lost) => self.node.handle_lost_objects(&lost, self.time),
             Input::Config(config) => self.node.handle_config(&config, self.time.now),
             Input::Peers(peers) => self.replace_peers(peers),
-            // A drain first rejects new sessions and writes, and closes all sessions at its end.
             Input::Drain => self.node.handle_drain(),
             Input::CloseSessions => self.node.handle_shutdown(),
         }
@@ -264,13 +260,11 @@ impl HubState {
     fn apply_output(&mut self, output: Output) {
         match output {
             Output::Close(id) => self.remove_session(id),
-            // Tell the peer's dialer whether a session exists.
             Output::PeerStatus { peer, connected } => {
                 if let Some(sender) = self.peers.connected.get(peer.0) {
                     sender.send_replace(connected);
                 }
             }
-            // Objects use a second session with the peer, so that messages don't queue behind them.
             Output::DialTransfers(peer) => {
                 if let Some(dialer) = self.peers.wants_transfers.get(peer.0) {
                     dialer.notify_one();
@@ -283,7 +277,6 @@ impl HubState {
                 let name = self.peers.table.get(peer).map_or("", |peer| &peer.name);
                 self.outages.handle_problem(name, &problem, self.time.now);
             }
-            // Another daemon has tried to gossip with this one for longer than scaling can explain.
             Output::UnlistedDaemon { name, identity, has_lasted: true } => tracing::warn!(
                 name,
                 identity,
@@ -298,7 +291,6 @@ impl HubState {
             ),
             // A draining daemon closes its own sessions and serves no more readers, so falling behind is no outage.
             Output::Current(_) if self.node.is_draining() => {}
-            // `doubt` is the reason why the daemon may be missing data, or `None` if it is up to date again.
             Output::Current(doubt) => self.outages.handle_doubt(doubt, self.time.now),
             Output::RequestEnded { route, received_at } => {
                 // Both durations count from `clock_origin`.
@@ -369,7 +361,6 @@ impl HubState {
 
     /// Copies the node's statistics into the metrics, and passes its count of value losses to the log of outages.
     fn export_stats(&mut self, now: Millis) {
-        // There is one gauge for each peer, and a last one for all other sessions.
         for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
             gauge.set(i64::from(value));
         }
@@ -380,7 +371,6 @@ impl HubState {
         }
         let values = self.node.value_stats();
         self.metrics.values.update(values);
-        // `losses` counts how often the daemon has concluded that writes may be lost. An increase logs a warning.
         self.outages.handle_value_losses(values.losses);
         self.metrics.saturation.set_memory(self.node.memory_used());
         self.metrics.saturation.set_limits(self.node.limits());

@@ -85,7 +85,7 @@ pub struct Cursor {
     selection: Selection,
     /// The topics of the gaps that it gets next. None stands for any topic.
     pending_gaps: Vec<Option<Topic>>,
-    /// None unless it is a resumable subscription, which is told its position and its doubt.
+    /// None unless the subscription is resumable.
     reporter: Option<ProgressReporter>,
     /// Whether it is no longer offered new entries. Its position must then not follow the log.
     is_draining: bool,

@@ -43,7 +43,6 @@ impl Message {
         self.frames.iter().map(|frame| frame.len() as u64).sum::<u64>() + ENTRY_BYTES
     }
 
-    /// Whether it has reached the age of [`OLD_MS`], at which nobody pushes it any more.
     pub(super) fn is_old(&self, now: Millis) -> bool {
         now.since(self.published_at) >= OLD_MS
     }

@@ -1,5 +1,5 @@
-//! A *resumable* subscription is told its position and its doubt, in Progress records. A position can take two
-//! kilobytes, so it can't come with every message. This module decides when a resumable subscription must be told what.
+//! A resumable subscription gets Progress records. A position can take two kilobytes, so it can't come with every
+//! message. This module decides when a subscription must be told what.
 
 use super::ledger::DaemonDoubt;
 use super::message::saturating_u32;

@@ -39,8 +39,7 @@ impl Selection {
         self.since = Millis(0);
     }
 
-    /// What a subscription gets for an entry on one of its topics. A resumable subscription is one that is told its
-    /// position.
+    /// What a subscription gets for an entry on one of its topics.
     pub(super) fn events(&self, position: u64, entry: &Entry, is_resumable: bool) -> Option<Events> {
         let is_covered = !self.covered.is_empty() && entry.serials().any(|serial| self.covered.covers(serial));
         if entry.is_hidden() || entry.published_at() < self.since || is_covered {

@@ -1,14 +1,10 @@
 //! Admission: whether a session, request or stream may start.
 //!
 //! An overloaded daemon must stay within its memory budget, and should go on serving readers and peers. So writes fail
-//! first (I-6). For example, with `shed_at_percent` at 80, new writes are *shed* (rejected) once 80% of the working
-//! memory is used. Uploads of objects continue up to 90%, and new sessions and streams are admitted up to 100%.
+//! first (I-6). For example, with `shed_at_percent` at 80, new writes are shed once 80% of the working memory is used.
+//! Uploads of objects continue up to 90%, and new sessions and streams are admitted up to 100%.
 //!
 //! For a request, the quotas are checked first, and then the memory. `request_kind` has the rules for each kind.
-//!
-//! The *working memory* is the part of the budget that stored objects and values leave. The second argument of
-//! `has_memory_for` is a percentage of it. The *drain* is the graceful shutdown. A client is *idle* if it has no
-//! stream and no messages to receive. I-6 and I-9 are requirements, listed in `tests/REQUIREMENTS.md`.
 //!
 //! The node calls this module at these points:
 //!
@@ -19,16 +15,6 @@
 //! | A stream is about to be opened. | `admit_stream` |
 //! | A write of values, or the upload of an object, continues. | `admit_batch`, `admit_piece` |
 //! | A client reads a value. | `admit_answer` |
-//!
-//! A *slot* is one unit of a limit on requests in flight. A request's `Access` says when an overloaded or stopping
-//! daemon refuses it:
-//!
-//! | `Access` | Example | Refused |
-//! | --- | --- | --- |
-//! | `Control` | a ping | never |
-//! | `Read` | a subscription | during the drain |
-//! | `LightWrite` | a deletion | also when queues or file descriptors are short, or the working memory is full |
-//! | `Write` | a message | also when memory has reached the shed threshold |
 
 use super::context::Context;
 use super::events::{Arrival, NewSession, SessionId};
@@ -117,7 +103,6 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     }
     // Peers are exempt from the limits, so that clients can't lock them out. There are only a few peers.
     let is_peer = match &new.principal {
-        // This daemon has dialed a peer. For an incoming session, the certificate's identity decides.
         _ if new.dialed_peer.is_some() => true,
         Principal::Certificate(identity) => cx.expects_peer(identity),
         Principal::Local => false,
@@ -145,7 +130,6 @@ fn accepts(cx: &Context, principal: &Principal) -> bool {
 /// Closes the sessions of clients that the configuration no longer lists. Such a client learns the reason only when it
 /// reconnects.
 pub(super) fn close_removed_clients(cx: &mut Context) {
-    // A session with a `rejection` was never admitted. It stays open until its HELLO is answered with that rejection.
     let removed = cx.sessions.iter().filter(|(id, state)| {
         !accepts(cx, &state.principal) && state.rejection.is_none() && !cx.sessions.is_closing(*id)
     });
@@ -225,12 +209,11 @@ pub(super) fn admit_batch(
     kind: RequestKind,
     bytes: u64,
 ) -> Result<(), Rejection> {
-    // Without a pending write on this stream, there is nothing to admit.
     let Some(kind_so_far) = cx.sessions.pending_kind(id, corr_id) else { return Ok(()) };
     let rules = kind.rules();
-    // A `Report` is a follower's write of which version it has applied. It is exempt from the limits on requests in
-    // flight, so any other batch ends that exemption. A `ValueDelete` is admitted while memory is short, so a batch
-    // with values ends that privilege. A `ValueWrite` has the strictest rules already.
+    // A `Report` is exempt from the limits on requests in flight, so any other batch ends that exemption. A
+    // `ValueDelete` is admitted while memory is short, so a batch with values ends that privilege. A `ValueWrite` has
+    // the strictest rules already.
     let changes_kind = match kind_so_far {
         RequestKind::UnclassifiedWrite => true,
         RequestKind::Report => kind != RequestKind::Report,
@@ -263,7 +246,6 @@ fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Reject
     }
     // `cx.shedding` changes only when readiness is updated, and memory can fill up between two updates.
     check_memory(cx, access, bytes)?;
-    // `ForLoad`: queues or file descriptors are short. `ForMemory`: only memory is short, which deletions relieve.
     match (access, cx.shedding) {
         (Access::Write | Access::LightWrite, Shedding::ForLoad) => Err(SHEDDING),
         (Access::Write, Shedding::ForMemory) => Err(SHORT_OF_MEMORY),
@@ -286,7 +268,6 @@ fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejectio
 /// Admits an answer that is queued at once, however slowly the session reads. Above three quarters of the shed
 /// threshold, a session must first read its earlier answers, so that they don't pile up until writes are shed.
 pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
-    // `WRITE_BYTES` is the amount that a session's writer task sends at a time.
     let is_behind = cx.sessions.unsent_bytes(id) >= WRITE_BYTES as u64;
     let is_memory_short = !cx.sessions.has_memory_for(0, cx.config.readiness.shed_at_percent / 4 * 3);
     if is_behind && is_memory_short { Err(UNREAD_ANSWERS) } else { Ok(()) }

@@ -1,8 +1,4 @@
-//! Sends the answers to published messages.
-//!
-//! A client publishes on a *stream* of its session. All frames of the stream carry the same `corr_id`. Each message
-//! gets one answer: the message's id, or a rejection. The daemon normally accepts a message only once a peer has
-//! *confirmed* that it has a copy.
+//! Sends the answers to published messages. Each message gets one: its id, or a rejection.
 //!
 //! A client matches answers to messages by their order. So if message 1 still waits for a peer's confirmation, the
 //! rejection of message 2 waits too. The stream's `Publisher` keeps the queue, and this module sends from its front.
@@ -19,15 +15,14 @@ use crate::status::{Reason, Rejection};
 
 /// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the wire format.
 ///
-/// Call it before a *renewal*, which gives the stream a new token and a new `corr_id`. A client of that older format
-/// expects the answers to all its messages before the answer to the renewal, so the daemon can't wait for a peer. For a
-/// newer client, the messages go on waiting, and are answered after the renewal.
+/// Call it before a renewal. A client of that older format expects the answers to all its messages before the answer to
+/// the renewal, so the daemon can't wait for a peer. For a newer client, the messages go on waiting, and are answered
+/// after the renewal.
 pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
     if cx.sessions.get(id).is_none_or(|state| state.version1().is_none()) {
         return;
     }
     if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
-        // An unconfirmed message counts as a request in flight. Ending the request frees its slot in the quota.
         for request in publisher.accept_unconfirmed() {
             cx.sessions.end_request(id, request);
         }
@@ -45,7 +40,6 @@ pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
     while let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id)
         && let Some(answer) = publisher.poll_answer()
     {
-        // In both arms, `false` leaves out the flag END, so the stream stays open for further messages.
         match answer {
             Ok(message) => {
                 let payload = Bytes::copy_from_slice(&message.0);

@@ -1,13 +1,6 @@
 //! The state that all parts of the node share: the configuration, the sessions, and the gossip and value engines.
 //!
 //! The parts take it as the parameter `cx`, so that each can borrow it alongside its own state.
-//!
-//! A *configured peer* is a daemon that the peers file lists. A session with it begins with the request HELLO, and
-//! carries messages on *gossip streams*: one for each tenant and direction. Objects travel on a separate *transfer
-//! session*. An *incarnation* identifies one process of a daemon.
-//!
-//! A *tenant* is a separate set of topics and keys. Each side opens its outbound gossip streams with a token, which the
-//! other side checks. `SessionState::peer` is Some for a session that was recognized as a peer's.
 
 use std::collections::BTreeSet;
 
@@ -28,20 +21,15 @@ use crate::values;
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) config: DaemonConfig,
-    /// The configured peers.
     pub(super) peers: PeerTable,
     /// This daemon's own identity, as in its certificate.
     pub(super) identity: SpiffeId,
     /// How this daemon introduces itself in HELLO.
     pub(super) hello: DaemonHello,
     pub(super) sessions: SessionTable,
-    /// Spreads published messages among the daemons.
     pub(super) gossip: gossip::Engine,
-    /// The key-value store.
     pub(super) values: values::Engine,
-    /// Whether writes are rejected because of overload, and why.
     pub(super) shedding: Shedding,
-    /// Whether the graceful shutdown has begun.
     pub(super) is_draining: bool,
 }
 
@@ -57,8 +45,8 @@ impl Context {
         let peer_names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
         let mut gossip =
             gossip::Engine::new(incarnation, name, config.gossip.clone(), &config.overlay.tenants, peer_names, now);
-        // *Newcomers* are daemons that are being added to a running mesh. They accept nothing until the mesh has met
-        // them, so their absence is no sign that this daemon misses messages.
+        // Newcomers accept nothing until the mesh has met them, so their absence is no sign that this daemon misses
+        // messages.
         gossip.handle_newcomers(&peers.newcomers, now);
         Self {
             gossip,
@@ -86,7 +74,6 @@ impl Context {
             return false;
         }
         let mut inbound = state.protocol.streams().filter(|(_, stream)| matches!(stream.kind, StreamKind::GossipIn));
-        // `peer.streams` has the outbound gossip stream of each tenant.
         inbound.any(|(_, stream)| peer.streams.contains_key(&stream.tenant))
     }
 
@@ -140,11 +127,7 @@ impl Context {
 
     /// Describes the peer stream to `daemon` for the object engine.
     pub(super) fn peer_stream_to(&self, daemon: Incarnation) -> Purpose {
-        // Here, "node" means the machine on which a daemon runs. Two copies on one machine are lost together, so the
-        // object engine prefers other peers for an object's second copy.
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
-        // A large value is stored as an object. A *lease* is the part of an object's lifetime that is only for such a
-        // value, and peers before version 0.4 don't know leases. `records` is the version of the peer's wire format.
         let knows_leases =
             self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
         Purpose::PeerStream { daemon, shares_node, knows_leases }

@@ -16,8 +16,6 @@
 //! 4. The engine sends each piece, and `handle_sent` counts it. The piece is *unsent* until the session has written it.
 //!
 //! A reader's *window* is the 16 pieces that may be under way. A reader is *idle* if none is, and otherwise *busy*.
-//!
-//! The threshold is a percentage of the *working memory*, the part of the budget that stored objects and values leave.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -38,7 +36,6 @@ const RESERVE_DIVISOR: u64 = 16;
 /// A session with this many unsent bytes gets no further pieces.
 const MAX_UNSENT_BYTES: u64 = WINDOW_PIECES as u64 * PIECE_BYTES;
 
-/// The stream of one reader.
 #[derive(Debug)]
 struct Download {
     name: ObjectName,

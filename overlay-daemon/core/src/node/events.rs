@@ -1,8 +1,4 @@
-//! The inputs and outputs of the node. The *shell* is the code that owns the sockets and drives the node.
-//!
-//! The node is the daemon's state machine, and performs no I/O. The shell gives it sessions and frames, and polls it
-//! for each `Output`. HELLO is the first request of a session. A *peer* is another daemon that is listed in this
-//! daemon's peers file, and a `PeerIndex` is its position in that list.
+//! The inputs and outputs of the node.
 
 use std::time::Duration;
 

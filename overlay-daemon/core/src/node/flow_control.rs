@@ -4,11 +4,10 @@
 //! | --- | --- |
 //! | Publish and gossip streams | With the flag ACK_REQ, the sender asks how many more bytes it may send. |
 //! | A peer's gossip | Above a rate limit, the daemon pauses reading. |
-//! | *Useless* frames, which cost work and carry no data: see [`crate::flood`] | The daemon pauses reading, and finally closes the session. |
+//! | [Useless frames](crate::flood) | The daemon pauses reading, and finally closes the session. |
 //!
-//! Useless frames are, for example, pings and rejected frames. Handlers count them with `count_useless`. After handling
-//! a frame, the node calls `acknowledge` and then `check_flood`. It calls `limit_gossip` for each *record*, which is
-//! the payload of a peer's gossip frame.
+//! Handlers count useless frames with `count_useless`. After handling a frame, the node calls `acknowledge` and then
+//! `check_flood`. It calls `limit_gossip` for each record of a peer.
 //!
 //! `Output::PauseReading` asks the code that owns the socket to stop reading until a given time. The transport's own
 //! backpressure then slows the sender down. So ACK_REQ is optional, and the daemon itself never sets it.
@@ -46,14 +45,13 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     if !request.flags.has(Flags::ACK_REQ) {
         return;
     }
-    // `corr_id` identifies the stream. There is no window if the stream has ended, perhaps with this very frame.
+    // There is no window if the stream has ended, perhaps with this very frame.
     let Some(stream) = cx.sessions.stream(id, request.corr_id) else { return };
     // Windows are only for streams that the other end has opened to send on.
     if stream.opened_here {
         return;
     }
     let buffered = match &stream.kind {
-        // An open *upload* is a large message of which only some chunks have arrived.
         StreamKind::Publish { upload: Upload::Open(upload), .. } => upload.received_bytes,
         // A publisher between two messages, or a peer's gossip: no chunks are held for the stream.
         StreamKind::Publish { .. } | StreamKind::GossipIn => 0,
@@ -64,7 +62,6 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     // Each answer costs work, so asking too often counts as a flood.
     cx.sessions.count_useless(id, 1);
     let payload = Bytes::copy_from_slice(&window.to_be_bytes());
-    // `PARTIAL` is the status 206 of an interim response, and `false` leaves the stream open.
     cx.sessions.push(id, Frame::response(request, PARTIAL, false, payload));
 }
 
@@ -73,7 +70,6 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
 /// The frames counted since the last call are charged to the session's token bucket. While the bucket is empty, reading
 /// pauses for 100 ms at a time. After 10 s of such pauses, the session is closed.
 pub(super) fn check_flood(cx: &mut Context, id: SessionId, now: Millis) {
-    // None if the session is gone, or is closing already.
     let verdict = cx.sessions.open_mut(id).map(|state| state.limits.check_flood(now));
     match verdict {
         None | Some(FloodVerdict::Continue) => {}

@@ -4,16 +4,8 @@
 //! handler. For example, a START goes to `start`, and the later frames of a publish stream go to `publishing`. Flow
 //! control runs last, because the handler decides whether the frame counts as [useless](crate::flood).
 //!
-//! START is the frame that opens a stream. A *useless* frame costs work and carries no data, so a session may send only
-//! a limited number. A *record* is a frame's binary payload, and `records` is the version of the records' format.
-//!
-//! A session begins with HELLO from the side that has dialed. After the answer, either side may open streams, and a
-//! frame's `corr_id` names its stream. The side that has opened a stream sends *requests* on it, and gets *responses*.
-//! Between peers, each daemon opens a gossip stream for each tenant, and sends its records as requests.
-//!
-//! Three engines do the work: gossip for messages, one for *values* (the key-value store), and one for *objects*
-//! (blobs). The first two know a session with a peer as a *link*. Objects use a second session, the *transfer session*.
-//! `self.cx` is the state that all handlers share.
+//! The side that has opened a stream sends *requests* on it, and gets *responses*. Between peers, each daemon opens a
+//! gossip stream for each tenant, and sends its records as requests.
 
 use bytes::Bytes;
 
@@ -60,14 +52,11 @@ impl Node {
             Event::Ping(ping) => self.handle_ping(id, &ping, arrival),
             Event::Pong(asked_at) => self.handle_pong(id, asked_at, time.now),
             Event::Hello(frame, hello) => self.handle_hello(id, &frame, hello, arrival),
-            // This daemon has dialed, and this is the answer to its HELLO. `schedule` updates the session's deadline,
-            // which is needed after each change to its timers.
             Event::HelloAccepted(reply) => {
                 self.cx.sessions.output(Output::Established(id));
                 self.cx.sessions.schedule(id);
                 self.handle_daemon_hello(id, reply.daemon, time);
             }
-            // The daemon that was dialed has refused the session. The problem is noted for the log.
             Event::HelloRejected(rejection) => {
                 if let Some(peer) = self.cx.peer_of(id) {
                     self.peering.health.note_problem(&mut self.cx, peer, PeerProblem::of_hello(&rejection));
@@ -87,19 +76,16 @@ impl Node {
                 self.transfers.check_soon();
             }
         }
-        // Tell the sender its window if the frame asks for that. Then pause or close a session that floods.
         flow_control::acknowledge(&mut self.cx, id, &header);
         flow_control::check_flood(&mut self.cx, id, time.now);
     }
 
     /// Handles a frame whose payload could not be decompressed. Rejects the frame, and any upload that it is part of.
     ///
-    /// The shell, which owns the sockets, calls this instead of `handle_frame`. An *upload* is a large message that
-    /// comes in chunks.
+    /// The shell calls this instead of `handle_frame`.
     pub fn handle_corrupt_payload(&mut self, id: SessionId, frame: Frame, rejection: &Rejection, time: Time) {
         let header = frame.header();
         match self.process_frame(id, frame, &header, time) {
-            // The last argument of `reject` says whether the rejection also ends the stream.
             Some(Event::Start(_)) => self.cx.sessions.reject(id, &header, rejection, true),
             Some(Event::Request(_)) => {
                 uploads::reject_upload(&mut self.cx, id, header.corr_id);
@@ -164,7 +150,7 @@ impl Node {
     }
 
     /// Handles the HELLO of a session that the other end has dialed. HELLO is a request, so it passes admission like
-    /// any other. The 0 is the size of its payload for that check.
+    /// any other.
     fn handle_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, arrival: Arrival) {
         match admission::begin_request(&mut self.cx, id, RequestKind::Hello, 0, arrival) {
             Ok(request) => {
@@ -213,8 +199,7 @@ impl Node {
             Some(StreamKind::Objects) => self.handle_object_request(id, frame, arrival),
             Some(StreamKind::Values { .. }) => self.handle_value_request(id, &frame, arrival),
             Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, arrival.time),
-            // On these streams, only this daemon sends data. `GossipIn` is the gossip stream that the peer has opened,
-            // and `GossipOut` is this daemon's own.
+            // On these streams, only this daemon sends data.
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");
                 self.cx.sessions.reject(id, &frame, &rejection, false);
@@ -230,7 +215,7 @@ impl Node {
         let version = peer.records;
         self.cx.sessions.gossip_frames.received += 1;
         // The first byte tells a record of values from one of messages. A peer below the version `COUNTS_SINCE` has no
-        // values. A peer below `ENVELOPES_SINCE` sends messages in the format of version 1.
+        // values.
         if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
             self.handle_value_record(id, link, &frame, time);
         } else if version < ENVELOPES_SINCE {
@@ -302,12 +287,11 @@ impl Node {
 
     /// Registers a session after HELLO. `daemon` is None unless the other end has introduced itself as a daemon.
     fn handle_daemon_hello(&mut self, id: SessionId, daemon: Option<DaemonHello>, time: Time) {
-        // A transfer session is a second session with a peer, which carries only objects.
         let is_for_transfers = self.cx.sessions.get(id).is_some_and(|state| state.kind == SessionKind::Transfers);
         if is_for_transfers {
             let Some(daemon) = daemon else { return self.cx.sessions.close(id, None) };
-            // The *incarnation* identifies the peer's process. Attaching fails, for example, if there is no gossip
-            // session with that process, or if both daemons have dialed and the other transfer session is kept.
+            // Attaching fails, for example, if there is no gossip session with that process, or if both daemons have
+            // dialed and the other transfer session is kept.
             let is_attached = self.transfers.attach_transfers(&mut self.cx, id, daemon.incarnation);
             if !is_attached {
                 self.cx.sessions.close(id, None);

@@ -1,19 +1,16 @@
 //! This daemon's outbound gossip streams: one for each peer and tenant.
 //!
 //! To open a stream, the daemon sends a START with its token. The peer accepts with code 200, or rejects with an error
-//! code. After an acceptance, `peer.streams` maps the tenant to that stream, and the two *engines* send on it:
-//! `cx.gossip` for messages, and `cx.values` for the key-value store. They know the peer's session as `peer.link`.
+//! code. After an acceptance, `peer.streams` maps the tenant to that stream, and the gossip and value engines send on
+//! it.
 //!
-//! A stream ends when its token expires, but gossip must not pause then. So when the daemon gets a new token, it
-//! *renews* each stream. For example, to renew stream 3, it sends a START for stream 5 with the new token, and
-//! continues on stream 5 at once. If the peer accepts, the peer ends stream 3. If the peer rejects the token, the
-//! daemon returns to stream 3 and retries later.
+//! A stream ends when its token expires, but gossip must not pause then. So when the daemon gets a new token, it renews
+//! each stream. For example, to renew stream 3, it sends a START for stream 5 with the new token, and continues on
+//! stream 5 at once. If the peer accepts, the peer ends stream 3. If the peer rejects the token, the daemon returns to
+//! stream 3 and retries later.
 //!
 //! If a peer rejects a stream that is not a renewal, the session enters [`State::Backoff`], in which it opens no
 //! streams.
-//!
-//! A stream is identified by the `corr_id` of its frames. Its first frame has the flag START, and its last has END. Its
-//! payloads are *records*, and `peer.records` is the version of their format that a peer speaks.
 
 use bytes::Bytes;
 
@@ -82,8 +79,6 @@ impl GossipStreams {
     /// session is closed instead, and is dialed again.
     fn back_off(&mut self, cx: &mut Context, id: SessionId, asked_ms: u64, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
-        // `limits` counts the rejections in a row and computes the delay. `protocol` is the state machine of the
-        // session, and `schedule` arms its timer, which ends the backoff.
         match state.limits.handle_rejection(state.protocol.state(), asked_ms, now, &mut self.jitter) {
             Some(delay_ms) => {
                 state.protocol.back_off(delay_ms, now);
@@ -96,9 +91,8 @@ impl GossipStreams {
         }
     }
 
-    /// While this daemon *sheds* writes, that is, rejects them under overload, puts all peer sessions into a backoff so
-    /// that they open no streams (I-6 in `tests/REQUIREMENTS.md`). Open streams continue. The node calls this at each
-    /// tick, which extends the backoff for as long as the overload lasts.
+    /// While this daemon sheds writes, puts all peer sessions into a backoff so that they open no streams (I-6). Open
+    /// streams continue. The node calls this at each tick, which extends the backoff for as long as the overload lasts.
     pub(super) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
         if !cx.shedding.is_on() {
             return;
@@ -153,12 +147,10 @@ impl GossipStreams {
         let Some(state) = cx.sessions.get_mut(id) else { return };
         let corr_id = response.corr_id;
         let tenant = response.tenant;
-        // If the response answers a renewal, this is the `corr_id` of the old stream.
         let renews = state.protocol.stream(corr_id).and_then(|stream| match stream.kind {
             StreamKind::GossipOut { renews, .. } => renews,
             _ => None,
         });
-        // Whether the response is on the stream that carries the tenant's gossip now.
         let is_current = state.peer().is_some_and(|peer| peer.streams.get(&tenant) == Some(&corr_id));
         let has_end = response.flags.has(Flags::END);
         let is_accepted = response.code == 200 && !has_end;

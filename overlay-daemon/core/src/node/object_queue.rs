@@ -20,7 +20,6 @@ const BATCH_EVENTS: usize = 64;
 /// The session number under which the node's own events are counted.
 const NO_SESSION: u64 = 0;
 
-/// The events that the engine has not taken yet.
 #[derive(Debug, Default)]
 pub(super) struct ObjectQueue {
     events: VecDeque<Event>,
@@ -83,8 +82,6 @@ fn cost(event: &Event) -> (u64, u64) {
     match event {
         Event::Record(stream, payload) => (stream.session, FRAME_BYTES + payload.len() as u64),
         Event::Opened(stream, ..) | Event::Closed(stream) => (stream.session, FRAME_BYTES),
-        // A large value is stored as an object, which the value *names*. The next three events list the objects that
-        // values have begun to name, that no value names any more, and whose write has lost to a later write.
         Event::Named(namings) => (NO_SESSION, FRAME_BYTES + size_of_val(namings.as_slice()) as u64),
         Event::Unnamed(keys) | Event::Superseded(keys) => {
             (NO_SESSION, FRAME_BYTES + size_of_val(keys.as_slice()) as u64)

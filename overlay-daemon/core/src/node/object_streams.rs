@@ -1,22 +1,11 @@
 //! Connects streams to the object engine, [`crate::transfer`].
 //!
 //! The engine runs on another thread and knows nothing of tokens or quotas. So the node authorizes and admits each
-//! stream, and queues its frames as events. The *shell*, the tokio code around the node, carries events to the engine
-//! ([`Node::poll_object_events`]), and brings commands back ([`Node::handle_object_commands`]).
+//! stream, and queues its frames as events. The shell carries events to the engine ([`Node::poll_object_events`]), and
+//! brings commands back ([`Node::handle_object_commands`]).
 //!
-//! A client's stream is one request, such as a put or a get. A peer's stream is a *peer stream*, which stays open and
-//! carries all transfers of a tenant.
-//!
-//! A START is the frame that opens a stream, and its `Purpose` says what the stream is for. The payload of each later
-//! frame is a *record*, such as a 64 KiB *piece* of an object. In a put, the client sends each piece as `Data`, and
-//! then `Done`. In a get, the client asks for pieces with `Read`.
-//!
-//! Three parts of the node are involved:
-//!
-//! - `streams.objects` is the queue of events for the engine.
-//! - `streams.downloads` holds back the `Read` records of clients until there is memory for the pieces.
-//! - `transfers` maintains the sessions that carry peer streams. They are separate from the gossip sessions, so that
-//!   messages don't queue behind pieces. None is opened before `enable` is called.
+//! A client's stream is one request, such as a put or a get. A peer stream stays open, and carries all transfers of a
+//! tenant.
 
 use bytes::Bytes;
 
@@ -74,7 +63,6 @@ impl Node {
             return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
         }
         self.permit_objects(&purpose, grant, start.tenant)?;
-        // Rejects the stream if there is no memory for its state.
         let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
         let stream = stream_id(id, start.corr_id);
         match purpose {
@@ -87,7 +75,6 @@ impl Node {
         }
         let is_upload = matches!(purpose, Purpose::Put(_) | Purpose::Upload(_));
         self.cx.sessions.add_stream(id, start, kind);
-        // The stream ends when its token expires.
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
         self.cx.sessions.push_last(id, Frame::response(start, 200, false, Bytes::new()));
         self.streams.objects.push(Event::Opened(stream, start.tenant, purpose));
@@ -100,15 +87,11 @@ impl Node {
     fn permit_objects(&self, purpose: &Purpose, grant: &Grant, tenant: TenantId) -> Result<(), Rejection> {
         let permit = |action| grant.permit(action, tenant);
         match purpose {
-            // `Has` asks whether any daemon has a whole copy of the object.
             Purpose::Get(name) | Purpose::Has(name) => match permit(Action::Get) {
                 // The token may read a value that refers to this object.
                 Err(_) if self.cx.values.shows_object(*name, grant, tenant) => Ok(()),
                 result => result,
             },
-            // `WriteLarge` is the right to store the objects of large values. `Upload` stores such an object, `Claim`
-            // keeps an existing one for a value, and `Capacity` asks how large an object may be. `Put` stores an
-            // ordinary object, and `Extend` prolongs an object's lifetime.
             Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
                 permit(Action::WriteLarge).or_else(|_| permit(Action::Put))
             }
@@ -139,7 +122,6 @@ impl Node {
             }
             // A put sends each piece as `Data`, and ends with `Done`. From then on, the client waits for the daemon.
             Some(ObjectRecord::Data(piece)) => {
-                // Rejects the piece if memory is short.
                 admission::admit_piece(&self.cx, piece.len() as u64)?;
                 self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Client, arrival.received_at);
             }
@@ -152,11 +134,9 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a peer's response on a peer stream that this daemon opened. If the peer stream ends, for example because
-    /// its token has expired, it is reopened within a second.
+    /// Handles a response on a peer stream that this daemon opened. If the stream ends, for example because its token
+    /// has expired, it is reopened within a second.
     pub(super) fn handle_peer_stream_response(&mut self, id: SessionId, response: Frame) {
-        // END closes the peer stream, `PARTIAL` carries a record, and 200 says that the peer has accepted the peer
-        // stream.
         if response.flags.has(Flags::END) {
             self.streams.close_stream(&mut self.cx, id, response.corr_id);
         } else if response.code == PARTIAL {
@@ -167,16 +147,13 @@ impl Node {
             let purpose = self.cx.peer_stream_to(daemon);
             self.streams.objects.push(Event::Opened(stream_id(id, response.corr_id), response.tenant, purpose));
         }
-        // The response carried no data, so it counts against the session's flood limit.
         self.cx.sessions.count_useless(id, 1);
     }
 
-    /// Queues a record for the engine. Closes the session if it has too much queued, or if memory is used up. The
-    /// *working memory* is the part of the budget that stored objects and values leave.
+    /// Queues a record for the engine. Closes the session if it has too much queued, or if memory is used up.
     fn queue_object_record(&mut self, id: SessionId, frame: Frame) {
         let waiting = self.streams.objects.push(Event::Record(stream_id(id, frame.corr_id), frame.payload));
         self.update_other_memory();
-        // `has_memory_for(0, 100)` asks whether the present use, plus 0 bytes, is within 100% of the working memory.
         if waiting > MAX_WAITING_BYTES || !self.cx.sessions.has_memory_for(0, 100) {
             self.cx.sessions.close(id, Some(Reason::Overflow));
         }

@@ -5,9 +5,7 @@
 //! [`Output::PeerProblem`], and the recovery causes one [`Output::PeerReady`]. `overlay-daemon status` shows the latest
 //! problem.
 //!
-//! The dialing daemon opens a session with the request HELLO. Each side then sends a START for a gossip stream in its
-//! own direction, which the other side accepts or rejects. A peer is *connected* if it has a session that is not
-//! closing, and *ready* if gossip flows in both directions. An *outage* lasts from a problem until the peer is ready.
+//! An *outage* lasts from a problem until the peer is ready.
 //!
 //! An *unlisted* daemon tries to gossip with this daemon, but is not in its peers file. That is normal for a moment
 //! while the mesh is scaled, and a misconfiguration if it lasts.
@@ -45,7 +43,6 @@ struct Unlisted {
     has_lasted: bool,
 }
 
-/// The health of one configured peer.
 #[derive(Debug, Default)]
 struct PeerHealth {
     /// Whether the peer was reported as ready, and no problem has interrupted the exchange since.
@@ -125,7 +122,6 @@ impl PeerHealthTable {
         health.is_ready &= is_ready;
         health.problem = Some(problem.clone());
         let is_new = health.reported.len() < MAX_REPORTED && !health.reported.contains(&problem);
-        // A draining daemon is shutting down, and no longer reports problems.
         if is_new && !cx.is_draining {
             health.reported.push(problem.clone());
             cx.sessions.output(Output::PeerProblem { peer, problem });
@@ -173,7 +169,6 @@ impl PeerHealthTable {
             return;
         }
         let Some(state) = cx.sessions.get(id) else { return };
-        // This is set if the session's HELLO came from a daemon that is not a configured peer.
         let Some(daemon) = &state.unknown_daemon else { return };
         let name = daemon.name.clone();
         let identity = state.principal.to_string();

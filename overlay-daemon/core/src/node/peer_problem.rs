@@ -4,8 +4,8 @@
 //!
 //! 1. One daemon dials the other.
 //! 2. The dialer opens the session with the request HELLO.
-//! 3. Each daemon opens a *gossip stream* for each tenant, and presents its token. The other daemon checks the token,
-//!    the tenant, and whether its *peers file*, the list of its configured peers, has the sender.
+//! 3. Each daemon opens a gossip stream for each tenant, and presents its token. The other daemon checks the token, the
+//!    tenant, and whether its peers file has the sender.
 //!
 //! Some reasons are derived from a peer's rejection. A 403 has several causes, which daemons tell apart by the text. So
 //! the texts of [`NOT_A_PEER`] and [`FOREIGN_TENANT`] are part of the protocol, and must not change.

@@ -1,8 +1,6 @@
 //! Decides whether a peer on this daemon's own Kubernetes node may hold the second copy of a message or an object.
 //!
-//! A write is acknowledged only after a peer has *confirmed* that it holds a second copy. In this file, *node* always
-//! means a Kubernetes node. `peering.rs` passes in each peer's node, and hands the result to the engines for messages
-//! and objects.
+//! In this file, *node* always means a Kubernetes node.
 //!
 //! Two copies on one node are lost together. So peers on the own node are *excluded* if there are peers on at least two
 //! other nodes. With fewer nodes, exclusion would stop all publishing whenever another node is down.
@@ -14,7 +12,7 @@
 //! accept messages among themselves, and so need not fear having missed any.
 //!
 //! That must hold even if this daemon restarts behind the cut, and hears only from peers on A. So until a peer's HELLO
-//! arrives, the daemon assumes that the peer is on a separate node. HELLO begins a session, and names the peer's node.
+//! arrives, the daemon assumes that the peer is on a separate node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +31,6 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    /// For a daemon that starts with these peers.
     pub(super) fn new(peers: impl Iterator<Item = PeerIndex>) -> Self {
         Self { seen: BTreeMap::new(), unseen: peers.collect() }
     }

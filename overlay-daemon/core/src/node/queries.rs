@@ -1,10 +1,4 @@
 //! Read-only accessors, from which the shell computes readiness and metrics, and follows the drain.
-//!
-//! The *shell* is the code that owns the sockets and drives the node. The *drain* is the graceful shutdown.
-//!
-//! The node has two engines here: *gossip* spreads messages, and the *value engine* replicates the key-value store. A
-//! peer is *connected* if it has a session. It is *ready* if that session also has a gossip stream in each direction,
-//! which requires that each side has accepted the other's token.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +27,7 @@ impl Node {
     /// The number of distinct daemons with which messages can be exchanged.
     ///
     /// Several sessions with one process count once. The identity is that of the peer's certificate, which daemons may
-    /// share. The `incarnation` is a random number that identifies the peer's process.
+    /// share.
     #[must_use]
     pub fn ready_peers(&self) -> u32 {
         let ready = self.cx.sessions.peers().filter(|(id, state, _)| self.cx.is_exchanging(*id, state));
@@ -71,7 +65,6 @@ impl Node {
     #[must_use]
     pub fn is_established(&self, id: SessionId) -> bool {
         let state = self.cx.sessions.get(id).map(|state| state.protocol.state());
-        // `Backoff` is an established session in which this daemon opens no new streams for a while.
         matches!(state, Some(State::Active | State::Backoff))
     }
 
@@ -99,8 +92,7 @@ impl Node {
         self.cx.gossip.stats()
     }
 
-    /// Why the daemon may be missing messages, which is called a *doubt*. None if the daemon is *current*: it has no
-    /// such reason in any tenant.
+    /// Why the daemon may be missing messages. None if it is current in every tenant.
     #[must_use]
     pub fn doubt(&self) -> Option<Cause> {
         self.cx.gossip.doubt().map(|doubt| doubt.cause)
@@ -127,9 +119,6 @@ impl Node {
     }
 
     /// How much of the working memory is used, in percent: see [`crate::memory`].
-    ///
-    /// The *working memory* is the part of the memory budget that stored objects and values leave for sessions, queues
-    /// and messages.
     #[must_use]
     pub fn memory_utilization(&self) -> u8 {
         self.cx.sessions.memory_utilization()

@@ -1,10 +1,6 @@
 //! Builds the JSON report that `overlay-daemon status` shows. Unlike the metrics, it identifies each peer and client.
 //!
 //! The public methods are not for the report alone: the hub reads them to update the Prometheus metrics.
-//!
-//! - `observed` has the latest readiness, and the expiry of the credentials that the shell has reported.
-//! - An *application* is a configured name for the clients with one identity. All other clients are *unnamed*.
-//! - The *log* is the gossip engine's store of recent messages. A slow subscription catches up from there.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -33,14 +29,12 @@ impl Node {
             .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
             .collect();
         let (messages, bytes) = self.cx.gossip.logged_size();
-        // A doubt is a reason why the daemon may be missing data. Without a doubt, the daemon is "current".
         let doubt = self.cx.gossip.doubt();
         control::json(&json!({
             "format": REPORT_FORMAT,
             "daemon": {
                 "name": self.cx.hello.name,
                 "identity": self.cx.identity,
-                // A random number that identifies this process of the daemon.
                 "incarnation": self.cx.hello.incarnation,
                 "version": env!("CARGO_PKG_VERSION"),
                 "certificate_expires_ms": self.observed.expiry.map(|expiry| expiry.certificate),
@@ -99,9 +93,7 @@ impl Node {
                 let configured = peer.index.and_then(|index| self.cx.peers.get(index));
                 ("peer", Some(configured.map_or(peer.name.as_str(), |peer| peer.name.as_str())))
             }
-            // A second session with a peer, which carries objects.
             (SessionKind::Transfers, _) => ("transfer", self.transfers.transfer_peer(&self.cx, id)),
-            // A process on the Unix socket.
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
         };
@@ -112,14 +104,12 @@ impl Node {
             "id": id.0,
             "kind": kind,
             "peer": peer,
-            // Set if the other end has introduced itself as a daemon, but is not a configured peer.
             "daemon": state.unknown_daemon.as_ref().map(|daemon| &daemon.name),
             "application": self.cx.sessions.application(id),
             "identity": state.principal.to_string(),
             "state": state.protocol.state().label(),
             "direction": if state.protocol.role() == Role::Dialer { "out" } else { "in" },
             "transport": Transport::label_of(state.transport),
-            // The kind of TLS key exchange: `hybrid`, `classical` or `none`.
             "group": state.key_exchange,
             "age_ms": age_ms,
             "idle_ms": idle_ms,

@@ -4,8 +4,8 @@
 //! [`super::sessions::SessionTable::end_request`], which releases its quota and records its latency. In between, the
 //! [`Request`] is stored with the state that will produce the answer, such as an upload.
 //!
-//! The daemon limits the requests in flight. A *slot* is one unit of those limits. A request that is answered at once
-//! takes no slot. A request that has to wait takes one, unless its kind is exempt, as a read is.
+//! A request that is answered at once takes no slot. A request that has to wait takes one, unless its kind is exempt,
+//! as a read is.
 
 use std::time::Duration;
 
@@ -17,9 +17,8 @@ use super::request_kind::RequestKind;
 pub(super) struct Request {
     /// What is requested. The kind decides which limits apply, and under which label the latency is recorded.
     pub(super) kind: RequestKind,
-    /// When the request's latest frame was read from the socket, as the time since a fixed moment that the I/O code
-    /// chooses. See [`super::Arrival::received_at`]. Latency is measured from then, so it excludes the time of an
-    /// upload.
+    /// When the request's latest frame was read from the socket. See [`super::Arrival::received_at`]. Latency is
+    /// measured from then, so it excludes the time of an upload.
     pub(super) received_at: Duration,
     /// Whether the request holds a slot now, which `end_request` must then release.
     pub(super) has_slot: bool,

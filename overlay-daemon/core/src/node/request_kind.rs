@@ -3,11 +3,8 @@
 //! To add a kind, add a variant. [`RequestKind::rules`] then does not compile until it says whether the request is a
 //! write, which limits bind it, and under which route it is timed. `docs/limits.md` has the same table for users.
 //!
-//! An overloaded daemon *sheds* writes: it rejects them, and goes on serving reads. The *drain* is the graceful
-//! shutdown. START is the frame that opens a stream.
-//!
-//! An *application* is a configured group of clients that share an identity and a quota. Requests per second and in
-//! flight are limited at three levels: the session, the application and the daemon. `admission.rs` applies the rules.
+//! Requests per second and in flight are limited at three levels: the session, the application and the daemon.
+//! `admission.rs` applies the rules.
 
 /// The label `route` of `request_latency_seconds`, for the requests of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +88,6 @@ pub(super) enum RequestKind {
     Status,
     /// A peer opens or renews a stream, for gossip or for objects.
     PeerStream,
-    /// A START without a valid token or operation.
     Invalid,
     /// A message that can't be decoded, or announces a size that is not allowed.
     MalformedMessage,
@@ -113,7 +109,6 @@ pub(super) enum RequestKind {
     ValueWrite,
     /// A write that only deletes keys, or a whole prefix.
     ValueDelete,
-    /// A write in which a follower of files says which version it has applied.
     Report,
     ObjectRead,
     ObjectWrite,
@@ -149,7 +144,7 @@ pub(super) enum Rate {
     All,
 }
 
-/// How the limits on requests in flight apply to a request. A *slot* is one unit of such a limit.
+/// How the limits on requests in flight apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InFlight {
     /// The request takes no slot, and starts even if none is free.

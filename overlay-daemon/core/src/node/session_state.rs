@@ -1,14 +1,7 @@
 //! The state of one session: the identity of its other end, its streams and its quotas.
 //!
 //! An accepted session starts as [`SessionKind::Client`], and changes its kind if the other end proves to be a peer.
-//! Each open stream keeps its state in a [`StreamKind`]. *Records* are the binary payloads of frames. Their format has
-//! versions, and the session remembers which version the other end speaks.
-//!
-//! A stream is identified by the `corr_id` of its frames. To *renew* a stream is to continue it with a new token, under
-//! a new `corr_id`.
-//!
-//! The end that dials sends HELLO as its first request, and a daemon introduces itself in it. A START frame with a
-//! token then opens each stream. A *peer* is a daemon that is listed in this daemon's peers file.
+//! Each open stream keeps its state in a [`StreamKind`].
 
 use std::collections::BTreeMap;
 
@@ -39,7 +32,6 @@ use crate::transport::Transport;
 pub(super) struct SessionState {
     /// The protocol's state machine, with the open streams.
     pub(super) protocol: Session<StreamKind>,
-    /// The authenticated identity of the other end.
     pub(super) principal: Principal,
     /// The configured peer that this daemon dialed for gossip. None for an accepted session, and for one that was
     /// dialed for objects. `kind` stays `Client` until the peer has answered HELLO.
@@ -55,14 +47,11 @@ pub(super) struct SessionState {
     pub(super) records: Option<ClientRecords>,
     /// Requests per second and in flight.
     pub(super) quota: Quota,
-    /// The share of the daemon's quota that the session's application has.
     pub(super) share: ShareIndex,
-    /// The limits on floods and on gossip, and the backoff after a peer's rejections.
     pub(super) limits: SessionLimits,
     /// Set if the session was not admitted. It stays open only until its HELLO is answered with this rejection.
     pub(super) rejection: Option<Rejection>,
-    /// During the *drain*, the daemon's graceful shutdown, the `corr_id`s of the subscriptions that end as soon as they
-    /// have caught up.
+    /// During the drain, the `corr_id`s of the subscriptions that end as soon as they have caught up.
     pub(super) draining_subscriptions: Vec<u64>,
 }
 
@@ -78,8 +67,8 @@ pub(super) enum ClientRecords {
 }
 
 impl ClientRecords {
-    /// Classifies a client's version. `COMMITS_SINCE` is 5, and `ENVELOPES_SINCE` is 2. `identity` is that of this
-    /// daemon, which without its pod's name is the identity of the OverlayNode.
+    /// Classifies a client's version. `identity` is that of this daemon, which without its pod's name is the identity
+    /// of the OverlayNode.
     pub(super) fn new(version: u16, identity: &SpiffeId) -> Self {
         match version {
             COMMITS_SINCE.. => Self::Current,
@@ -96,7 +85,7 @@ pub(super) enum SessionKind {
     Client,
     /// A configured peer.
     Peer(PeerSession),
-    /// A second session with a configured peer, which carries only *objects*: blobs that are read by their hash.
+    /// A transfer session.
     Transfers,
 }
 
@@ -104,7 +93,6 @@ pub(super) enum SessionKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerSession {
     pub(super) identity: SpiffeId,
-    /// A random number that changes whenever the peer restarts.
     pub(super) incarnation: Incarnation,
     pub(super) name: String,
     /// The peer's entry in the peers file. None after that entry was removed or replaced.
@@ -113,8 +101,7 @@ pub(super) struct PeerSession {
     pub(super) link: LinkId,
     /// The version of the peer's gossip records.
     pub(super) records: u16,
-    /// Whether the peer runs on the same Kubernetes node as this daemon. The two can then fail together, so a peer on
-    /// another node is preferred as the second holder of a message.
+    /// Whether the peer runs on the same Kubernetes node as this daemon.
     pub(super) shares_node: bool,
     /// For each tenant, the `corr_id` of the outbound gossip stream that is in use. During a renewal, that is the new
     /// stream.

@@ -6,11 +6,10 @@
 //! For example, take 1,000 requests per second and two applications, of which the first is configured with 200. The
 //! first gets 200 and can't borrow more. The second application and the unnamed clients get 400 each, and may borrow.
 //!
-//! The quota also limits the requests *in flight*: admitted, but not yet ended. Each takes a *slot*, and all shares
-//! have the same number of slots reserved.
+//! The quota also limits the requests in flight, and all shares have the same number of slots reserved.
 //!
-//! An *application* is a client identity that the configuration gives a name. Without any, the quota is not *divided*:
-//! only the daemon's total limits apply, and the single share just keeps the counters.
+//! Without any application, the quota is not *divided*: only the daemon's total limits apply, and the single share just
+//! keeps the counters.
 //!
 //! A request passes `check_slot` and `take_rate`, as far as the rules for its kind demand. `enter` then takes its slot,
 //! and `leave` frees it.
@@ -143,7 +142,6 @@ impl SharedQuota {
         index
     }
 
-    /// Whether any application is configured.
     pub(super) fn is_divided(&self) -> bool {
         self.shares.len() > 1
     }
@@ -216,7 +214,6 @@ impl SharedQuota {
         if self.is_divided() && is_reserved { Ok(()) } else { self.total.admit_long() }
     }
 
-    /// Counts one more request in flight.
     pub(super) fn enter(&mut self, index: ShareIndex) {
         self.total.enter();
         if let Some(share) = self.share_mut(index) {
@@ -224,7 +221,6 @@ impl SharedQuota {
         }
     }
 
-    /// Counts `requests` fewer in flight.
     pub(super) fn leave(&mut self, index: ShareIndex, requests: u32) {
         self.total.leave(requests);
         self.backlog.handle_answered(requests);
@@ -243,7 +239,7 @@ impl SharedQuota {
     /// tick. Newer requests count too, so that the daemon can shed writes before it becomes unready.
     ///
     /// Taken slots alone show no overload: a fast client keeps them all taken, although each request is answered at
-    /// once. To *shed* writes is to reject them while reads are still served.
+    /// once.
     pub(super) fn stalled_utilization(&self) -> u8 {
         if self.backlog.has_overdue() { self.total.utilization_without(self.progressing) } else { 0 }
     }

@@ -6,12 +6,7 @@
 //! 2. Admission applies the quotas for that kind of request.
 //! 3. `open_stream` checks that the token permits the operation, and carries it out.
 //!
-//! A stream ends when its token expires. To avoid that, the other end sends a *renewal*: a START with a new token,
-//! which takes over the state of an open stream.
-//!
-//! In this file, `id` names the session, and a frame's `corr_id` names its stream within the session. `app` is the
-//! stream's protocol, such as gossip or objects. A frame with the flag END is the last that its sender sends on the
-//! stream. A *grant* is the verified content of a token. `streams.tokens` tracks when the token of each stream expires.
+//! A stream ends when its token expires, unless the other end has renewed it.
 
 use bytes::Bytes;
 
@@ -92,8 +87,7 @@ impl Node {
         // The trusted keys may have changed since the reader verified the token.
         self.streams.tokens.check_key(grant.expiry().signed_by)?;
 
-        // `records` is the format in which the client sends and receives records. It depends on the client's version.
-        // If HELLO, the session's first request, did not state that version, the first token decides.
+        // If HELLO did not state the version of the client's records, the first token decides.
         if let Some(state) = self.cx.sessions.get_mut(id) {
             state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), &self.cx.identity));
         }
@@ -127,7 +121,6 @@ impl Node {
             StartRequest::Publish { topic, nonce, after } => {
                 grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
                 let publisher = self.new_publisher(id, start.corr_id, nonce, after)?;
-                // `upload` is for a large message that arrives in chunks. None is under way yet.
                 let kind = StreamKind::Publish { topic, validity: grant.validity(), publisher, upload: Upload::None };
                 let kind = admission::admit_stream(&self.cx, kind)?;
                 self.accept_stream(id, start, kind, Bytes::new(), grant, time);
@@ -229,9 +222,7 @@ impl Node {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
             }
         }
-        // A published message is normally answered once a peer has confirmed that it has a copy. But a client of
-        // protocol version 1 expects all answers before the renewal's answer. So its messages are accepted now, even if
-        // they are unconfirmed.
+        // A client of protocol version 1 expects all answers before the renewal's answer.
         answers::answer_version1(&mut self.cx, id, old);
 
         // Move the stream's state and its queued frames to the new `corr_id`.
@@ -241,7 +232,6 @@ impl Node {
         self.streams.tokens.remove(id, old);
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
 
-        // Accept the new stream, and then end the old stream.
         self.cx.sessions.push(id, Frame::response(start, 200, false, Bytes::new()));
         self.cx.sessions.push(id, Frame { corr_id: old, ..Frame::response(start, 200, true, Bytes::new()) });
         Ok(())
@@ -295,10 +285,7 @@ impl Node {
             grant.permit(Action::Subscribe(topic), start.tenant)?;
         }
 
-        // The *cursor* tracks how far the subscription has read the log, and `progress` is where it begins.
         let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
-        // A resumable subscription is told its position among the messages,
-        // starting with this answer.
         let answer = match kind {
             SubscriptionKind::Resumable => Record::Progress(progress).encode(),
             SubscriptionKind::Plain => Bytes::new(),

@@ -3,10 +3,6 @@
 //! The payload is JSON, and the frame's [`AppProto`] says which operations are allowed. For example, `put` is valid
 //! only with [`AppProto::OBJECTS`]. On the wire, an operation is an `Operation`, a `LaterOperation` or a
 //! `values::Request`. [`StartRequest`] unites the three.
-//!
-//! *Admission* is the decision whether a request may start, and its rules depend on the `RequestKind`. `start.rs` calls
-//! `decode`, has the request admitted, and then carries it out. An *object* is a blob that is named by its hash, and
-//! *values* are the key-value store.
 
 use super::request_kind::RequestKind;
 use crate::control::{Follow, LastMessage, LaterOperation, Operation, parse_start};
@@ -39,8 +35,7 @@ pub(super) enum StartRequest {
         /// The publisher's last accepted message on this topic.
         after: Option<LastMessage>,
     },
-    /// A subscription to messages. `Follow` says which topics, and where to begin. The kind `Plain` gets only messages
-    /// and gaps. `Resumable` is also told its position for resuming, and whether it may be missing messages.
+    /// A subscription to messages. `Follow` says which topics, and where to begin.
     Subscribe(Follow, SubscriptionKind),
     /// Continues the open stream with the id `stream` under a new token. A stream ends when its token expires.
     Renew {
@@ -50,13 +45,11 @@ pub(super) enum StartRequest {
     },
     /// A peer opens the stream on which it sends gossip to this daemon.
     Gossip,
-    /// A peer opens a stream for transfers of objects. The *incarnation* is a random number that names its process.
+    /// A peer opens a stream for transfers of objects.
     Transfer(Incarnation),
     /// An administrator asks for the daemon's state. On the wire, this operation is called `sessions`.
     Status,
-    /// A client's request about objects, such as a put or a get.
     Objects(Purpose),
-    /// A client's read, watch or write of values.
     Values(values::Request),
 }
 
@@ -121,7 +114,6 @@ impl StartRequest {
         match self {
             Self::Publish { .. } => RequestKind::Publish,
             Self::Subscribe(..) => RequestKind::Subscribe,
-            // `PeerStream` is exempt from the daemon's quota, so that busy clients can't cut it off from its peers.
             Self::Gossip | Self::Transfer(_) | Self::Renew { app: AppProto::GOSSIP, .. } => RequestKind::PeerStream,
             Self::Renew { .. } => RequestKind::Renew,
             Self::Status => RequestKind::Status,
@@ -135,7 +127,6 @@ impl StartRequest {
 fn object_kind(purpose: &Purpose) -> RequestKind {
     match purpose {
         Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::List => RequestKind::ObjectRead,
-        // `Upload` stores an object that a value is about to name. `Claim` keeps an existing object for such a value.
         Purpose::Put(_) | Purpose::Upload(_) => RequestKind::ObjectWrite,
         Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,
@@ -150,12 +141,8 @@ fn value_kind(request: &values::Request) -> RequestKind {
     use values::Request::{Begin, Commit, Copy, Read, Watch, Write};
     match request {
         Read { .. } => RequestKind::ValueRead,
-        // `Copy` is a watch whose keys the client adds and removes later.
         Watch { .. } | Copy => RequestKind::ValueWatch,
-        // `Write` is the write of version 0.3, and `Commit` the newer one. Its `scope` says what happens to the keys
-        // that it does not list: with `Keys`, nothing. In a `Write`, `complete: None` means the same.
         Commit { scope: Scope::Keys, .. } | Write { complete: None, .. } => RequestKind::UnclassifiedWrite,
-        // This scope lists no keys, and deletes a whole prefix.
         Commit { scope: Scope::Delete(_), .. } => RequestKind::ValueDelete,
         // A complete write and a replace both supply all the keys under a prefix, so the START already shows that they
         // store values. `Begin` is the first step of a replace, in which the client gets the timestamp for that write.

@@ -4,11 +4,8 @@
 //! and among the expiring tokens. It can end by the client's END, by a rejection, or with its session. All of these go
 //! through [`Streams::close_stream`], so that no table keeps a stale entry.
 //!
-//! A stream is identified by its session's `id`, and the `corr_id` that all its frames carry.
-//!
 //! The engines don't know frames. They get events, and answer with commands: `Send` continues a stream, `Finish` ends
-//! it with success, and `Reject` ends it with an error. A request is *pending* while an engine has yet to answer it,
-//! and counts against the limits on requests in flight.
+//! it with success, and `Reject` ends it with an error.
 
 use bytes::Bytes;
 
@@ -32,7 +29,6 @@ use crate::transfer::{Command, Event};
 /// The tables that refer to open streams. The streams themselves are stored in their sessions.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
-    /// When the token of each stream expires.
     pub(super) tokens: StreamTokens,
     pub(super) subscriptions: Subscriptions,
     /// The events that wait for the object engine, which runs on another thread.
@@ -53,18 +49,15 @@ impl Streams {
         // The memory for the pieces of a download was granted when they were requested.
         let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
         let opened_here = stream.opened_here;
-        // A template with the stream's header fields, for the frames below.
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
             // The side that opened a stream sends requests, and the other side sends responses. This daemon opens
             // streams to exchange objects with its peers.
             Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
-            // The daemon already uses more than 100% of the memory that stored objects and values leave.
             Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
             Command::Send(_, payload) => {
-                // `PARTIAL` is the status 206, after which the stream continues. `false` leaves out the flag END.
                 // `push_last` queues behind all earlier frames, so that no answer overtakes another.
                 cx.sessions.push_last(id, Frame::response(&request, PARTIAL, false, payload));
                 self.downloads.handle_sent(to);
@@ -103,7 +96,6 @@ impl Streams {
                 self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
             }
             StreamKind::Publish { upload, publisher, .. } => {
-                // An upload is a large message whose chunks are still arriving. Its memory and request are released.
                 cx.sessions.abandon_upload(id, std::mem::replace(upload, Upload::None));
                 // End the requests of messages that still wait for a peer's confirmation. The stream is closed, so the
                 // client is never told that they were accepted.
@@ -113,11 +105,9 @@ impl Streams {
             }
             StreamKind::Objects => {
                 self.downloads.close(stream_id(id, corr_id));
-                // Each engine has its own state for a stream. The value engine runs on this thread, and is called.
                 self.objects.push(Event::Closed(stream_id(id, corr_id)));
             }
             StreamKind::Values { .. } => cx.values.handle_closed(stream_id(id, corr_id), stream.tenant),
-            // No further table here has gossip streams. `gossip_streams` tracks the outbound stream of each peer.
             StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
         }
         Some(stream)
@@ -137,7 +127,7 @@ impl Streams {
         Some(stream.app)
     }
 
-    /// During the drain (the graceful shutdown), ends a session's subscriptions once all their messages are queued.
+    /// During the drain, ends a session's subscriptions once all their messages are queued.
     ///
     /// `Subscriptions::end_subscriptions` has listed them in `draining_subscriptions`. Outside a drain, that list is
     /// empty. The rejection `STOPPING` tells the client that the daemon shuts down.

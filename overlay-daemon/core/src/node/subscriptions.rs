@@ -11,10 +11,6 @@
 //! *position*, from which it could resume. So a session counts as behind while any of that is due, even if it has every
 //! message. The same holds while a subscription *waits*, because the daemon can't say yet where in the log it begins.
 //! That happens mainly after the daemon's start, while it still fetches earlier messages from its peers.
-//!
-//! The gossip engine, `cx.gossip`, owns the log. All reading goes through `cx.sessions.serve`, which calls a closure
-//! with the subscription's cursor and the outbox's free `capacity`. The closure returns a `Step`, and `serve` queues
-//! the step's events.
 
 use std::collections::BTreeMap;
 
@@ -73,12 +69,10 @@ impl Subscriptions {
         self.behind.remove(&id);
     }
 
-    /// Whether a session has a subscription that is behind.
     pub(super) fn is_behind(&self, id: SessionId) -> bool {
         self.behind.contains_key(&id)
     }
 
-    /// The sessions with a subscription that is behind.
     pub(super) fn behind(&self) -> impl Iterator<Item = SessionId> {
         self.behind.keys().copied()
     }
@@ -120,7 +114,6 @@ impl Subscriptions {
             return;
         }
         let Some(state) = cx.sessions.get_mut(id) else { return };
-        // A cursor needs reading if it is behind, or has a gap or its position to send. `corr_id` names its stream.
         let streams: Vec<u64> =
             state.cursors().filter(|(_, cursor)| cursor.needs_reading()).map(|(corr_id, _)| corr_id).collect();
 
@@ -150,7 +143,6 @@ impl Subscriptions {
             }
         }
 
-        // If no subscription had to pause, the session has caught up, and leaves `behind`.
         let Some(pause_ms) = pause_ms else { return self.remove_session(id) };
         // An idle writer finishes no batch, so only the timer can resume its session.
         if cx.sessions.is_idle(id) {
@@ -174,8 +166,7 @@ impl Subscriptions {
     }
 
     /// Lets the gossip engine check which subscribers must be told their position again, for example because the daemon
-    /// has stopped being *current*, that is, sure that it has missed no message. Schedules the sessions that now have
-    /// something to receive.
+    /// has stopped being current. Schedules the sessions that now have something to receive.
     pub(super) fn review_subscriptions(&mut self, cx: &mut Context, trigger: ReviewTrigger, now: Millis) {
         let has_news = trigger == ReviewTrigger::GossipNews;
         for (id, state) in cx.sessions.iter_mut() {
@@ -216,8 +207,7 @@ impl Subscriptions {
         waiting
     }
 
-    /// Starts the drain (the graceful shutdown): marks every subscription to end after the messages that are in the
-    /// log now.
+    /// Starts the drain: marks every subscription to end after the messages that are in the log now.
     ///
     /// Returns all sessions. The caller passes each to `Streams::finish_subscriptions`, which ends the subscriptions
     /// of a session that is not behind, for which no timer would fire.

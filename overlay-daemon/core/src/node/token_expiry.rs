@@ -4,8 +4,6 @@
 //! So this table remembers each token's expiry and signing key. The node ends a stream when its token expires, or when
 //! the key is no longer trusted.
 //!
-//! A stream is identified by its session and its `corr_id`, the number that all its frames carry.
-//!
 //! Tokens are verified outside the node, by the task that reads the session. That *reader* and this table get a new set
 //! of trusted keys at different moments. So each set has a rising *generation*, and a token's `SignedBy` names the
 //! generation that verified it.
@@ -26,7 +24,6 @@ pub(super) struct StreamTokens {
     trusted: BTreeSet<TokenKey>,
     /// The generation of `trusted`.
     generation: u64,
-    /// The token of each stream, by session and `corr_id`.
     tokens: BTreeMap<(SessionId, u64), StreamExpiry>,
     /// An index of `tokens`: the expiry in Unix milliseconds, the session and the `corr_id`.
     by_expiry: BTreeSet<(u64, SessionId, u64)>,
@@ -61,7 +58,7 @@ impl StreamTokens {
         key.generation >= self.generation || self.trusted.contains(&key.key)
     }
 
-    /// Schedules the next check for the first expiry. `time.unix_ms` is the wall clock, and `time.now` is monotonic.
+    /// Schedules the next check for the first expiry.
     ///
     /// The wall clock may jump, but the node also checks every second: a jump ahead is noticed then, and after a jump
     /// back the check is only early.

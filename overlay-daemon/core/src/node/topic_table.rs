@@ -4,19 +4,15 @@
 //! so the table tracks which prefix lengths are in use. For example, with the filters `new*` and `news.*`, the lengths
 //! are 3 and 5. The topic `news.a` then takes three lookups, `news.a`, `new*` and `news.*`, however many subscriptions
 //! there are.
-//!
-//! A *tenant* is a separate set of topics within the mesh. `Subscriptions::deliver` looks up each new entry of the
-//! daemon's message log here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::events::SessionId;
 use crate::identity::{TenantId, Topic, TopicFilter};
 
-/// Identifies a subscription by its session and its `corr_id`, the number of its stream within that session.
+/// Identifies a subscription by its session and its `corr_id`.
 pub(super) type Subscriber = (SessionId, u64);
 
-/// The subscriptions of one tenant.
 #[derive(Debug, Default)]
 struct TenantTopics {
     /// The subscribers of each filter. They are a set, so that removing a session's many streams needs no linear
@@ -26,7 +22,6 @@ struct TenantTopics {
     prefix_lengths: BTreeMap<usize, usize>,
 }
 
-/// The subscriptions of all tenants.
 #[derive(Debug, Default)]
 pub(super) struct TopicTable(BTreeMap<TenantId, TenantTopics>);
 
@@ -55,7 +50,6 @@ impl TopicTable {
             if !subscribers.is_empty() {
                 continue;
             }
-            // The filter has lost its last subscriber.
             of_tenant.subscribers.remove(filter);
             if let Some(len) = filter.prefix().map(str::len)
                 && let Some(count) = of_tenant.prefix_lengths.get_mut(&len)

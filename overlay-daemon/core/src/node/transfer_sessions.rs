@@ -1,7 +1,7 @@
 //! Maintains the *transfer sessions*, which carry objects between peers.
 //!
 //! On the gossip session, messages would queue behind the pieces of a large object. So each pair of peers uses a second
-//! session for objects. It has one stream for each tenant, called a *peer stream*.
+//! session for objects. It has one peer stream for each tenant.
 //!
 //! A mesh opens no transfer sessions until it first handles an object. From then on, each gossip session has a transfer
 //! session beside it. The same daemon dials both, because the network may allow only that direction. For example, if
@@ -31,10 +31,9 @@ use crate::record::{OBJECTS_SINCE, Record};
 use crate::session::Role;
 use crate::status::{Rejection, Status};
 
-/// The transfer sessions of this daemon.
 #[derive(Debug, Default)]
 pub(super) struct TransferSessions {
-    /// The session with each peer. An incarnation identifies one process of a daemon.
+    /// The session with each peer.
     sessions: BTreeMap<Incarnation, SessionId>,
     /// Whether objects are in use. This is never reset.
     is_enabled: bool,
@@ -96,7 +95,6 @@ impl TransferSessions {
     fn request_missing_sessions(&self, cx: &mut Context) {
         let mut missing = Vec::new();
         for (_, state, peer) in cx.sessions.peers() {
-            // `records` is the version of the peer's gossip protocol. Older peers don't support objects.
             let needs_session = peer.records >= OBJECTS_SINCE && !self.sessions.contains_key(&peer.incarnation);
             // The gossip stream of any tenant can carry the request. A peer without one waits for a later check.
             if needs_session && let Some(&tenant) = peer.streams.keys().next() {
@@ -104,7 +102,6 @@ impl TransferSessions {
             }
         }
         for (dialed, link, tenant) in missing {
-            // `dialed` is set only if this daemon dialed the gossip session.
             if let Some(peer) = dialed {
                 cx.sessions.output(Output::DialTransfers(peer));
             } else {
@@ -141,7 +138,6 @@ impl TransferSessions {
         let is_free = self.daemon(id).is_none_or(|attached| attached == daemon);
         let may_attach = stays && is_free && self.gossip_session(cx, id, daemon).is_some();
         let Some(state) = cx.sessions.get_mut(id) else { return false };
-        // `peer()` is set only for a gossip session.
         if !may_attach || state.peer().is_some() {
             return false;
         }
@@ -149,7 +145,6 @@ impl TransferSessions {
         state.kind = SessionKind::Transfers;
         // An accepted session has counted as a client so far, and a silent client is not pinged. A silent peer is.
         state.protocol.expect_pongs();
-        // That has changed the session's timers, so its deadline must be updated.
         cx.sessions.schedule(id);
         if let Some(other) = other {
             cx.sessions.close(other, None);
@@ -185,7 +180,7 @@ impl TransferSessions {
         // The peer presents no token on this session. Its gossip streams show which tenants its token allows.
         let mut allowed = cx.config.overlay.tenants.clone();
         allowed.retain(|tenant| cx.accepts_gossip(gossip, *tenant));
-        // Only the dialer opens peer streams. `open_mut` is None for a session that is closing.
+        // Only the dialer opens peer streams.
         let Some(state) = cx.sessions.open_mut(id).filter(|state| state.protocol.role() == Role::Dialer) else {
             return;
         };

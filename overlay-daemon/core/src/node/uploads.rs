@@ -1,16 +1,11 @@
 //! Admits published messages, and begins and aborts uploads.
 //!
-//! An *upload* is a message of over 64 KiB, which arrives as a `Begin` record followed by chunks. It is admitted by its
-//! announced size, and that memory is reserved at once. If it is rejected, its chunks may be on their way already. The
-//! stream then remembers the message's hash and drops those chunks, so that the client gets only one answer.
+//! An upload is admitted by its announced size, and that memory is reserved at once. If it is rejected, its chunks may
+//! be on their way already. The stream then remembers the message's hash and drops those chunks, so that the client
+//! gets only one answer.
 //!
 //! `publishing.rs` decodes the records, calls this file, collects the chunks and publishes the message. A stream has
 //! at most one upload at a time.
-//!
-//! - Each message is one *request*. `begin_request` checks the daemon's limits, and `end_request` records the latency.
-//!   A request that has begun must be ended on every path.
-//! - `id` names the session, and `corr_id` the stream within it. `arrival` says when the frame has arrived.
-//! - An `Announcement` is the content of the `Begin` record: the message's number, headers, size and hash.
 
 use super::context::Context;
 use super::events::{Arrival, SessionId};
@@ -81,9 +76,6 @@ fn check_stream(cx: &mut Context, id: SessionId, corr_id: u64, number: u64, time
 }
 
 /// Begins and ends the request of a malformed message, so that it shows in the metrics. Always returns an error.
-///
-/// This kind of request is exempt from the quotas. The client must learn that a retry is useless, and must not get a
-/// temporary rejection first.
 pub(super) fn refuse_malformed<T>(
     cx: &mut Context,
     id: SessionId,
@@ -118,9 +110,7 @@ pub(super) fn begin_upload(
         cx.sessions.abandon_upload(id, unfinished);
     }
     let mut request = admitted?;
-    // While it waits for its chunks, the request counts against the quotas of requests in flight.
     cx.sessions.take_slot(id, &mut request);
-    // Reserve the memory of the whole message.
     cx.sessions.start_upload(id, size);
     let upload = OpenUpload::new(request, announcement, arrival.time.now);
     replace_upload(cx, id, corr_id, Upload::Open(upload));

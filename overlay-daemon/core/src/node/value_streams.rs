@@ -1,17 +1,12 @@
 //! Connects streams to the value engine, [`crate::values`].
 //!
-//! The node applies quotas and the memory budget, and the engine produces the answers. A stream is identified by its
-//! session and its `corr_id`. A read or a watch consists of its START alone, the frame that opens a stream. On two
-//! kinds of streams, the client sends further frames:
+//! The node applies quotas and the memory budget, and the engine produces the answers. A read or a watch consists of
+//! its START alone. On two kinds of streams, the client sends further frames:
 //!
 //! - A *write* sends batches of entries, and then a closing frame. It has two forms. After `Request::Commit`, all
 //!   batches are stored together, at the closing frame. After the older `Request::Write`, which clients of version
 //!   0.3 send, each batch is stored when it arrives.
 //! - A *copy* keeps values up to date in the client's memory. Each frame adds keys to the copy or removes keys.
-//!
-//! A request is *pending* from its admission until its last answer. Its `Turn` says whether the client has more to
-//! send, or waits for the daemon. A write that waits long for its client gives up its slot among the requests in
-//! flight.
 
 use super::Node;
 use super::admission;
@@ -53,8 +48,6 @@ impl Node {
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
         let kind = admission::admit_stream(&self.cx, kind)?;
-        // `records` is the version of the protocol that the client speaks. `BeforeCommits` is a client of version 0.3
-        // or older, to which the engine sends only what that version understands.
         let version = match self.cx.sessions.get(id).and_then(|state| state.records.as_ref()) {
             Some(ClientRecords::Current) => ClientVersion::Current,
             _ => ClientVersion::BeforeCommits,
@@ -62,7 +55,6 @@ impl Node {
         let caller = Caller { stream: stream_id(id, start.corr_id), grant, version };
         self.cx.values.handle_start(start.tenant, request, caller, time)?;
         self.cx.sessions.add_stream(id, start, kind);
-        // Track when the stream's token expires.
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
         Ok(if is_write { Turn::Client } else { Turn::Daemon })
     }
@@ -98,8 +90,6 @@ impl Node {
         let is_unclassified = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
         if contents.is_some() || is_unclassified {
             let kind = match contents {
-                // In a report, a follower of files says which version it has applied. Reports are exempt from the
-                // limits on requests in flight.
                 Some(BatchContents::Reports) => RequestKind::Report,
                 Some(BatchContents::Deletions) => RequestKind::ValueDelete,
                 Some(BatchContents::Values) | None => RequestKind::ValueWrite,
@@ -133,8 +123,7 @@ impl Node {
         self.carry_out_value_commands();
     }
 
-    /// Treats the object of every large value as lost. A large value's entry only names an object, which has the
-    /// content. The simulator needs this, because it runs no object engine.
+    /// Treats the object of every large value as lost. The simulator needs this, because it runs no object engine.
     #[cfg(test)]
     pub(crate) fn lose_all_contents(&mut self, time: Time) {
         let values: Vec<_> = self.cx.values.large_values().map(|(tenant, entry)| (tenant, entry.clone())).collect();

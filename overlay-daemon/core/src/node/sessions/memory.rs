@@ -4,11 +4,7 @@
 //! and streams. The reservation is recomputed after every change. Reserving never fails, so callers first ask
 //! [`SessionTable::has_memory_for`].
 //!
-//! The limit is the *working memory*: the part of the budget that stored objects and values leave.
-//!
-//! An *upload* is a large message that a publisher announces with its size, and then sends in chunks. The *outbox* has
-//! a session's unsent frames, and the *batch* has those that the session's writer task is sending. The methods here do
-//! nothing for a session that is gone, because its whole reservation went with it.
+//! The methods here do nothing for a session that is gone, because its whole reservation went with it.
 
 use super::{Entry, SessionTable, Usage};
 use crate::frame::Frame;
@@ -36,7 +32,6 @@ impl SessionTable {
 
     /// Releases the size of an upload that will not be completed, and ends its request.
     pub(in crate::node) fn abandon_upload(&mut self, id: SessionId, upload: Upload) {
-        // The other variants stand for no upload and for a rejected one. Neither has memory or a request.
         if let Upload::Open(upload) = upload {
             self.finish_upload(id, upload.announcement.size);
             self.end_request(id, upload.request);
@@ -52,7 +47,7 @@ impl SessionTable {
         self.update_memory_usage(id);
     }
 
-    /// Removes a stream from its session, and releases its memory. `corr_id` identifies the stream in the session.
+    /// Removes a stream from its session, and releases its memory.
     pub(in crate::node) fn remove_stream(&mut self, id: SessionId, corr_id: u64) -> Option<Stream<StreamKind>> {
         let entry = self.entries.get_mut(&id)?;
         let stream = entry.state.protocol.close_stream(corr_id)?;
@@ -111,7 +106,6 @@ impl SessionTable {
     /// Bytes of sessions that are about to close. The eviction of idle clients counts these bytes as free already, so
     /// that it closes no more sessions than necessary.
     pub(in crate::node) fn closing_memory(&self) -> u64 {
-        // A session with a `rejection` was not admitted. It stays open only until its HELLO is answered.
         let closing = |entry: &Entry| entry.closing || entry.state.rejection.is_some();
         self.entries.values().filter(|entry| closing(entry)).map(|entry| entry.usage.reserved).sum()
     }
@@ -127,7 +121,6 @@ impl Entry {
     /// Replaces the session's reservation with its current usage.
     pub(super) fn update_memory_usage(&mut self, memory: &mut MemoryBudget) {
         let Usage { transport, writing, uploads, streams, reserved } = &mut self.usage;
-        // `SESSION_BYTES` is the fixed cost of an idle session. `transport` is its buffers, and `writing` its batch.
         let used = SESSION_BYTES + *transport + self.outbox.cost() + *writing + *uploads + *streams;
         memory.release(*reserved);
         *reserved = used;

@@ -3,9 +3,8 @@
 //! `overlay_rejected_total` must not miss a rejection (I-5), so this module is the only way to send one. The other
 //! methods that queue a response assert that the response is not a rejection.
 //!
-//! A `Rejection` is a status with a fixed message, and a `Refusal` adds the details of one case. A session's outbox has
-//! several queues, its *lanes*. `queue_control` uses the lane for control frames, and `queue_last` queues a frame
-//! behind all messages to subscribers.
+//! `queue_control` uses the lane for control frames, and `queue_last` queues a frame behind all messages to
+//! subscribers.
 
 use bytes::Bytes;
 
@@ -22,9 +21,8 @@ use crate::status::{Reason, Refusal, Rejection};
 impl SessionTable {
     /// Answers a frame with a rejection. `end` sets the flag END, which closes the stream.
     ///
-    /// The frame counts as [useless](crate::flood): a session that sends too many such frames is paused, and finally
-    /// closed. A START opens a stream and counts several times, because verifying its token's signature was expensive
-    /// (F6).
+    /// The frame counts as [useless](crate::flood). A START counts several times, because verifying its token's
+    /// signature was expensive (F6).
     pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
         let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
         self.count_useless(id, useless);
@@ -79,8 +77,8 @@ impl SessionTable {
         }
     }
 
-    /// Counts a rejection both for the daemon and for the session's application. Each application has a *share* of the
-    /// daemon's quota, with counters of its own. `close` also calls this, if it closes a session for a `Reason`.
+    /// Counts a rejection both for the daemon and for the session's application. `close` also calls this, if it closes
+    /// a session for a `Reason`.
     pub(super) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
         self.quota.count_rejection(self.share(id), reason);
         self.count_rejection(reason);

@@ -4,11 +4,6 @@
 //! session's limits are in `state.quota`, and the other two in `self.quota`. The kind of a request says which limits
 //! apply (`InFlight` and `Rate`, in `request_kind.rs`).
 //!
-//! A *slot* is one unit of the limits on requests in flight. A *pending* request waits for the value or object engine.
-//!
-//! A *share* is an application's part of the daemon's quota, and an *outbox* is a session's queue of unsent frames.
-//! `corr_id` identifies a stream within its session.
-//!
 //! A write takes a slot when it starts, because it must not be refused halfway. But an upload can take minutes, and a
 //! few slow uploads must not block all other requests. So a write whose client is still sending after a second or two
 //! gives its slot back. When the write is complete, it takes a slot again, even beyond the limit.
@@ -31,7 +26,6 @@ const LONG_WRITE_TICKS: u8 = 2;
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     request: Request,
-    /// Which side acts next: the client that still sends, or the daemon that owes the answer.
     turn: Turn,
     /// How many ticks have passed since its start.
     ticks: u8,
@@ -53,8 +47,6 @@ impl SessionTable {
         match rule {
             InFlight::Exempt => return Ok(()),
             InFlight::Bound => {}
-            // The client decides how long such a request keeps its slot, as with a message in chunks. So half of the
-            // daemon's slots must be free, unless the application is within the slots that are reserved for it.
             InFlight::BoundToHalf => self.quota.admit_long(state.share)?,
         }
         state.quota.check_slot()?;
@@ -74,7 +66,6 @@ impl SessionTable {
         let share = state.share;
         match rule {
             Rate::Exempt => {}
-            // No rate limit applies here. The request is only counted for its application's metrics.
             Rate::Counted => self.quota.count_request(share),
             Rate::Session => state.quota.take_rate(now)?,
             Rate::All => {
@@ -92,12 +83,10 @@ impl SessionTable {
         if self.quota.is_divided() { self.quota.total().utilization().max(self.outbox_utilization()) } else { 0 }
     }
 
-    /// The share to which a session's requests are charged.
     pub(super) fn share(&self, id: SessionId) -> ShareIndex {
         self.get(id).map(|state| state.share).unwrap_or_default()
     }
 
-    /// The application that a session belongs to.
     pub(in crate::node) fn application(&self, id: SessionId) -> Option<&ApplicationName> {
         self.quota.name(self.share(id))
     }

@@ -1,8 +1,7 @@
 //! Refuses the reads and writes that a daemon can't serve correctly now, with a message that names the remedy.
 //!
-//! A `Replica` is the daemon's copy of one tenant's values, with what the daemon knows about its peers. During an
-//! upgrade, two kinds of older daemons matter. Those before version 0.3 have no values at all. Those of version 0.3
-//! have values, but can't replace or delete a whole prefix.
+//! During an upgrade, two kinds of older daemons matter. Those before version 0.3 have no values at all. Those of
+//! version 0.3 have values, but can't replace or delete a whole prefix.
 
 use super::replica::Replica;
 use crate::routine::LOADING;
@@ -55,18 +54,15 @@ pub(crate) fn admit_write(replica: &Replica, scope: &Scope) -> Result<(), Reject
     if has_daemon_without_values(replica) {
         return Err(OLDER_PEER);
     }
-    // `replaced_prefix` is Some if the write replaces or deletes all keys of a prefix. `older_daemon` is on while a
-    // daemon of version 0.3 is anywhere in the mesh. Peers pass that signal on.
     if scope.replaced_prefix().is_some() && replica.peers().older_daemon().is_on() {
         return Err(NO_REPLACE);
     }
-    // *Full* means that the daemon has dropped entries for lack of memory, and has not got them again yet. Whether this
-    // particular write fits is checked later, when it is stored.
+    // Whether this particular write fits is checked later, when it is stored.
     if replica.is_full() {
         return Err(FULL);
     }
-    // A write is acknowledged once a peer has *confirmed* that it has a copy. That needs a connected peer that is
-    // neither full nor draining. A daemon without configured peers needs no confirmation, and passes.
+    // A confirmation needs a connected peer that is neither full nor draining. A daemon without configured peers needs
+    // no confirmation, and passes.
     if !replica.peers().can_confirm() {
         return Err(NO_PEER);
     }

@@ -1,21 +1,12 @@
 //! Answers one comparison of a peer: first with the entries in which the two tables differ, and then with every change.
 //!
-//! The exchange goes as follows:
-//!
-//! 1. The peer sends a *comparison*, which has a digest for each *bucket* of its table. A hash in an entry's version
-//!    selects its bucket. `outbound` compares the digests with this daemon's, and starts a feed.
-//! 2. The feed sends numbered records: the entries of the buckets that differ, and then every change.
-//! 3. The peer acknowledges records by number. At most `WINDOW` records may be unacknowledged.
-//! 4. If the peer misses a number, it sends another comparison, and a new feed replaces this one. A feed never resends.
+//! At most `WINDOW` records may be unacknowledged. A feed never resends: if the peer misses a number, it sends another
+//! comparison, and a new feed replaces this one.
 //!
 //! A queue for each peer would grow without bound behind a slow link. So a feed only has a position in each of three
 //! sequences: the entries, the notes and the write counts. Each change gets the next position of its sequence, and the
 //! last position is the *head*. The feed sends the sequences in that order. A peer that gets a note or a count
 //! therefore has all entries that came before it.
-//!
-//! *Notes* record effects of requests that their entries don't show, such as the replace of a prefix. A *write count*
-//! says up to which number this daemon has the writes of one daemon process. A record that leaves no entries or notes
-//! to send also has a *progress*, which is this daemon's status.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -39,7 +30,6 @@ pub(crate) fn total_position(table: &ValueTable, write_counts: &WriteCounts) -> 
     table.store().head() + table.notes().head() + write_counts.head()
 }
 
-/// The sequences that a feed sends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sequence {
     Entries,
@@ -96,7 +86,6 @@ impl Difference {
     }
 }
 
-/// The state of the answer to one comparison.
 #[derive(Debug)]
 pub(crate) struct Feed {
     /// The position in each sequence up to which the peer has, or has been sent, everything.
@@ -106,7 +95,6 @@ pub(crate) struct Feed {
     /// Selects the entries to send. None if the tables were equal, and after the first checkpoint: every further entry
     /// is then a change, and is sent.
     difference: Option<Difference>,
-    /// The number of the next record.
     next_number: u64,
     first_unacknowledged: u64,
     /// The checkpoints that are not acknowledged yet. [`WINDOW`] bounds them.
@@ -226,7 +214,6 @@ impl Feed {
             write_counts: counts,
             extension: status.extension,
             notes,
-            // `encode` takes the entries from `batch`, which has them in encoded form.
             entries: Vec::new(),
         };
         Some(record.encode(batch))

@@ -1,20 +1,11 @@
 //! The receiving half of a link: detects lost records, and decides when to acknowledge.
 //!
-//! A *link* replicates the values of one tenant between this daemon and one peer. In this direction, the exchange is:
-//!
-//! 1. This daemon sends a *comparison*, which has the digests of its table.
-//! 2. The peer answers with the entries that differ, and then with every change, in numbered *records*.
-//! 3. Whenever the peer has no more entries to send, it adds its status to the record. That status is a *progress*.
-//! 4. This daemon acknowledges the records, which lets the peer send more.
-//!
 //! The peer numbers its records, beginning with a number that this daemon chooses in each comparison. A gap in the
 //! numbers means that a record was lost, and the remedy is a new comparison. The first numbers of two comparisons are
 //! 2^32 apart, so a late record of the old one can't be taken for one of the new.
 //!
-//! `Inbound` only keeps track. The replica merges the entries, and its *flush* sends the comparison or acknowledgement
-//! that is owed. Its *review*, once in each *tick* of a second, evaluates whether the links keep up.
-//!
-//! A *mark* is an entry which says that a prefix is complete: the prefix's source has written all of its keys.
+//! `Inbound` only keeps track. The replica merges the entries, and sends the comparison or acknowledgement that is
+//! owed.
 
 use crate::time::{Millis, TICK_MS};
 use crate::values::freshness::promise::{BACKLOG_MS, LINK_LAG_MS};
@@ -43,15 +34,13 @@ pub(crate) enum Arrival {
 /// The state of the records that one peer sends.
 #[derive(Debug, Default)]
 pub(crate) struct Inbound {
-    /// How many comparisons this daemon has sent.
     comparisons: u32,
-    /// When it sent the last one.
+    /// When this daemon sent its last comparison.
     compared_at: Millis,
     /// The number of the next record. None while a comparison has to be sent.
     expected_number: Option<u64>,
     /// How many records have come since the last acknowledgement.
     unacknowledged: u64,
-    /// Whether the next flush has to send an acknowledgement.
     owes_ack: bool,
     /// Marks wait here until the peer has sent all its entries, so that a mark can't overtake the keys of its prefix.
     held_marks: Vec<Entry>,
@@ -96,7 +85,6 @@ fn first_number_of(comparison: u32) -> u64 {
 }
 
 impl Inbound {
-    /// What the peer reported when it last had no more entries to send.
     pub(crate) fn progress(&self) -> Option<ReplicaStatus> {
         self.progress
     }
@@ -139,7 +127,6 @@ impl Inbound {
         self.comparisons > 0
     }
 
-    /// The first number to ask for in the next comparison.
     pub(crate) fn next_first_number(&self) -> u64 {
         first_number_of(self.comparisons.wrapping_add(1))
     }

@@ -1,14 +1,15 @@
 //! How the tables of daemons become equal, and when a write is confirmed.
 //!
-//! Each daemon has a *table* with all *entries* of a tenant. An entry is one version of one key: a value, or a
-//! *tombstone* for a deleted key. A *link* replicates one table with one peer. In each direction, the exchange is:
+//! Each daemon has a table for each tenant, and replicates it over the link to each peer. In each direction, the
+//! exchange is:
 //!
 //! 1. A daemon sends a *comparison*, which has the digests of its table.
-//! 2. The peer starts a *feed* of numbered *records*: first the entries that differ, and then every change.
+//! 2. The peer starts a *feed* of numbered *records*: first the entries that differ, and then every change. Whenever it
+//!    has no more to send, it adds its status, called a *progress*.
 //! 3. The daemon merges the entries, and acknowledges the records. If a number is missing, it sends a new comparison.
 //!
-//! A write is *confirmed* once a peer has acknowledged it, and so holds a second copy. A *purge* removes tombstones
-//! early to make room, after all daemons have agreed on that.
+//! A peer's acknowledgement confirms a write. A *flush* sends what is owed to the peers, and a *review*, once in each
+//! tick of a second, evaluates whether the links keep up.
 //!
 //! | Module | Subject |
 //! | --- | --- |

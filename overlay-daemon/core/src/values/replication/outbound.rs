@@ -1,19 +1,5 @@
 //! The sending half of a link: starts a feed for each comparison that the peer sends, and remembers how much the peer
 //! has acknowledged. A write is confirmed, and a drain may end, only on the strength of these acknowledgements.
-//!
-//! A *link* is this daemon's exchange of values with one peer. This half of it works as follows:
-//!
-//! 1. The peer sends a *comparison*. Its table of entries is divided into *buckets*, and the comparison has a digest of
-//!    each bucket.
-//! 2. The *feed* answers in numbered records: first with the entries of the buckets that differ, and then with every
-//!    change.
-//! 3. The peer acknowledges records by number. If it misses one, it sends another comparison, which starts a new feed.
-//!
-//! A *checkpoint* is a moment at which the feed had sent everything. Its *total position* is a number that grows with
-//! each change at this daemon, and so tells which writes the peer had been sent by then.
-//!
-//! A peer *has room* unless it is *full*, which means that it has dropped entries for lack of memory. A *drain* is the
-//! graceful shutdown of a daemon.
 
 use std::ops::Range;
 
@@ -29,7 +15,7 @@ pub(crate) struct Outbound {
     comparison: Option<Comparison>,
     feed: Option<Feed>,
     /// The last checkpoint that the peer has acknowledged while it had room. It outlasts the feed: digests cover only
-    /// entries, so the next feed resumes the table's *notes*, such as the receipts of requests, from here.
+    /// entries, so the next feed resumes the table's notes from here.
     acknowledged: Checkpoint,
     /// The total position of the last checkpoint that the peer has acknowledged with room, and while not draining.
     confirmed_position: u64,
@@ -103,24 +89,20 @@ impl Outbound {
     }
 
     /// Keeps the feed from sending back what has just come from the peer.
-    ///
-    /// A feed sends three *sequences*: entries, notes and counts of writes. `filled` has the positions that merging the
-    /// peer's record has added to one of them.
     pub(crate) fn skip(&mut self, sequence: Sequence, filled: Range<u64>) {
         if let Some(feed) = &mut self.feed {
             feed.skip(sequence, filled);
         }
     }
 
-    /// Makes the feed send a record with this daemon's status, even if that has not changed. Called after this daemon's
-    /// clock has jumped, because each record carries the time.
+    /// Makes the feed send a record with this daemon's status, even if that has not changed.
     pub(crate) fn repeat_status(&mut self) {
         if let Some(feed) = &mut self.feed {
             feed.repeat_status();
         }
     }
 
-    /// The next record, which the caller must send. `outgoing` is this daemon's table and status.
+    /// The next record, which the caller must send.
     pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
         if let Some(comparison) = self.comparison.take() {
             let difference = self.compare(&comparison.digests, outgoing.table.digests(), outgoing.table.store().head());
@@ -148,7 +130,7 @@ impl Outbound {
         if self.mismatches.is_empty() {
             return None;
         }
-        // `head` is the position of the table's latest entry. The feed sends all later entries, whatever their bucket.
+        // The feed sends all later entries, whatever their bucket.
         Some(Difference { head, buckets })
     }
 }

@@ -1,13 +1,5 @@
 //! All links of one tenant. Gossip knows which links work, and each link knows what its peer has said. This combines
 //! the two into answers such as "has any peer confirmed this write?".
-//!
-//! A *link* is the session with one peer. On each link, both daemons send a Hello, and then a *comparison* with the
-//! digests of their tables. Each answers the other's comparison with the entries that differ, and then with every
-//! change. Whenever a daemon has sent all its entries, it adds its status, called a *progress*. A write is *confirmed*
-//! once a peer has acknowledged it, and so holds a second copy.
-//!
-//! Some conditions concern the whole mesh. Daemons pass each on as a *countdown*, which falls by one with each hop and
-//! is *on* while it is above 0. Unlike a flag, a countdown cannot keep itself set in a cycle of links.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +16,7 @@ use crate::values::storage::purge::PurgeAgreement;
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     links: BTreeMap<LinkId, PeerLink>,
-    /// The mesh as gossip saw it at the last flush. This file uses these fields:
-    ///
-    /// - `working`: the links that carry the tenant in both directions, and are not silent.
-    /// - `confirming`: the links whose peers may hold a second copy.
-    /// - `has_peers`: whether any peer is configured.
-    /// - `has_all_peers`: whether each configured peer has a working link, or does not carry the tenant.
+    /// The mesh as gossip saw it at the last flush.
     pub(crate) situation: Situation,
 }
 
@@ -51,13 +38,12 @@ impl Peers {
         link.has_peer_greeted() && self.situation.working.contains(id)
     }
 
-    /// The links that gossip reports as working, and whose peers have sent a Hello. A peer whose version does not
-    /// support values never sends one.
+    /// The links that gossip reports as working, and whose peers have sent a Hello.
     pub(crate) fn working(&self) -> impl Iterator<Item = &PeerLink> {
         self.links.iter().filter(|(id, link)| self.is_working(**id, link)).map(|(_, link)| link)
     }
 
-    /// The working links whose peers are not full. A peer is full if it has dropped entries for lack of memory.
+    /// The working links whose peers are not full.
     pub(crate) fn with_room(&self) -> impl Iterator<Item = &PeerLink> {
         self.working().filter(|link| !link.availability.is_full)
     }
@@ -86,7 +72,7 @@ impl Peers {
     }
 
     /// Whether the writes up to `position` have their second copy, or need none. `position` is a
-    /// [`total_position`](super::feed::total_position), a number that grows with each change at this daemon.
+    /// [`total_position`](super::feed::total_position).
     pub(crate) fn have_confirmed(&self, position: u64) -> bool {
         !self.situation.has_peers || self.holders().any(|link| link.outbound.confirmed_position() >= position)
     }
@@ -100,8 +86,7 @@ impl Peers {
         self.working().all(|link| link.inbound.progress().is_some())
     }
 
-    /// The clocks of the peers on the working links. The daemon takes the median of these and its own clock as the time
-    /// of the mesh.
+    /// The clocks of the peers on the working links.
     ///
     /// `answering` is a link whose peer has just answered a comparison. That round trip has measured the peer's clock,
     /// which is included even if gossip has not yet reported the link as working.
@@ -110,32 +95,29 @@ impl Peers {
         self.links.iter().filter(move |(id, link)| is_included(**id, link)).map(|(_, link)| link.clock)
     }
 
-    /// The countdown that is on while entries are queued at any link of the mesh. A missing write may be among them, so
-    /// no daemon then gives up a write as lost.
+    /// The countdown that is on while entries are queued at any link of the mesh.
     pub(crate) fn backlog(&self, now: Millis) -> HopCountdown {
         self.working().map(|link| link.backlog(now)).max().unwrap_or(HopCountdown::OFF)
     }
 
-    /// The countdown that is on while the mesh has a daemon of version 0.3. Such a daemon takes no part in a purge.
+    /// The countdown that is on while the mesh has a daemon of version 0.3.
     pub(crate) fn older_daemon(&self) -> HopCountdown {
         self.working().map(PeerLink::older_daemon).max().unwrap_or(HopCountdown::OFF)
     }
 
-    /// What each peer last said about a *purge*, the early removal of tombstones on which all daemons must agree. None
-    /// unless every configured peer is connected, has room, and is of version 0.4 or later.
+    /// What each peer last said about a purge. None unless every configured peer is connected, has room, and is of
+    /// version 0.4 or later.
     pub(crate) fn purge_agreements(&self) -> Option<Vec<PurgeAgreement>> {
-        // The *extension* is the part of a record that only daemons from version 0.4 on send.
         let extensions = self.with_room().filter_map(|link| link.extension);
         let agreements: Vec<PurgeAgreement> = extensions.map(|extension| extension.purge).collect();
         let all_take_part = self.situation.has_all_peers && agreements.len() == self.situation.working.len();
         all_take_part.then_some(agreements)
     }
 
-    /// Sends each peer the records that are due: Hello, comparison, acknowledgement and entries. `outgoing` has this
-    /// daemon's table and status.
+    /// Sends each peer the records that are due: Hello, comparison, acknowledgement and entries.
     ///
-    /// Returns false if a *lane*, one of the queues of a link's outbox, was too full for a record. The engine then
-    /// flushes again when a session has sent something.
+    /// Returns false if a lane was too full for a record. The engine then flushes again when a session has sent
+    /// something.
     pub(crate) fn flush(
         &mut self,
         tenant: TenantId,

@@ -1,18 +1,12 @@
-//! Decides when this daemon may take part in a *purge*, which removes tombstones before their time to make room.
+//! Decides when this daemon may take part in a purge.
 //!
-//! A tombstone keeps an older value of its key from coming back. If A purged the tombstone of `a` while B still had the
-//! old value, B would bring `a` back. So a tombstone may go early only when every daemon has it, and the daemons first
-//! agree on that by counting *steps*. A daemon's step is one more than the lowest step of its peers, and travels behind
-//! all its entries. Step 3 therefore says that it has the entries of all daemons within three hops. The tombstones are
-//! purged once the step exceeds twice the most hops that the mesh can have.
+//! If A purged the tombstone of `a` while B still had the old value, B would bring `a` back. So a tombstone may go
+//! early only when every daemon has it, and the daemons first agree on that by counting steps.
 //!
 //! A daemon that may lack entries must not count. It stays at step 0, which holds back all other daemons too.
 //! `storage::purge` has the agreement itself.
 //!
-//! Each tenant has its own agreement. A `Replica` is this daemon's table of that tenant, with its links to the peers.
-//! A `PurgeAgreement` is one daemon's step, with the `Watermark` that it counts for. A watermark is a pair of times
-//! that selects the oldest tombstones. Its time for versions is also a *fence*: a daemon that has joined the agreement
-//! refuses writes up to that time, so no older value can arrive after the purge.
+//! Each tenant has its own agreement.
 
 use super::replica::Replica;
 use crate::values::records::hop_countdown::max_hops;
@@ -22,8 +16,7 @@ use crate::values::storage::table::TableContext;
 /// What each peer last said about a purge. None unless this daemon and all its peers can take part in one.
 ///
 /// A step claims that this daemon has all entries of its peers. It can't claim that before it has loaded them after its
-/// start, while it is not current, or while it is *full*, which means that it has dropped entries for lack of memory.
-/// `purge_agreements` checks the peers: each must be connected, not full, and of version 0.4 or later.
+/// start, while it is not current, or while it is full.
 fn peer_agreements(replica: &Replica) -> Option<Vec<PurgeAgreement>> {
     if !replica.is_loaded() || replica.is_full() || !replica.is_current() {
         return None;
@@ -34,9 +27,8 @@ fn peer_agreements(replica: &Replica) -> Option<Vec<PurgeAgreement>> {
 /// Whether the daemons can agree on a purge, as far as this one sees.
 ///
 /// A daemon of version 0.3 counts no steps, so an agreement can't end while one is anywhere in the mesh.
-/// `peer_agreements` notices it only among the direct peers, and `older_daemon` at any distance: that is a notice which
-/// daemons pass on from hop to hop, and which is *on* while such a daemon exists. Callers check `is_possible` so that
-/// they neither begin nor wait for such an agreement.
+/// `peer_agreements` notices it only among the direct peers, and `older_daemon` at any distance. Callers check
+/// `is_possible` so that they neither begin nor wait for such an agreement.
 pub(crate) fn is_possible(replica: &Replica) -> bool {
     peer_agreements(replica).is_some() && !replica.peers().older_daemon().is_on()
 }
@@ -49,7 +41,7 @@ pub(crate) fn is_progressing(replica: &Replica) -> bool {
 /// Begins an agreement to purge the tombstones up to the times in `watermark`, unless one is under way.
 ///
 /// A write that lacks room causes this call. So do some writes of whole prefixes, which need only the fence and select
-/// no further tombstones. `change_purge` applies the change, and removes the tombstones if an agreement has ended.
+/// no further tombstones.
 pub(crate) fn request(replica: &mut Replica, watermark: Watermark, cx: TableContext<'_>) {
     replica.table.change_purge(cx, |purge| purge.request(watermark));
 }
@@ -63,7 +55,6 @@ pub(crate) fn request(replica: &mut Replica, watermark: Watermark, cx: TableCont
 /// 0, so no daemon counts far enough.
 pub(crate) fn advance(replica: &mut Replica, cx: TableContext<'_>) {
     let peers = if replica.table.purge().is_under_way() { peer_agreements(replica) } else { None };
-    // `daemons` is the number of daemons that gossip knows of, which bounds the distance between any two.
     let max_hops = max_hops(replica.peers().situation.daemons);
     replica.table.change_purge(cx, |purge| match peers {
         Some(peers) => purge.advance(&peers, max_hops),

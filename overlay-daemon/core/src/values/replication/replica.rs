@@ -1,26 +1,7 @@
 //! Keeps the table of one tenant equal to those of the peers, and knows how far it can be trusted.
 //!
-//! A *link* is the session with one peer. In each of its directions, the exchange is:
-//!
-//! 1. A daemon sends `Hello`, and then a *comparison*, which has the digests of its table.
-//! 2. The peer answers with numbered `Entries` records: first the entries that differ, and then every change.
-//! 3. The daemon acknowledges them with `Ack`. If a number is missing, it sends a new comparison.
-//!
 //! Records of peers come in through [`Replica::handle_record`]. Before anything is sent, [`Replica::review`] gathers
 //! the evidence on whether the values are current. [`Replica::flush`] then sends each peer what it lacks.
-//!
-//! - A peer's *feed* is the sequence of records with its entries. Whenever it has sent them all, it adds its status,
-//!   which is called a *progress*.
-//! - A *mark* is an entry which says that a prefix is complete. A *note* records an effect of a request that its
-//!   entries don't show, such as a *cutoff*, which deletes all older keys of a prefix.
-//! - A *write count* says up to which number a daemon has the writes of one *origin*, which is a daemon process.
-//! - A *purge* removes tombstones early, and the *horizon* says how far back the mesh has lost no write.
-//! - A daemon is *current* if it has every write that was accepted more than 10 s ago.
-//! - *Gossip* is the other protocol on the links. Its `Situation` says which links work, and whether a part of the mesh
-//!   is out of reach. Gossip also *announces* the number of each write, which may overtake the write's entries.
-//! - After a start or a partition, a daemon *catches up*: in a numbered *round*, it counts from how many *hops* away it
-//!   has all entries, until that covers the mesh.
-//! - A daemon is *full* if it has dropped entries of peers for lack of memory. Otherwise it *has room*.
 
 use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
 use super::inbound::Arrival;
@@ -66,13 +47,12 @@ pub(crate) struct Replica {
     origin: Incarnation,
     pub(crate) table: ValueTable,
     pub(crate) write_counts: WriteCounts,
-    /// The objects that clients' writes have named. A large value is stored as an object, and its entry has the name.
-    /// The engine takes this list, and tells the object engine which of the objects no value names any more.
+    /// The objects that clients' writes have named. The engine takes this list, and tells the object engine which of
+    /// the objects no value names any more.
     pub(crate) written_objects: Vec<ObjectName>,
     /// How many keys the clients of this daemon have set or deleted, for the metrics.
     pub(crate) written_keys: WrittenKeys,
     peers: Peers,
-    /// The *time of the mesh*: the median of this daemon's clock and those of its peers.
     clock: MeshClock,
     capacity: Capacity,
     /// The daemon has had the entries of all its connected peers once.
@@ -82,8 +62,7 @@ pub(crate) struct Replica {
     awaited_position: u64,
     next_comparison_at: Millis,
     catch_up: CatchUpRound,
-    /// Whether entries were queued anywhere in the mesh at the last review. A missing write may be among them. Daemons
-    /// pass this flag on as a number that falls with each hop, so that it can't keep itself set in a cycle.
+    /// Whether entries were queued anywhere in the mesh at the last review. A missing write may be among them.
     backlog: HopCountdown,
     /// Why the values were not current at the last review.
     doubt: Option<Doubt>,
@@ -147,8 +126,7 @@ impl Replica {
         self.losses
     }
 
-    /// What readers are told about the values. A *source* is a program that writes all keys of a prefix, and the
-    /// prefix's `fill` says whether it is complete.
+    /// What readers are told about the values.
     pub(crate) fn standing(&self, limits: &ValueLimits) -> Standing {
         let sources = limits.sources.iter().map(|prefix| SourceState::new(prefix, self.table.fill(prefix))).collect();
         Standing { doubt: self.doubt, is_full: self.is_full(), horizon: self.table.horizon, sources }
@@ -167,8 +145,7 @@ impl Replica {
     /// Takes what a record shows of its sender's clock. Call it before `handle_record`, so that the record's entries
     /// don't expire by a wrong clock.
     ///
-    /// A record may be delayed, so its time is only a lower bound. The first answer to a comparison completes a round
-    /// trip, and so gives an upper bound too. An `Ack` has no time.
+    /// An `Ack` has no time.
     pub(crate) fn read_peer_clock(&mut self, id: LinkId, record: &PeerRecord, now: Millis) {
         let link = self.peers.link(id);
         match record {
@@ -218,7 +195,6 @@ impl Replica {
             PeerRecord::Compare(comparison) => link.outbound.handle_comparison(comparison),
             PeerRecord::Entries(record) => self.handle_entries(id, record, cx, now),
             PeerRecord::Ack { number, availability } => {
-                // The peer says whether it is full or draining. Its `Ack` then doesn't count as a write's second copy.
                 link.availability = availability;
                 link.outbound.handle_ack(number, availability);
             }
@@ -243,9 +219,8 @@ impl Replica {
                 inbound.hold_mark(entry);
             }
         }
-        // The *extension*, which daemons send from version 0.4 on, has the state of a purge. A purge that is *released*
-        // has the agreement of all daemons. It is applied first, since it may make room for this record's entries.
-        // A daemon that is loading must not purge: it lacks the notes that say which tombstones have to stay.
+        // A released purge is applied first, since it may make room for this record's entries. A daemon that is loading
+        // must not purge: it lacks the notes that say which tombstones have to stay.
         if self.is_loaded
             && let Some(extension) = record.extension
         {
@@ -264,8 +239,7 @@ impl Replica {
     }
 
     fn merge_entries(&mut self, from: LinkId, entries: Vec<Entry>, cx: TableContext<'_>) {
-        // Each change of the table gets the next position, and the *head* is the last one. So the positions between the
-        // two heads are the changes that these entries have caused. Notes and write counts have heads of their own.
+        // The positions between the two heads are the changes that these entries have caused.
         let head_before = self.table.store().head();
         let mut has_new_tombstones = false;
         for entry in entries {
@@ -288,8 +262,7 @@ impl Replica {
             return;
         }
         let head_before = self.table.notes().head();
-        // A *receipt* is a note that a request was stored, by which a daemon recognises a retry. It is kept unchanged,
-        // so it need not go back to its sender.
+        // A receipt is kept unchanged, so it need not go back to its sender.
         let has_only_receipts = notes.iter().all(|note| matches!(note, Note::Receipt { .. }));
         for note in notes {
             self.table.add_note(note, cx);
@@ -361,8 +334,8 @@ impl Replica {
         mut overdue_writes: impl Iterator<Item = Serial>,
         now: Millis,
     ) {
-        // A confirmed write has two *holders*. Gossip counts a loss when two peers go out of reach together, and those
-        // may have had the only copies of a write.
+        // Gossip counts a loss when two peers go out of reach together, and those may have had the only copies of a
+        // write.
         let has_gossip_lost_holders = situation.losses > self.peers.situation.losses;
         self.peers.situation = situation;
         self.update_clock(None);
@@ -370,7 +343,6 @@ impl Replica {
         self.review_loading(now);
         self.backlog = self.peers.backlog(now);
 
-        // A part of the mesh is hidden while the daemon loads, or while gossip suspects that daemons are out of reach.
         let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
         // An announced write is lost if its origin is out of reach, and no reachable daemon can still bring it.
         let has_all_there_is = sees_whole_mesh && self.is_nothing_on_its_way();
@@ -383,7 +355,6 @@ impl Replica {
 
         let mut has_announced_writes = false;
         if sees_whole_mesh {
-            // The daemon keeps up if it has the writes that had been announced 5 s ago.
             let keeps_up = self.write_counts.update_lag(now);
             has_announced_writes = keeps_up && overdue_writes.all(|write| self.write_counts.has(write));
             let progress_of_peers = self.peers.with_room().map(|link| link.inbound.progress());
@@ -436,7 +407,6 @@ impl Replica {
     /// Expires entries, and starts the comparisons that are due. Call it about once a second.
     pub(crate) fn tick(&mut self, cx: TableContext<'_>, now: Millis) {
         self.table.expire(cx);
-        // All tenants share the limits. `cx.others` is what the other tenants use.
         let has_room_again =
             self.capacity == Capacity::Exceeded && capacity::has_recovered(self.table.usage() + cx.others, cx.limits);
         if has_room_again {
@@ -475,8 +445,7 @@ impl Replica {
         }
     }
 
-    /// Sends each peer what it is owed. Returns false if a *lane*, one of the queues of a link's outbox, was too full
-    /// for a record. The engine then flushes again when a session has sent something.
+    /// Sends each peer what it is owed. Returns false if a lane was too full for a record.
     pub(crate) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
         let progress = ReplicaStatus {
             round: self.catch_up.round(),
@@ -488,7 +457,6 @@ impl Replica {
             // Unlike in `is_full`, a daemon that is recovering does not count as full here: it has room again.
             availability: Availability { is_full: self.capacity == Capacity::Exceeded, is_draining: self.is_draining },
         };
-        // `older_daemon` tells the mesh that it has a daemon of version 0.3, with which no purge can be agreed.
         let extension = Extension { purge: self.table.purge(), older_daemon: self.peers.older_daemon() };
         let outgoing = Outgoing {
             table: &self.table,
@@ -508,8 +476,7 @@ impl Replica {
 
     /// Asks peers to acknowledge everything that is here now, to confirm a write or to end the drain.
     ///
-    /// Returns the *total position*, a number that grows with each change of the entries, notes and write counts. A
-    /// peer that has acknowledged this position has everything that is here now.
+    /// Returns the [`total_position`] to wait for.
     pub(crate) fn request_acks(&mut self) -> u64 {
         self.awaited_position = total_position(&self.table, &self.write_counts);
         self.awaited_position

@@ -110,7 +110,7 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     if is_peer {
         return Ok(());
     }
-    if !cx.sessions.has_memory_for(SESSION_BYTES + new.transport_bytes(), 100) {
+    if !cx.sessions.fits_in_memory(SESSION_BYTES + new.transport_bytes()) {
         return Err(OUT_OF_MEMORY);
     }
 
@@ -260,7 +260,7 @@ fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejectio
         Access::Write if !cx.sessions.has_memory_for(bytes, cx.config.readiness.shed_at_percent) => {
             Err(SHORT_OF_MEMORY)
         }
-        Access::LightWrite if !cx.sessions.has_memory_for(bytes, 100) => Err(OUT_OF_MEMORY),
+        Access::LightWrite if !cx.sessions.fits_in_memory(bytes) => Err(OUT_OF_MEMORY),
         Access::Write | Access::LightWrite | Access::Control | Access::Read => Ok(()),
     }
 }
@@ -275,5 +275,5 @@ pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection>
 
 /// Admits a stream if there is memory for it. Hundreds of streams take more memory than their session does.
 pub(super) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<StreamKind, Rejection> {
-    if cx.sessions.has_memory_for(kind.memory(), 100) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
+    if cx.sessions.fits_in_memory(kind.memory()) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::events::SessionId;
+use super::request::KEEPS_STREAM;
 use super::session_state::StreamKind;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::status::{Reason, Rejection};
@@ -43,9 +44,9 @@ pub(super) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
         match answer {
             Ok(message) => {
                 let payload = Bytes::copy_from_slice(&message.0);
-                cx.sessions.push(id, Frame::response(&request, 200, false, payload));
+                cx.sessions.push(id, Frame::response(&request, 200, KEEPS_STREAM, payload));
             }
-            Err(rejection) => cx.sessions.reject(id, &request, &rejection, false),
+            Err(rejection) => cx.sessions.reject(id, &request, &rejection, KEEPS_STREAM),
         }
     }
 }

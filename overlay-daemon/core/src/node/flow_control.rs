@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::events::{Output, SessionId};
+use super::request::KEEPS_STREAM;
 use super::session_state::{StreamKind, Upload};
 use super::sessions::PARTIAL;
 use crate::flood::{FloodVerdict, PAUSE_MS};
@@ -62,7 +63,7 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     // Each answer costs work, so asking too often counts as a flood.
     cx.sessions.count_useless(id, 1);
     let payload = Bytes::copy_from_slice(&window.to_be_bytes());
-    cx.sessions.push(id, Frame::response(request, PARTIAL, false, payload));
+    cx.sessions.push(id, Frame::response(request, PARTIAL, KEEPS_STREAM, payload));
 }
 
 /// Slows down or closes a session that sends too many useless frames.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::events::{Arrival, Output, SessionId};
 use super::peer_problem::PeerProblem;
 use super::publisher::Publisher;
+use super::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD};
 use super::request_kind::RequestKind;
 use super::session_state::{ClientRecords, SessionKind, SessionState, StreamKind};
 use super::{Node, admission, answers, flow_control, uploads};
@@ -86,7 +87,7 @@ impl Node {
     pub fn handle_corrupt_payload(&mut self, id: SessionId, frame: Frame, rejection: &Rejection, time: Time) {
         let header = frame.header();
         match self.process_frame(id, frame, &header, time) {
-            Some(Event::Start(_)) => self.cx.sessions.reject(id, &header, rejection, true),
+            Some(Event::Start(_)) => self.cx.sessions.reject(id, &header, rejection, ENDS_STREAM),
             Some(Event::Request(_)) => {
                 uploads::reject_upload(&mut self.cx, id, header.corr_id);
                 match self.cx.sessions.stream_kind_mut(id, header.corr_id) {
@@ -98,7 +99,7 @@ impl Node {
                     Some(StreamKind::Objects | StreamKind::Values { .. }) => {
                         self.streams.reset_stream(&mut self.cx, id, header.corr_id, rejection.clone());
                     }
-                    _ => self.cx.sessions.reject(id, &header, rejection, false),
+                    _ => self.cx.sessions.reject(id, &header, rejection, KEEPS_STREAM),
                 }
             }
             // The stream ends as usual, from the header alone. Any other frame is dropped without an answer.
@@ -152,7 +153,7 @@ impl Node {
     /// Handles the HELLO of a session that the other end has dialed. HELLO is a request, so it passes admission like
     /// any other.
     fn handle_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, arrival: Arrival) {
-        match admission::begin_request(&mut self.cx, id, RequestKind::Hello, 0, arrival) {
+        match admission::begin_request(&mut self.cx, id, RequestKind::Hello, NO_PAYLOAD, arrival) {
             Ok(request) => {
                 self.answer_hello(id, frame, hello, arrival.time);
                 self.cx.sessions.end_request(id, request);
@@ -166,7 +167,7 @@ impl Node {
     fn answer_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, time: Time) {
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
         if let Some(rejection) = state.rejection.clone() {
-            self.cx.sessions.reject(id, frame, &rejection, true);
+            self.cx.sessions.reject(id, frame, &rejection, ENDS_STREAM);
             return self.cx.sessions.close_when_sent(id);
         }
         let reply = HelloReply::new(self.cx.hello.clone(), self.cx.config.overlay.per_peer_inflight)
@@ -202,7 +203,7 @@ impl Node {
             // On these streams, only this daemon sends data.
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");
-                self.cx.sessions.reject(id, &frame, &rejection, false);
+                self.cx.sessions.reject(id, &frame, &rejection, KEEPS_STREAM);
             }
             None => {}
         }

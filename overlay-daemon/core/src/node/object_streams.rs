@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::events::{Arrival, SessionId};
 use super::object_queue::{MAX_WAITING_BYTES, stream_id};
-use super::request::Turn;
+use super::request::{KEEPS_STREAM, Turn};
 use super::session_state::StreamKind;
 use super::sessions::PARTIAL;
 use super::{Node, admission};
@@ -76,7 +76,7 @@ impl Node {
         let is_upload = matches!(purpose, Purpose::Put(_) | Purpose::Upload(_));
         self.cx.sessions.add_stream(id, start, kind);
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
-        self.cx.sessions.push_last(id, Frame::response(start, 200, false, Bytes::new()));
+        self.cx.sessions.push_last(id, Frame::response(start, 200, KEEPS_STREAM, Bytes::new()));
         self.streams.objects.push(Event::Opened(stream, start.tenant, purpose));
         self.transfers.enable();
         Ok(if is_upload { Turn::Client } else { Turn::Daemon })
@@ -154,7 +154,7 @@ impl Node {
     fn queue_object_record(&mut self, id: SessionId, frame: Frame) {
         let waiting = self.streams.objects.push(Event::Record(stream_id(id, frame.corr_id), frame.payload));
         self.update_other_memory();
-        if waiting > MAX_WAITING_BYTES || !self.cx.sessions.has_memory_for(0, 100) {
+        if waiting > MAX_WAITING_BYTES || self.cx.sessions.is_out_of_memory() {
             self.cx.sessions.close(id, Some(Reason::Overflow));
         }
     }

@@ -11,6 +11,13 @@ use std::time::Duration;
 
 use super::request_kind::RequestKind;
 
+/// The size with which a request is admitted if it has no payload to store.
+pub(super) const NO_PAYLOAD: u64 = 0;
+/// The answer to a request has the flag END.
+pub(super) const ENDS_STREAM: bool = true;
+/// The answer to a request leaves its stream open.
+pub(super) const KEEPS_STREAM: bool = false;
+
 /// A request that has no answer yet. It can't be cloned, so it ends at most once.
 #[derive(Debug)]
 #[must_use = "pass it to end_request"]

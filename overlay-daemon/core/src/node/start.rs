@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::events::{Arrival, SessionId};
 use super::peer_problem::{FOREIGN_TENANT, NOT_A_PEER};
 use super::publisher::Publisher;
-use super::request::Turn;
+use super::request::{ENDS_STREAM, KEEPS_STREAM, NO_PAYLOAD, Turn};
 use super::request_kind::RequestKind;
 use super::session_state::{ClientRecords, SessionState, StreamKind, Upload};
 use super::start_request::StartRequest;
@@ -47,7 +47,7 @@ impl Node {
             self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
             // If a daemon that the peers file does not list has tried to gossip, report that daemon.
             self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
-            self.cx.sessions.reject(id, start, &rejection, true);
+            self.cx.sessions.reject(id, start, &rejection, ENDS_STREAM);
         }
         // The value engine may have answered this START at once.
         self.carry_out_value_commands();
@@ -64,7 +64,7 @@ impl Node {
         // An invalid START goes through admission too, so that it uses up the session's quota.
         let decoded = self.decode_start(id, start, token);
         let kind = decoded.as_ref().map_or(RequestKind::Invalid, |(operation, _)| operation.kind());
-        let request = admission::begin_request(&mut self.cx, id, kind, 0, arrival)?;
+        let request = admission::begin_request(&mut self.cx, id, kind, NO_PAYLOAD, arrival)?;
         let started = match decoded {
             Ok((operation, grant)) => self.open_stream(id, start, operation, &grant, arrival.time),
             Err(rejection) => Err(rejection),
@@ -232,8 +232,8 @@ impl Node {
         self.streams.tokens.remove(id, old);
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
 
-        self.cx.sessions.push(id, Frame::response(start, 200, false, Bytes::new()));
-        self.cx.sessions.push(id, Frame { corr_id: old, ..Frame::response(start, 200, true, Bytes::new()) });
+        self.cx.sessions.push(id, Frame::response(start, 200, KEEPS_STREAM, Bytes::new()));
+        self.cx.sessions.push(id, Frame { corr_id: old, ..Frame::response(start, 200, ENDS_STREAM, Bytes::new()) });
         Ok(())
     }
 

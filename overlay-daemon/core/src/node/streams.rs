@@ -14,6 +14,7 @@ use super::context::Context;
 use super::downloads::Downloads;
 use super::events::SessionId;
 use super::object_queue::{MAX_WAITING_BYTES, ObjectQueue, stream_id};
+use super::request::{ENDS_STREAM, KEEPS_STREAM};
 use super::request_kind::Access;
 use super::session_state::{StreamKind, Upload};
 use super::sessions::PARTIAL;
@@ -54,18 +55,18 @@ impl Streams {
             // The side that opened a stream sends requests, and the other side sends responses. This daemon opens
             // streams to exchange objects with its peers.
             Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
-            Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
+            Command::Send(..) if needs_memory && cx.sessions.is_out_of_memory() => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
             Command::Send(_, payload) => {
                 // `push_last` queues behind all earlier frames, so that no answer overtakes another.
-                cx.sessions.push_last(id, Frame::response(&request, PARTIAL, false, payload));
+                cx.sessions.push_last(id, Frame::response(&request, PARTIAL, KEEPS_STREAM, payload));
                 self.downloads.handle_sent(to);
                 handle_interim_answer(cx, id, &request);
             }
             Command::Finish(_, payload) => {
                 self.close_stream(cx, id, corr_id);
-                cx.sessions.push_last(id, Frame::response(&request, 200, true, payload));
+                cx.sessions.push_last(id, Frame::response(&request, 200, ENDS_STREAM, payload));
             }
             Command::Reject(_, rejection, detail) => {
                 self.reset_stream(cx, id, corr_id, Refusal(rejection, detail));
@@ -82,7 +83,7 @@ impl Streams {
     /// Closes a stream that the other side has ended, and confirms the END.
     pub(super) fn handle_end(&mut self, cx: &mut Context, id: SessionId, frame: &Frame) {
         if self.close_stream(cx, id, frame.corr_id).is_some() {
-            cx.sessions.push(id, Frame::response(frame, 200, true, Bytes::new()));
+            cx.sessions.push(id, Frame::response(frame, 200, ENDS_STREAM, Bytes::new()));
         }
     }
 

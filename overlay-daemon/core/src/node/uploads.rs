@@ -10,7 +10,7 @@
 use super::context::Context;
 use super::events::{Arrival, SessionId};
 use super::publisher::Publisher;
-use super::request::Request;
+use super::request::{NO_PAYLOAD, Request};
 use super::request_kind::RequestKind;
 use super::session_state::{Announcement, OpenUpload, StreamKind, Upload};
 use super::{admission, answers};
@@ -82,7 +82,7 @@ pub(super) fn refuse_malformed<T>(
     rejection: Rejection,
     arrival: Arrival,
 ) -> Result<T, Rejection> {
-    let request = admission::begin_request(cx, id, RequestKind::MalformedMessage, 0, arrival)?;
+    let request = admission::begin_request(cx, id, RequestKind::MalformedMessage, NO_PAYLOAD, arrival)?;
     cx.sessions.end_request(id, request);
     Err(rejection)
 }

@@ -12,7 +12,7 @@ use super::Node;
 use super::admission;
 use super::events::{Arrival, SessionId};
 use super::object_queue::stream_id;
-use super::request::Turn;
+use super::request::{NO_PAYLOAD, Turn};
 use super::request_kind::RequestKind;
 use super::session_state::{ClientRecords, StreamKind};
 use crate::frame::Frame;
@@ -110,7 +110,7 @@ impl Node {
         // resumes an earlier copy: the client wants only what has changed since that position.
         self.cx.sessions.count_useless(id, if change.after.is_some() { RESUME_FRAMES } else { 1 });
         if change.adds_keys() {
-            let request = admission::begin_request(&mut self.cx, id, RequestKind::KeyLoad, 0, arrival)?;
+            let request = admission::begin_request(&mut self.cx, id, RequestKind::KeyLoad, NO_PAYLOAD, arrival)?;
             self.cx.sessions.add_pending(id, frame.corr_id, request, Turn::Daemon);
         }
         self.cx.values.handle_key_change(stream_id(id, frame.corr_id), frame.tenant, &change)

@@ -77,10 +77,20 @@ impl SessionTable {
         self.memory.has_room(self.other_memory, bytes, percent)
     }
 
+    /// Whether `bytes` more stay within the whole working memory.
+    pub(in crate::node) fn fits_in_memory(&self, bytes: u64) -> bool {
+        self.has_memory_for(bytes, 100)
+    }
+
+    /// Whether more than the whole working memory is in use.
+    pub(in crate::node) fn is_out_of_memory(&self) -> bool {
+        !self.fits_in_memory(0)
+    }
+
     /// Whether there is memory for the bytes that a writer encodes at a time. If not, subscriptions and gossip see no
     /// capacity in the outboxes, and writers get smaller batches.
     pub(in crate::node) fn has_memory_to_send(&self) -> bool {
-        self.has_memory_for(WRITE_BYTES as u64, 100)
+        self.fits_in_memory(WRITE_BYTES as u64)
     }
 
     /// Bytes of the working memory that are in use, inside and outside sessions.

@@ -1,5 +1,7 @@
-//! Today's code with the rollout states and targets of a release, and today's follower in the place of its canary's.
+//! Today's code with the rollout states, targets and template lists of a release, and today's follower in the place of
+//! its canary's.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use overlay_core::config::Profile;
 use overlay_files::rollout::State;
-use overlay_files::target::TargetKeys;
+use overlay_files::target::{TargetKeys, TemplateList};
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::objects;
 use overlay_tests::process::Process;
@@ -18,6 +20,11 @@ use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
 const KEY: &str = "conf/settings";
+const TEMPLATE_LABEL: &str = "pod-template-hash";
+
+fn recordings() -> Result<Vec<PathBuf>> {
+    Ok([recorded("rollout")?, recorded("rollout-latest")?].concat())
+}
 
 fn read(file: &Path) -> Result<Value> {
     serde_json::from_slice(&fs::read(file)?).with_context(|| file.display().to_string())
@@ -39,6 +46,12 @@ fn target_keys() -> Result<TargetKeys> {
 fn recorded_value(stage: &Path, key: &str) -> Result<Value> {
     let values = read(&stage.join("values.json"))?;
     items(&values).find(|value| value["key"] == key).cloned().with_context(|| format!("{key} is not recorded"))
+}
+
+/// The state of the rollout, from the metadata of its stable copy.
+fn saved_state(copy: &Value) -> Result<State> {
+    let saved = text(&copy["annotations"]["overlay.rustyonions.io/rollout"])?;
+    State::decode(saved).map_err(|error| anyhow!(error))?.context("the state counts as damaged")
 }
 
 /// A mesh without a source, so that only the test writes targets. Its folder has the volumes of the recorded pod.
@@ -84,7 +97,7 @@ impl Canary {
     /// Starts today's follower with the pod's command line and takeovers.
     fn follow(&self) -> Result<Process> {
         let folder = self.mesh.folder();
-        let relocate = |json: &str| json.replace(r#""path":"/"#, &format!(r#""path":"{}/"#, folder.display()));
+        let relocate = |json: &str| json.replace(r#"":"/"#, &format!(r#"":"{}/"#, folder.display()));
         let container = &self.pod["spec"]["initContainers"][1];
         let mut arguments = Vec::new();
         for word in items(&container["command"]).skip(1) {
@@ -96,6 +109,7 @@ impl Canary {
         let sidecar = &self.mesh.event("ready")?["sidecars"][0];
         let variables = [
             ("OVERLAY_TAKEOVERS", takeovers.as_str()),
+            ("OVERLAY_POD_TEMPLATE_HASH", text(&self.pod["metadata"]["labels"][TEMPLATE_LABEL])?),
             ("OVERLAY_URL", text(&sidecar["url"])?),
             ("OVERLAY_TOKEN_FILE", text(&sidecar["token_file"])?),
         ];
@@ -112,11 +126,11 @@ impl Canary {
 /// An operator takes a state that it cannot read for a damaged one, and would try a failed version again.
 #[test]
 fn saved_states_give_the_same_targets() -> Result<()> {
-    for recording in recorded("rollout")? {
+    let mut later_members = BTreeSet::new();
+    for recording in recordings()? {
         for stage in ["observing", "rolled-back"].map(|name| recording.join(name)) {
             let copy = &read(&stage.join("stable-copy.json"))?["metadata"];
-            let saved = text(&copy["annotations"]["overlay.rustyonions.io/rollout"])?;
-            let state = State::decode(saved).map_err(|error| anyhow!(error))?.context("the state counts as damaged")?;
+            let state = saved_state(copy)?;
             let status = &read(&stage.join("overlaynode.json"))?["status"]["configMaps"][0]["rollout"];
             assert_eq!(json!(state.stable()), status["stable"]);
             assert_eq!(json!(state.new_version()), status["candidate"]);
@@ -128,6 +142,51 @@ fn saved_states_give_the_same_targets() -> Result<()> {
             for member in ["/format", "/content", "/original", "/candidate/content", "/candidate/chosen"] {
                 assert_eq!(today.pointer(member), before.pointer(member), "{}: {member}", stage.display());
             }
+            for member in ["/failed", "/new_templates/listed", "/new_templates/latest", "/new_templates/starting"] {
+                // Version 0.5 has none of these.
+                if let Some(recorded) = before.pointer(member) {
+                    assert_eq!(today.pointer(member), Some(recorded), "{}: {member}", stage.display());
+                    later_members.insert(member);
+                }
+            }
+        }
+    }
+    assert_eq!(later_members.len(), 4, "only {later_members:?} are recorded");
+    Ok(())
+}
+
+/// The release's followers read the list that today's operator writes.
+#[test]
+fn saved_states_give_the_same_template_lists() -> Result<()> {
+    for recording in recorded("rollout-latest")? {
+        for stage in ["observing", "rolled-back"].map(|name| recording.join(name)) {
+            let config_map = read(&stage.join("template-list.json"))?;
+            let before: Value = serde_json::from_str(text(&config_map["data"][TemplateList::FILE])?)?;
+            assert_eq!(items(&before["listed"]).count(), 1);
+            let today = json!(saved_state(&read(&stage.join("stable-copy.json"))?["metadata"])?.template_list());
+            for member in ["stable", "listed"] {
+                assert_eq!(today[member], before[member], "{}: {member}", stage.display());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The mesh has no target, so only the list in the kubelet's volume tells the two templates apart.
+#[test]
+fn a_recorded_template_list_decides_the_first_version_of_a_pod() -> Result<()> {
+    for recording in recorded("rollout-latest")? {
+        let listed = read(&recording.join("pod.json"))?["metadata"]["labels"][TEMPLATE_LABEL].clone();
+        for (template, expected) in [(listed, "stable\n"), (json!("unlisted"), "canary\n")] {
+            let mut new_pod = Canary::restore(&recording)?;
+            new_pod.pod["metadata"]["labels"][TEMPLATE_LABEL] = template;
+            fs::remove_dir_all(new_pod.mesh.folder().join("files"))?;
+            let mut follower = new_pod.follow()?;
+            let greeting = wait::until("the first version", || {
+                follower.check()?;
+                Ok(new_pod.greeting().map_or_else(|_| Poll::Pending(follower.log_tail()), Poll::Ready))
+            })?;
+            assert_eq!(greeting, expected);
         }
     }
     Ok(())
@@ -135,7 +194,7 @@ fn saved_states_give_the_same_targets() -> Result<()> {
 
 #[test]
 fn a_follower_obeys_recorded_targets() -> Result<()> {
-    for recording in recorded("rollout")? {
+    for recording in recordings()? {
         let canary = Canary::restore(&recording)?;
         let mut follower = canary.follow()?;
         for (stage, expected) in [("rolled-back", "stable\n"), ("observing", "canary\n")] {
@@ -155,7 +214,7 @@ fn a_follower_obeys_recorded_targets() -> Result<()> {
 /// Neither the mesh nor the kubelet's volume still has that version, so the follower knows it from its state folder.
 #[test]
 fn a_follower_remembers_the_first_version_of_its_pod() -> Result<()> {
-    for recording in recorded("rollout")? {
+    for recording in recordings()? {
         let canary = Canary::restore(&recording)?;
         let mut follower = canary.follow()?;
         let today = wait::until("a report with the first version", || {

@@ -55,6 +55,7 @@ const THIRD: Release = Release {
 const FOURTH: Release = Release { commit: "f94c602", tag: "0.3.0", has_values: true, ..THIRD };
 const FIFTH: Release = Release { commit: "e0edebb", tag: "0.4.0", ..FOURTH };
 const SIXTH: Release = Release { commit: "28129b68", tag: "0.5.0", ..FIFTH };
+const SEVENTH: Release = Release { commit: "a2dc74e4", tag: "0.6.0", ..SIXTH };
 
 const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
@@ -63,10 +64,14 @@ const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_f94c602", |()| upgrade_and_rollback_lose_nothing(&FOURTH)),
     ("upgrade_and_rollback_e0edebb", |()| upgrade_and_rollback_lose_nothing(&FIFTH)),
     ("upgrade_and_rollback_28129b68", |()| upgrade_and_rollback_lose_nothing(&SIXTH)),
+    ("upgrade_and_rollback_a2dc74e4", |()| upgrade_and_rollback_lose_nothing(&SEVENTH)),
     ("pods_keep_their_files_e0edebb", |()| pods_keep_their_files(&FIFTH)),
     ("pods_keep_their_files_28129b68", |()| pods_keep_their_files(&SIXTH)),
+    ("pods_keep_their_files_a2dc74e4", |()| pods_keep_their_files(&SEVENTH)),
     ("a_recorded_rollout_goes_on_28129b68", |()| a_recorded_rollout_goes_on(&SIXTH)),
+    ("a_recorded_rollout_goes_on_a2dc74e4", |()| a_recorded_rollout_goes_on(&SEVENTH)),
     ("rollouts_survive_28129b68", |()| rollouts_survive(&SIXTH)),
+    ("rollouts_survive_a2dc74e4", |()| rollouts_survive(&SEVENTH)),
     ("a_held_mesh_delays_no_other_f94c602", |()| a_held_mesh_delays_no_other(&FOURTH)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
@@ -74,6 +79,7 @@ const CASES: &[Case<()>] = &[
     ("pinned_daemons_f94c602", |()| pinned_daemons_work(&FOURTH)),
     ("pinned_daemons_e0edebb", |()| pinned_daemons_work(&FIFTH)),
     ("pinned_daemons_28129b68", |()| pinned_daemons_work(&SIXTH)),
+    ("pinned_daemons_a2dc74e4", |()| pinned_daemons_work(&SEVENTH)),
 ];
 
 fn main() -> ExitCode {

@@ -9,6 +9,8 @@ use overlay_tests::cluster::world::World;
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
+use crate::TODAY;
+
 /// The namespace of the recording.
 const NAMESPACE: &str = "default";
 
@@ -26,10 +28,9 @@ pub(crate) fn check_running_and_failed(world: &World, upgrade: impl FnOnce() -> 
     }
     upgrade()?;
 
-    // Only today's operator warns of the missing field.
     for shop in [running, failed] {
         wait::until_true("today's operator", || {
-            Ok(shop.kubectl("get overlaynode mesh -o jsonpath={.status.warnings}")?.contains("newTemplates"))
+            Ok(shop.kubectl("get overlaynode mesh -o jsonpath={.status.versions.operator}")?.trim() == TODAY)
         })?;
     }
     running.expect_message("observing")?;

@@ -1,4 +1,4 @@
-//! What a session still has to send: three bounded lanes of frames, which share the connection by weight.
+//! What a session still has to send: bounded lanes of frames, which share the connection by weight.
 //!
 //! The order of calls: [`push`](Outbox::push) frames as they come up, and [`take`](Outbox::take) a batch
 //! whenever the session's writer is idle.
@@ -42,26 +42,32 @@ pub enum TrafficClass {
     Interactive,
     /// Messages in chunks.
     Bulk,
+    /// Pages for a peer that catches up.
+    Repair,
+    /// Entries of values for a peer.
+    Values,
 }
 
 impl TrafficClass {
-    const ALL: [Self; 3] = [Self::Control, Self::Interactive, Self::Bulk];
+    const ALL: [Self; 5] = [Self::Control, Self::Interactive, Self::Bulk, Self::Repair, Self::Values];
 
     const fn index(self) -> usize {
         match self {
             Self::Control => 0,
             Self::Interactive => 1,
             Self::Bulk => 2,
+            Self::Repair => 3,
+            Self::Values => 4,
         }
     }
 
-    /// Bytes that the lane may send more in each round. The weights are 4 to 2 to 1.
+    /// Bytes that the lane may send more in each round.
     const fn quantum(self) -> usize {
         const UNIT: usize = 16 * 1024;
         match self {
             Self::Control => 4 * UNIT,
             Self::Interactive => 2 * UNIT,
-            Self::Bulk => UNIT,
+            Self::Bulk | Self::Repair | Self::Values => UNIT,
         }
     }
 }
@@ -136,15 +142,15 @@ impl Lane {
         self.queue.push_back(queued);
     }
 
-    fn pop(&mut self) -> Option<Frame> {
-        let QueuedFrame { frame, source } = self.queue.pop_front()?;
-        let len = frame.wire_len();
+    fn pop(&mut self) -> Option<QueuedFrame> {
+        let queued = self.queue.pop_front()?;
+        let len = queued.frame.wire_len();
         self.bytes -= len;
-        if source == Source::Forwarded {
+        if queued.source == Source::Forwarded {
             self.forwarded.frames -= 1;
             self.forwarded.bytes -= len;
         }
-        Some(frame)
+        Some(queued)
     }
 
     fn amount(&self, source: Source) -> Amount {
@@ -161,7 +167,7 @@ impl Lane {
 /// calls.
 #[derive(Debug)]
 pub struct Outbox {
-    lanes: [Lane; 3],
+    lanes: [Lane; TrafficClass::ALL.len()],
     /// Sent before everything else: the START of each renewal.
     first: Vec<Frame>,
     depth: usize,
@@ -176,6 +182,8 @@ pub struct Outbox {
     has_quantum: bool,
     /// Limits messages and chunks to a peer. Clients are limited by their requests instead.
     rate_limit: Option<TokenBucket>,
+    /// The lane that has taken the last token of the rate limit.
+    last_charged: usize,
 }
 
 impl Outbox {
@@ -194,6 +202,7 @@ impl Outbox {
             turn: 0,
             has_quantum: false,
             rate_limit: None,
+            last_charged: 0,
         }
     }
 
@@ -256,15 +265,15 @@ impl Outbox {
     fn max_frames(&self, class: TrafficClass) -> usize {
         match class {
             TrafficClass::Control => self.control_depth,
-            TrafficClass::Interactive => self.depth,
+            TrafficClass::Interactive | TrafficClass::Values => self.depth,
             // Messages are queued whole or not at all, so one of maximum size must fit.
-            TrafficClass::Bulk => self.depth.max(MAX_MESSAGE_FRAMES),
+            TrafficClass::Bulk | TrafficClass::Repair => self.depth.max(MAX_MESSAGE_FRAMES),
         }
     }
 
     fn max_frames_of_source(&self, class: TrafficClass) -> usize {
         let share = three_quarters(self.max_frames(class));
-        if class == TrafficClass::Bulk { share.max(MAX_MESSAGE_FRAMES) } else { share }
+        if matches!(class, TrafficClass::Bulk | TrafficClass::Repair) { share.max(MAX_MESSAGE_FRAMES) } else { share }
     }
 
     /// Queues a frame.
@@ -314,6 +323,20 @@ impl Outbox {
         }
     }
 
+    /// Visits the frames of a lane in order, and removes those for which `keeps` is false.
+    pub fn retain(&mut self, class: TrafficClass, mut keeps: impl FnMut(&Frame) -> bool) {
+        let lane = &mut self.lanes[class.index()];
+        for _ in 0..lane.queue.len() {
+            let Some(queued) = lane.pop() else { break };
+            if keeps(&queued.frame) {
+                lane.push(queued);
+            } else {
+                self.bytes -= queued.frame.wire_len();
+                self.cost -= cost(class, &queued.frame);
+            }
+        }
+    }
+
     /// Takes the frames to send next: at most `max_bytes` in all, or one frame that is larger.
     pub fn take(&mut self, max_bytes: usize, now: Millis) -> Vec<Frame> {
         let mut batch = std::mem::take(&mut self.first);
@@ -323,14 +346,18 @@ impl Outbox {
         // As many as fit, if all have the average size.
         batch.reserve(self.len().div_ceil(self.bytes.div_ceil(max_bytes.max(1)).max(1)));
         let mut lanes_without_frames = 0; // in a row
-        while lanes_without_frames < TrafficClass::ALL.len() {
+        while self.bytes > 0 && lanes_without_frames < TrafficClass::ALL.len() {
+            let frames_before = batch.len();
             match self.take_from_lane(max_bytes, now, &mut batch_bytes, &mut batch) {
                 Stop::BatchFull => break,
-                Stop::NothingToSend => lanes_without_frames += 1,
-                Stop::DeficitUsed => lanes_without_frames = 0,
+                Stop::NothingToSend if batch.len() == frames_before => lanes_without_frames += 1,
+                Stop::NothingToSend | Stop::DeficitUsed => lanes_without_frames = 0,
             }
             self.turn = (self.turn + 1) % TrafficClass::ALL.len();
             self.has_quantum = false;
+        }
+        if self.bytes == 0 {
+            self.turn = TrafficClass::Control.index();
         }
         self.shrink_control_lane();
         batch
@@ -344,22 +371,23 @@ impl Outbox {
         batch: &mut Vec<Frame>,
     ) -> Stop {
         let class = TrafficClass::ALL[self.turn];
-        let lane = &mut self.lanes[self.turn];
         if !self.has_quantum {
-            lane.deficit += class.quantum();
+            self.lanes[self.turn].deficit += class.quantum();
             self.has_quantum = true;
         }
-        while let Some(len) = lane.queue.front().map(|queued| queued.frame.wire_len()) {
-            if len > lane.deficit {
+        while let Some(len) = self.lanes[self.turn].queue.front().map(|queued| queued.frame.wire_len()) {
+            if len > self.lanes[self.turn].deficit {
                 return Stop::DeficitUsed;
             }
             if *batch_bytes > 0 && *batch_bytes + len > max_bytes {
                 return Stop::BatchFull;
             }
-            if class != TrafficClass::Control && self.rate_limit.as_mut().is_some_and(|bucket| !bucket.take(now)) {
+            let may_send = class == TrafficClass::Control || self.take_token(now);
+            if !may_send {
                 break;
             }
-            let Some(frame) = lane.pop() else { break };
+            let lane = &mut self.lanes[self.turn];
+            let Some(QueuedFrame { frame, .. }) = lane.pop() else { break };
             lane.deficit -= len;
             self.bytes -= len;
             self.cost -= cost(class, &frame);
@@ -367,8 +395,27 @@ impl Outbox {
             batch.push(frame);
         }
         // A lane with nothing to send may not save its deficit for a burst.
-        lane.deficit = 0;
+        self.lanes[self.turn].deficit = 0;
         Stop::NothingToSend
+    }
+
+    /// Takes a token of the rate limit for the lane whose turn it is.
+    ///
+    /// The limit counts frames, so weights by bytes would give nearly all tokens to the smallest ones. While there are too
+    /// few tokens for what is queued, the waiting lanes therefore take them in turn.
+    fn take_token(&mut self, now: Millis) -> bool {
+        let Some(bucket) = &mut self.rate_limit else { return true };
+        let queued: usize = self.lanes[1..].iter().map(|lane| lane.queue.len()).sum();
+        let is_binding = bucket.wait_for(u32::try_from(queued).unwrap_or(u32::MAX), now) > 0;
+        let mut rotation = (self.last_charged + 1..self.lanes.len()).chain(1..=self.last_charged);
+        if is_binding && rotation.find(|index| !self.lanes[*index].queue.is_empty()) != Some(self.turn) {
+            return false;
+        }
+        let has_token = bucket.take(now);
+        if has_token {
+            self.last_charged = self.turn;
+        }
+        has_token
     }
 
     /// When the rate limit lets the next message through. None if no message waits for it.
@@ -416,7 +463,7 @@ impl Outbox {
         lane.queue.len() as u64 * FRAME_BYTES + lane.bytes as u64
     }
 
-    /// How full the message lanes are for messages published here, 0 to 100. The fuller lane counts,
+    /// How full the message lanes are for messages published here, 0 to 100. The fullest lane counts,
     /// measured against the share that local messages may use.
     #[must_use]
     pub fn utilization(&self) -> u8 {
@@ -434,7 +481,7 @@ impl Outbox {
             let total = MAX_LANE_BYTES;
             by_frames.max(of_share(local.bytes, forwarded.bytes, share, total))
         };
-        of_lane(TrafficClass::Interactive).max(of_lane(TrafficClass::Bulk))
+        of_lane(TrafficClass::Interactive).max(of_lane(TrafficClass::Bulk)).max(of_lane(TrafficClass::Values))
     }
 }
 

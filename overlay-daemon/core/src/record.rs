@@ -7,6 +7,7 @@
 mod page;
 mod table;
 mod overdue;
+mod lag;
 mod progress;
 mod log_page;
 pub mod version1;
@@ -20,6 +21,7 @@ use crate::identity::Incarnation;
 use crate::identity::Topic;
 use crate::message::{Digest, Envelope, MAX_ENVELOPE, MAX_HEADERS_BYTES, MessageId, Origin, array, take};
 
+pub use lag::{Lag, LagReport, MAX_LAG_REPORTS};
 pub use log_page::{LogFrame, LogPage, Next};
 pub use overdue::{MAX_OVERDUE_SERIALS, Overdue, Series};
 pub use page::{Label, MAX_RANGES, Page, PageEntry, Range, Trace};
@@ -27,7 +29,7 @@ pub use progress::{Progress, Reached};
 pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
-pub const VERSION: u16 = 6;
+pub const VERSION: u16 = 7;
 /// The first version with [`Envelope`]s. Records of earlier ones are translated: see [`version1`].
 pub const ENVELOPES_SINCE: u16 = 2;
 /// The first version whose daemons let others read their log.
@@ -42,6 +44,8 @@ pub const COMMITS_SINCE: u16 = 5;
 pub const LEASES_SINCE: u16 = 5;
 /// The first version whose daemons know [`Overdue`].
 pub const OVERDUE_SINCE: u16 = 6;
+/// The first version whose daemons know [`Record::Receiving`] and [`Record::Lag`].
+pub const BACKPRESSURE_SINCE: u16 = 7;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.
@@ -76,6 +80,8 @@ const WANT: u8 = 17;
 const PAGE: u8 = 18;
 const PROGRESS: u8 = 19;
 const OVERDUE: u8 = 20;
+const RECEIVING: u8 = 21;
+const LAG: u8 = 22;
 
 /// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
 /// and Rodrigues, SRDS 2007).
@@ -153,6 +159,10 @@ pub enum Record {
     Progress(Progress),
     /// You are behind while you lack these numbers.
     Overdue(Overdue),
+    /// The chunks that you have sent are still arriving.
+    Receiving,
+    /// News about daemons that lag, or have caught up.
+    Lag(Vec<LagReport>),
 }
 
 /// One chunk of a payload over 64 KiB: 65,536 bytes, the last one fewer.
@@ -192,6 +202,10 @@ impl Record {
             PAGE => return Page::decode(from).map(Self::Page),
             PROGRESS => return Progress::decode(from).map(Self::Progress),
             OVERDUE => return Overdue::decode(from).map(Self::Overdue),
+            RECEIVING => Self::Receiving,
+            LAG => {
+                return decode_all(from, LagReport::decode).filter(|all| all.len() <= MAX_LAG_REPORTS).map(Self::Lag);
+            }
             IHAVE => {
                 let complete = decode_flag(&mut from)?;
                 let count = from.len() / 36;
@@ -267,6 +281,13 @@ impl Record {
             Self::Overdue(overdue) => {
                 out.put_u8(OVERDUE);
                 overdue.encode(&mut out);
+            }
+            Self::Receiving => out.put_u8(RECEIVING),
+            Self::Lag(reports) => {
+                out.put_u8(LAG);
+                for report in reports {
+                    report.encode(&mut out);
+                }
             }
             Self::IHave { complete, messages } => {
                 out.reserve(2 + 36 * messages.len());

@@ -425,6 +425,11 @@ impl<K> Session<K> {
         Some(ping)
     }
 
+    /// A ping outside the schedule. None while the last one has no answer.
+    pub fn ping_now(&mut self, now: Millis) -> Option<Frame> {
+        if self.pinged_at.is_some() { None } else { self.take_ping(now) }
+    }
+
     fn take_ping(&mut self, now: Millis) -> Option<Frame> {
         let corr_id = self.take_id()?;
         self.pinged_at = Some(now);

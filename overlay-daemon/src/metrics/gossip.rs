@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use overlay_core::counts::Cause;
-use overlay_core::gossip::GossipStats;
+use overlay_core::gossip::{Bottleneck, GossipStats};
 use overlay_core::node::GossipFrames;
 use prometheus::{Error, Gauge, IntCounter, IntGauge};
 
@@ -16,6 +16,8 @@ pub struct GossipMetrics {
     duplicates: IntCounter,
     grafts: IntCounter,
     lost: IntCounter,
+    throttled: [IntCounter; Bottleneck::ALL.len()],
+    lagging: IntGauge,
     history: Gauge,
     lag: Gauge,
     not_current: [(Cause, IntGauge); 5],
@@ -35,6 +37,11 @@ impl GossipMetrics {
             "1 for the reason for which the daemon may lack messages that were accepted more than 10 s ago.",
             "reason",
         )?;
+        let throttled = registry.counters(
+            "overlay_gossip_throttled_total",
+            "Messages that got 429 because this daemon's links were full (links) or too many daemons lagged (mesh).",
+            "bottleneck",
+        )?;
         let causes = [Cause::Starting, Cause::Isolated, Cause::Partition, Cause::OlderPeer, Cause::Behind];
         Ok(Self {
             not_current: causes.map(|cause| (cause, not_current.with_label_values(&[cause.label()]))),
@@ -50,6 +57,9 @@ impl GossipMetrics {
                 "overlay_gossip_lost_total",
                 "Losses since the start that subscribers got as gaps. Each is at least one message that is lost, or may be.",
             )?,
+            throttled: Bottleneck::ALL.map(|bottleneck| throttled.with_label_values(&[bottleneck.label()])),
+            lagging: registry
+                .gauge("overlay_gossip_lagging_daemons", "Daemons of the mesh that can't keep up with its publishers.")?,
             history: registry.seconds(
                 "overlay_history_seconds",
                 "How far back subscribers can begin or resume without a gap, while the daemon is current.",
@@ -82,13 +92,15 @@ impl GossipMetrics {
 
     /// Takes over a reading of the core's counters.
     pub fn update(&self, frames: GossipFrames, stats: GossipStats) {
-        for (counter, total) in [
+        self.lagging.set(i64::try_from(stats.lagging).unwrap_or(i64::MAX));
+        let totals = [
             (&self.sent, frames.sent),
             (&self.received, frames.received),
             (&self.duplicates, stats.duplicates),
             (&self.grafts, stats.grafts),
             (&self.lost, stats.lost),
-        ] {
+        ];
+        for (counter, total) in totals.into_iter().chain(self.throttled.iter().zip(stats.throttled)) {
             let added = total.saturating_sub(counter.get());
             if added > 0 {
                 counter.inc_by(added);

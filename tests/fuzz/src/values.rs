@@ -77,6 +77,7 @@ pub fn values(data: &[u8]) {
         silence_timeout_ms: u64::MAX,
         fresh_ms: u64::MAX,
         knows_overdue: false,
+        knows_backpressure: false,
     };
     let Some(link) = gossip.handle_link_up(remote, Millis(0)) else { return };
     let mut time = Time { now: Millis(0), unix_ms: 1 << 16 };

@@ -1,6 +1,7 @@
 //! A peer that lacks messages sends a Want with ranges of numbers, perhaps the whole log. The answer must not hold up
 //! new messages, and must leave the peer's log in the order of age. So it has the oldest messages of all ranges first,
-//! packs many of them into a page, and ends when the lane is full. The peer then asks for the rest.
+//! packs many of them into a page, and ends after about a second on the link. The peer then asks for the rest.
+//! It leaves out the messages that are in flight, and follows them.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,16 +11,17 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::ledger::{Ledger, Slot};
-use super::links::LinkId;
+use super::links::{Exchange, LinkId, MAX_ANSWER_BYTES};
 use super::outboxes::LinkOutboxes;
+use super::queued::withdraw_old;
 use crate::counts::Serial;
 use crate::identity::{TenantId, Topic};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{Label, Page, PageEntry, Range, Record, Trace};
 use crate::time::{Deadline, Millis};
 
-/// The most pages in one answer.
-const MAX_PAGES: usize = 16;
+/// An answer of this size may take a thin link longer than the peer waits for its first page.
+const LARGE_ANSWER_BYTES: u64 = 16 << 10;
 /// How long to wait before the next attempt when a link has no capacity for an answer.
 pub(super) const RETRY_MS: u64 = 20;
 
@@ -74,7 +76,13 @@ impl Responder {
         if !has_quota {
             return;
         }
-        let is_sent = send_answer(cx, link, tenant, &ranges, Occasion::Want, now, out);
+        // If the answer overtook the pushes that it leaves out, the peer would ask somebody else for them.
+        let queued = withdraw_old(cx, link, tenant, now, out);
+        let must_wait = ranges.iter().any(|&Range { origin, after, last }| {
+            let next = queued.range(Serial { origin, number: after + 1 }..).next();
+            next.is_some_and(|serial| serial.origin == origin && serial.number <= last)
+        });
+        let is_sent = if must_wait { false } else { send_answer(cx, link, tenant, &ranges, Occasion::Want, now, out) };
         if !is_sent && let Some(exchange) = cx.links.exchange_mut(link, tenant) {
             exchange.set_peer_want(ranges);
             self.next_retry.by(now.after(RETRY_MS));
@@ -106,62 +114,64 @@ pub(super) fn send_adopted(cx: &mut Context, tenant: TenantId, now: Millis, out:
 /// Queues what this daemon has in `ranges`. Returns false if there is no capacity for any of it.
 fn send_answer(
     cx: &mut Context,
-    link: LinkId,
+    id: LinkId,
     tenant: TenantId,
     ranges: &[Range],
     occasion: Occasion,
     now: Millis,
     out: &mut impl LinkOutboxes,
 ) -> bool {
-    let Some(ledger) = cx.ledger(tenant) else { return true };
-    // An answer of one frame may take the lane of small messages.
-    let fits_small_lane = out.capacity(link, tenant, TrafficClass::Interactive, Source::Forwarded) > 0;
-    let bulk_capacity = out.capacity(link, tenant, TrafficClass::Bulk, Source::Forwarded);
-    let capacity = if fits_small_lane { bulk_capacity.max(1) } else { bulk_capacity };
-    let Some(answer) = build_answer(ledger, ranges, capacity, now) else { return false };
-    let frames = answer.into_frames(occasion);
+    let Some(ledger) = cx.ledgers.get(&tenant) else { return true };
+    let Some(link) = cx.links.get_mut(id) else { return true };
+    let Some(exchange) = link.exchanges.get_mut(&tenant) else { return true };
+    let max_frames = out.capacity(id, tenant, TrafficClass::Repair, Source::Forwarded);
+    let max_bytes = match occasion {
+        Occasion::Want => link.quota.answer_bytes(link.round_trip.min_ms(), now),
+        Occasion::Adoption => MAX_ANSWER_BYTES,
+    };
 
-    cx.spend_quota(link, frames.iter().map(|frame| frame.len() as u64).sum());
-    let class = if frames.len() == 1 && fits_small_lane { TrafficClass::Interactive } else { TrafficClass::Bulk };
-    for frame in frames {
-        cx.send(link, tenant, class, Source::Forwarded, frame, out);
+    let mut answer = Answer { max_frames, max_bytes, free_bytes: Page::CAPACITY, ..Answer::default() };
+    let filled = answer.fill(ledger, exchange, ranges, now);
+    if max_frames == 0 || (filled.is_break() && answer.open_page.is_empty()) {
+        return false;
+    }
+    for serial in &answer.serials {
+        exchange.in_flight.insert(*serial);
+    }
+    link.quota.handle_answer(answer.bytes, now);
+
+    if answer.bytes >= LARGE_ANSWER_BYTES && link.remote.knows_backpressure {
+        // An empty page tells the peer that the answer is coming.
+        cx.send_control(id, tenant, &Record::Page(Page { is_last: false, entries: Vec::new() }), out);
+    }
+    for frame in answer.into_frames(occasion) {
+        cx.send(id, tenant, TrafficClass::Repair, Source::Forwarded, frame, out);
     }
     true
 }
 
-/// An answer of at most `capacity` frames. None if not even its first entry fits.
-fn build_answer(ledger: &Ledger, ranges: &[Range], capacity: usize, now: Millis) -> Option<Answer> {
-    if capacity == 0 {
-        return None;
-    }
-    let mut answer = Answer::new(capacity);
-    let filled = answer.fill(ledger, ranges, now);
-    if filled.is_break() && answer.open_page.is_empty() {
-        return None;
-    }
-    Some(answer)
-}
-
 /// An answer that is being built. Its methods break when nothing more may be added.
+#[derive(Default)]
 struct Answer {
-    /// The most frames that it may have.
-    capacity: usize,
-    full_pages: Vec<Bytes>,
+    max_frames: usize,
+    /// It ends with the entry that reaches this size.
+    max_bytes: u64,
+    bytes: u64,
+    /// The numbers of its messages.
+    serials: Vec<Serial>,
+    /// The full pages, each followed by the chunks of its last entry.
+    frames: Vec<Bytes>,
     open_page: Vec<PageEntry>,
     /// The bytes that are left on the open page.
     free_bytes: usize,
-    /// The chunks of the last entry, which follow the last page.
+    /// The chunks of the open page's last entry.
     chunks: Vec<Bytes>,
 }
 
 impl Answer {
-    fn new(capacity: usize) -> Self {
-        Self { capacity, full_pages: Vec::new(), open_page: Vec::new(), free_bytes: Page::CAPACITY, chunks: Vec::new() }
-    }
-
-    fn fill(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
+    fn fill(&mut self, ledger: &Ledger, exchange: &Exchange, ranges: &[Range], now: Millis) -> ControlFlow<()> {
         self.add_evictions(ledger, ranges, now)?;
-        self.add_slots(ledger, ranges, now)
+        self.add_slots(ledger, exchange, ranges, now)
     }
 
     /// Adds the summary of each origin for which the peer asks for evicted numbers.
@@ -181,7 +191,7 @@ impl Answer {
     }
 
     /// Adds the slots of all ranges, merged so that the oldest message comes first.
-    fn add_slots(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
+    fn add_slots(&mut self, ledger: &Ledger, exchange: &Exchange, ranges: &[Range], now: Millis) -> ControlFlow<()> {
         // `rests` has what is left of each range. The heap `oldest` has the indexes of the ranges, and pops the one
         // whose first slot is oldest.
         let mut rests = ranges.to_vec();
@@ -194,8 +204,13 @@ impl Answer {
         while let Some(Reverse((_, index))) = oldest.pop() {
             let Some(rest) = rests.get_mut(index) else { continue };
             let Some((number, slot)) = first_slot(ledger, *rest) else { continue };
-            self.add_slot(Serial { origin: rest.origin, number }, slot, now)?;
-            rest.after = number;
+            let serial = Serial { origin: rest.origin, number };
+            if let Some(last) = exchange.in_flight_up_to(serial) {
+                rest.after = last;
+            } else {
+                self.add_slot(serial, slot, now)?;
+                rest.after = number;
+            }
             if let Some((_, slot)) = first_slot(ledger, *rest) {
                 oldest.push(Reverse((sort_time(slot), index)));
             }
@@ -210,7 +225,9 @@ impl Answer {
                 let mut frames = stored.message.unnumbered_frames();
                 let record = frames.next().unwrap_or_default();
                 let entry = PageEntry::Message { label, age_ms: stored.message.age_ms(now), record };
-                return self.add(entry, frames.collect());
+                self.add(entry, frames.collect())?;
+                self.serials.push(serial);
+                return ControlFlow::Continue(());
             }
             Slot::Gone { topic, published_at } => trace(topic.as_ref(), serial.number, *published_at, now),
             // A retirement has no message, so its number is answered as lost. The peer normally ignores that, because
@@ -221,27 +238,29 @@ impl Answer {
         self.add(PageEntry::Lost(serial.origin, lost), Vec::new())
     }
 
-    /// Adds an entry and its chunks, if they fit. An entry with chunks is the last one.
+    /// Adds an entry and its chunks, if they fit. An entry with chunks is the last one of its page.
     fn add(&mut self, entry: PageEntry, chunks: Vec<Bytes>) -> ControlFlow<()> {
-        let needs_new_page = entry.bytes() > self.free_bytes;
-        let pages_so_far = self.full_pages.len() + 1;
-        let pages = if needs_new_page { pages_so_far + 1 } else { pages_so_far };
-        if pages > MAX_PAGES || pages + chunks.len() > self.capacity {
+        let needs_new_page = entry.bytes() > self.free_bytes || !self.chunks.is_empty();
+        let frames_so_far = self.frames.len() + 1 + self.chunks.len();
+        let added_frames = usize::from(needs_new_page) + chunks.len();
+        if self.bytes >= self.max_bytes || frames_so_far + added_frames > self.max_frames {
             return ControlFlow::Break(());
         }
         if needs_new_page {
             let entries = std::mem::take(&mut self.open_page);
-            self.full_pages.push(Record::Page(Page { is_last: false, entries }).encode());
+            self.frames.push(Record::Page(Page { is_last: false, entries }).encode());
+            self.frames.append(&mut self.chunks);
             self.free_bytes = Page::CAPACITY;
         }
         self.free_bytes = self.free_bytes.saturating_sub(entry.bytes());
+        self.bytes += (entry.bytes() + chunks.iter().map(Bytes::len).sum::<usize>()) as u64;
         self.open_page.push(entry);
         self.chunks = chunks;
-        if self.chunks.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        ControlFlow::Continue(())
     }
 
     fn into_frames(self, occasion: Occasion) -> Vec<Bytes> {
-        let mut frames = self.full_pages;
+        let mut frames = self.frames;
         frames.push(Record::Page(Page { is_last: occasion == Occasion::Want, entries: self.open_page }).encode());
         frames.extend(self.chunks);
         frames

@@ -10,22 +10,28 @@
 //! | this node, while a running peer on another node is connected | after [`CONFIRM_MS`], unless that peer is faster |
 //! | this node, otherwise | at once |
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::context::Context;
 use super::links::{Link, LinkId};
+use super::log;
+use super::window::{Share, Window};
 use crate::identity::TenantId;
 use crate::message::MessageId;
+use crate::outbox::TrafficClass;
 use crate::record::{Name, Stage};
 use crate::time::Millis;
 
-/// How long a peer may take to confirm a message.
+/// How long a peer may take to confirm a message. The time begins anew whenever the queue before it advances.
 pub const CONFIRM_MS: u64 = 3_000;
+/// How long it may take in all, so that a peer that trickles can't hold a publisher for ever.
+const MAX_CONFIRM_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Awaited {
     since: Millis,
+    /// None if the log has evicted the message at once.
+    share: Option<Share>,
     /// Whether a peer on this node has confirmed it. That is enough if no other peer does so in time.
     has_ack_from_own_node: bool,
 }
@@ -46,9 +52,13 @@ pub(super) struct Confirmations {
     /// The name of that node, if this daemon's row tells the mesh so.
     excluded_node: Option<Name>,
     awaited: BTreeMap<MessageId, Awaited>,
-    /// When each wait began, the oldest first. It may have messages that are confirmed by now.
+    /// When each wait began, the oldest first. Behind the first, it may have waits that have ended.
     by_age: VecDeque<(Millis, MessageId)>,
     outcomes: VecDeque<Outcome>,
+    /// When the oldest message was last confirmed, or a peer last said that chunks are arriving.
+    advanced_at: Millis,
+    small: Window,
+    large: Window,
 }
 
 impl Confirmations {
@@ -73,10 +83,47 @@ impl Confirmations {
     }
 
     /// Begins to wait for the confirmation of a message, unless that wait has begun already.
-    pub(super) fn begin_wait(&mut self, id: MessageId, now: Millis) {
-        if let Entry::Vacant(entry) = self.awaited.entry(id) {
-            entry.insert(Awaited { since: now, has_ack_from_own_node: false });
-            self.by_age.push_back((now, id));
+    pub(super) fn begin_wait(&mut self, cx: &Context, id: MessageId, now: Millis) {
+        if self.awaited.contains_key(&id) {
+            return;
+        }
+        let message = cx.log.get(&id).and_then(log::Entry::message);
+        let share = message.map(|message| self.window_mut(message.class()).enter(message));
+        self.awaited.insert(id, Awaited { since: now, share, has_ack_from_own_node: false });
+        self.by_age.push_back((now, id));
+    }
+
+    fn end_wait(&mut self, outcome: Outcome) {
+        let Some(awaited) = self.awaited.remove(&outcome.id) else { return };
+        if let Some(share) = awaited.share {
+            self.window_mut(share.class).leave(share);
+        }
+        self.outcomes.push_back(outcome);
+        // The same message may be in a later wait by now.
+        while let Some((since, id)) = self.by_age.front()
+            && self.awaited.get(id).is_none_or(|awaited| awaited.since != *since)
+        {
+            self.by_age.pop_front();
+        }
+    }
+
+    fn oldest(&self) -> Option<(MessageId, Awaited)> {
+        let (_, id) = self.by_age.front()?;
+        Some((*id, *self.awaited.get(id)?))
+    }
+
+    pub(super) fn window(&self, class: TrafficClass) -> &Window {
+        if class == TrafficClass::Bulk { &self.large } else { &self.small }
+    }
+
+    fn window_mut(&mut self, class: TrafficClass) -> &mut Window {
+        if class == TrafficClass::Bulk { &mut self.large } else { &mut self.small }
+    }
+
+    /// The peer of a link says that chunks are still arriving.
+    pub(super) fn handle_receiving(&mut self, cx: &Context, link: LinkId, now: Millis) {
+        if cx.links.get(link).is_some_and(|link| self.may_confirm(link)) {
+            self.advanced_at = now;
         }
     }
 
@@ -95,34 +142,41 @@ impl Confirmations {
             }
             return;
         }
-        let Some(awaited) = self.awaited.remove(&id) else { return };
-        self.outcomes.push_back(Outcome { id, is_confirmed: true });
-        while self.by_age.front().is_some_and(|(_, oldest)| !self.awaited.contains_key(oldest)) {
-            self.by_age.pop_front();
+        let Some(&awaited) = self.awaited.get(&id) else { return };
+        if self.oldest().is_some_and(|(oldest, _)| oldest == id) {
+            self.advanced_at = now;
         }
-        if let Some(sender) = cx.links.get_mut(link) {
-            sender.round_trip.update(now.since(awaited.since));
+        self.end_wait(Outcome { id, is_confirmed: true });
+
+        let Some(sender) = cx.links.get_mut(link) else { return };
+        let elapsed_ms = now.since(awaited.since);
+        sender.round_trip.update(elapsed_ms);
+        if let Some(share) = awaited.share {
+            self.window_mut(share.class).measure(share, elapsed_ms, sender.round_trip.min_ms());
         }
     }
 
-    /// Ends the waits that have lasted for [`CONFIRM_MS`].
+    /// Ends the waits that are overdue.
     pub(super) fn handle_timeout(&mut self, now: Millis) {
-        while let Some(&(since, id)) = self.by_age.front()
-            && now.since(since) >= CONFIRM_MS
+        while let Some((id, awaited)) = self.oldest()
+            && self.deadline(awaited) <= now
         {
-            self.by_age.pop_front();
-            // The same message may be in a later wait by now.
-            if let Some(&awaited) = self.awaited.get(&id)
-                && awaited.since == since
-            {
-                self.awaited.remove(&id);
-                self.outcomes.push_back(Outcome { id, is_confirmed: awaited.has_ack_from_own_node });
-            }
+            self.end_wait(Outcome { id, is_confirmed: awaited.has_ack_from_own_node });
         }
+    }
+
+    fn deadline(&self, Awaited { since, has_ack_from_own_node, .. }: Awaited) -> Millis {
+        let counts_from = if has_ack_from_own_node { since } else { since.max(self.advanced_at) };
+        counts_from.after(CONFIRM_MS).min(since.after(MAX_CONFIRM_MS))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
-        self.by_age.front().map(|(since, _)| since.after(CONFIRM_MS))
+        self.oldest().map(|(_, awaited)| self.deadline(awaited))
+    }
+
+    /// Since when a message has waited.
+    pub(super) fn waiting_since(&self, id: MessageId) -> Option<Millis> {
+        self.awaited.get(&id).map(|awaited| awaited.since)
     }
 
     pub(super) fn poll_outcome(&mut self) -> Option<Outcome> {

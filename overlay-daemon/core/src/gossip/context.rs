@@ -30,6 +30,10 @@ pub struct GossipStats {
     /// Logged losses of messages that were published since the start. Each stands for at least one message that is
     /// lost, or may be.
     pub lost: u64,
+    /// The rejected messages for each [`Bottleneck`](super::Bottleneck).
+    pub throttled: [u64; 2],
+    /// How many daemons of the mesh lag at present.
+    pub lagging: usize,
 }
 
 /// The state that all parts of the engine work on.

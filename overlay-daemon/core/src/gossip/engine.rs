@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::answer::Responder;
+use super::bottleneck::{self, Bottleneck};
 use super::compat::{self, Compat, OlderRecord, version1};
+use super::congestion::Congestion;
 use super::context::{Context, GossipStats};
 use super::cursor::{Cursor, SubscriptionKind};
 use super::events::Step;
@@ -18,7 +20,8 @@ use super::log::Delivery;
 use super::outboxes::LinkOutboxes;
 use super::receive::{self, Pipeline, Provenance};
 use super::situation::Situation;
-use super::{announce, deliver, liveness, overdue, pages, publish, review};
+use super::window::Pipelining;
+use super::{announce, deliver, liveness, overdue, pages, publish, queued, review};
 use crate::config::Gossip;
 use crate::control::Follow;
 use crate::counts::Serial;
@@ -43,6 +46,7 @@ pub struct Engine {
     pipeline: Pipeline,
     fetcher: Fetcher,
     responder: Responder,
+    congestion: Congestion,
     compat: Compat,
     /// Set once the daemon has begun to stop.
     handover: Option<Handover>,
@@ -70,6 +74,7 @@ impl Engine {
             pipeline: Pipeline::default(),
             fetcher: Fetcher::new(tenants),
             responder: Responder::default(),
+            congestion: Congestion::default(),
             compat: Compat::default(),
             handover: None,
             next_tick: now.next_tick(),
@@ -154,7 +159,8 @@ impl Engine {
     }
 
     /// The peer of a link has answered a ping that was sent at `asked_at`. Call [`Self::handle_activity`] first.
-    pub fn handle_pong(&mut self, link: LinkId, asked_at: Millis, now: Millis) {
+    pub fn handle_pong(&mut self, link: LinkId, asked_at: Millis, now: Millis, out: &mut impl LinkOutboxes) {
+        queued::handle_pong(&mut self.cx, link, out);
         liveness::handle_pong(&mut self.cx, &mut self.fetcher, link, asked_at, now);
     }
 
@@ -188,14 +194,19 @@ impl Engine {
             return Err(Reason::Auth);
         }
         self.handle_activity(link, now);
-        let Self { cx, pipeline, fetcher, responder, compat, .. } = self;
+        let Self { cx, pipeline, fetcher, responder, congestion, compat, .. } = self;
         let pushed = Provenance { link, tenant, label: None, route: Route::Pushed, published_at: now };
         match record {
             // The records of all versions.
             Record::Message { .. } | Record::Begin { .. } => {
                 pipeline.handle_first_frame(cx, pushed, record, frame, now, out)?;
             }
-            Record::Chunk(chunk) => pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?,
+            Record::Chunk(chunk) => {
+                pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?;
+                if cx.links.get(link).is_some_and(|link| link.assemblies.oldest_began_at().is_none()) {
+                    fetcher.handle_assembled(tenant, now);
+                }
+            }
             Record::Ack(ids) => {
                 for id in ids {
                     pipeline.confirmations.handle_ack(cx, link, id, now);
@@ -226,10 +237,13 @@ impl Engine {
             }
             Record::Sync(number) => announce::handle_sync(cx, link, tenant, number, now),
             Record::Table(table) => {
+                congestion.handle_table(cx, tenant, &table, now);
                 announce::handle_table(cx, fetcher, link, tenant, table, now);
                 review::handle_ledger_change(cx, &mut pipeline.sequencer, tenant, now);
             }
             Record::Overdue(record) => overdue::handle_overdue(cx, tenant, record, now),
+            Record::Receiving => pipeline.confirmations.handle_receiving(cx, link, now),
+            Record::Lag(reports) => congestion.handle_reports(cx, link, tenant, reports, now),
             Record::Want(ranges) => {
                 for range in &ranges {
                     pipeline.pusher.trees_mut().handle_graft(range.origin, link);
@@ -285,6 +299,7 @@ impl Engine {
             self.cx.next_review.get(),
             self.cx.announcements.poll_timeout(),
             self.responder.poll_timeout(),
+            self.congestion.poll_timeout(),
             self.pipeline.confirmations.poll_timeout(),
         ];
         deadlines.into_iter().flatten().min()
@@ -295,11 +310,12 @@ impl Engine {
         if now >= self.next_tick {
             self.next_tick = now.next_tick();
             self.cx.next_review.by(now);
+            queued::withdraw_all_old(&mut self.cx, now, out);
             self.purge(now);
         }
         self.pipeline.sequencer.release_version1(&mut self.cx, now);
         self.compat.handle_timeout(&mut self.cx, &mut self.pipeline, now, out);
-        self.fetcher.handle_timeout(&mut self.cx, now, out);
+        self.fetcher.handle_timeout(&mut self.cx, self.pipeline.pusher.trees(), now, out);
         self.pipeline.sequencer.handle_timeout(&mut self.cx, now);
         if self.cx.next_review.take_due(now) {
             self.review(now, out);
@@ -308,6 +324,7 @@ impl Engine {
             self.announce(now, out);
         }
         self.responder.handle_timeout(&mut self.cx, now, out);
+        self.congestion.handle_timeout(&mut self.cx, now, out);
         self.pipeline.confirmations.handle_timeout(now);
     }
 
@@ -354,6 +371,31 @@ impl Engine {
     ) -> Result<(MessageId, bool), Rejection> {
         let outcome = publish::publish(&mut self.cx, &mut self.pipeline, tenant, envelope, payload, time, out)?;
         Ok((outcome.id, outcome.is_confirmed))
+    }
+
+    /// Why the mesh can't carry this message now. None if it can.
+    pub(crate) fn bottleneck(
+        &self,
+        tenant: TenantId,
+        envelope: &Envelope,
+        pipelining: Pipelining,
+    ) -> Option<Bottleneck> {
+        bottleneck::find(&self.cx, &self.pipeline.confirmations, &self.congestion, tenant, envelope, pipelining)
+    }
+
+    /// Counts a message that was rejected because of a bottleneck.
+    pub(crate) fn count_throttled(&mut self, bottleneck: Bottleneck) {
+        self.cx.stats.throttled[bottleneck as usize] += 1;
+    }
+
+    /// How many daemons are within reach, this one included.
+    pub(crate) fn reachable_daemons(&self, tenant: TenantId) -> usize {
+        self.cx.ledger(tenant).map_or(1, |ledger| ledger.membership().reachable())
+    }
+
+    /// Since when a message has waited for its confirmation.
+    pub(crate) fn unconfirmed_since(&self, id: MessageId) -> Option<Millis> {
+        self.pipeline.confirmations.waiting_since(id)
     }
 
     /// The next message whose wait is over, and whether a peer has confirmed it in time.
@@ -475,7 +517,7 @@ impl Engine {
     /// The counters since the start.
     #[must_use]
     pub fn stats(&self) -> GossipStats {
-        self.cx.stats
+        GossipStats { lagging: self.congestion.lagging(), ..self.cx.stats }
     }
 
     /// The bytes of all messages and of the bookkeeping about them. A message counts once, however many queues share

@@ -4,18 +4,26 @@
 //! For example, a peer announces A = 9, and this daemon has A up to 5, and also A8. It first waits for a round trip,
 //! because a push may be under way. Then it asks for 6 to 7, and for 9.
 //!
-//! Each link has one request at a time, and each origin is asked for on one link at a time.
+//! Each link has one request at a time, and each origin is asked for on one link at a time. All links may share one
+//! thin line, so a daemon asks nobody else for what one of them is still delivering. It prefers the link that pushes the
+//! origin, since only that peer knows what is in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
 use super::ledger::{Ledger, Sequence};
-use super::links::{CountingPeer, LinkId, Links, STALL_MS};
+use super::links::{CountingPeer, LinkId, Links};
 use super::outboxes::LinkOutboxes;
+use super::tree::Trees;
 use crate::counts::Serial;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{MAX_RANGES, Range, Record};
 use crate::time::{Deadline, Millis};
+
+/// How often a count that is due is looked at again, since the link that delivers it may stall.
+const RECHECK_MS: u64 = 300;
+/// How long one arriving message may hold its origin up. 1 MiB takes that long at 420 kbit/s.
+const MAX_ARRIVAL_MS: u64 = 20_000;
 
 /// The ranges that are about to be asked for, by link.
 type Wants = BTreeMap<LinkId, Vec<Range>>;
@@ -26,6 +34,10 @@ struct Missing {
     number: u64,
     /// When to ask for it, unless it has come by then.
     due_at: Millis,
+    /// This daemon's own count at the last check.
+    have: u64,
+    /// Since when that count has not risen.
+    stuck_since: Millis,
 }
 
 /// What is missing of one tenant.
@@ -38,15 +50,22 @@ struct Schedule {
 impl Schedule {
     /// Notes a missing count. An earlier one of the same origin keeps its place, or a busy origin would never be due.
     fn add(&mut self, Serial { origin, number }: Serial, due_at: Millis) {
-        self.missing.entry(origin).or_insert(Missing { number, due_at });
+        self.missing.entry(origin).or_insert(Missing { number, due_at, have: 0, stuck_since: due_at });
         self.next_check.by(due_at);
     }
 
     /// Drops the counts that have been reached, and returns those that are due.
-    fn update(&mut self, tenant: TenantId, ledger: &Ledger, links: &mut Links, now: Millis) -> Vec<Serial> {
+    fn update(
+        &mut self,
+        tenant: TenantId,
+        ledger: &Ledger,
+        links: &mut Links,
+        trees: &Trees,
+        now: Millis,
+    ) -> Vec<Serial> {
         let push_ms = links.values().map(|link| link.round_trip.timeout_ms()).min().unwrap_or(0);
         let mut due = Vec::new();
-        for (origin, missing) in std::mem::take(&mut self.missing) {
+        for (origin, mut missing) in std::mem::take(&mut self.missing) {
             let Some(own) = ledger.sequence(origin) else { continue };
             let offered = links.highest_offer(tenant, origin);
             let count = Serial { origin, number: missing.number };
@@ -55,16 +74,29 @@ impl Schedule {
             if own.have() >= obtainable {
                 links.compare_checksums(tenant, origin, own);
                 if offered > own.have() {
-                    self.add(Serial { origin, number: offered }, now.after(push_ms));
+                    let due_at = if trees.parent(origin).is_some() { now.after(push_ms) } else { now };
+                    self.add(Serial { origin, number: offered }, due_at);
                 }
             } else if now < missing.due_at {
                 self.add(count, missing.due_at);
             } else {
+                if own.have() > missing.have {
+                    missing.have = own.have();
+                    missing.stuck_since = now;
+                }
                 self.missing.insert(origin, missing);
                 due.push(count);
             }
         }
         due
+    }
+
+    /// The numbers of the large messages that are worth waiting for, because their chunks are coming.
+    fn arriving(&self, tenant: TenantId, links: &Links, now: Millis) -> Vec<Serial> {
+        let arrivals = links.arriving(now).filter(|arrival| arrival.tenant == tenant);
+        let serials = arrivals.filter_map(|arrival| arrival.label).map(|label| label.serial);
+        let has_time = |missing: &Missing| now.since(missing.stuck_since) < MAX_ARRIVAL_MS;
+        serials.filter(|serial| self.missing.get(&serial.origin).is_some_and(has_time)).collect()
     }
 }
 
@@ -91,6 +123,13 @@ impl Fetcher {
         self.schedules.get(&tenant).into_iter().flat_map(|schedule| schedule.missing.keys().copied())
     }
 
+    /// A large message is complete, so the ones after it can be asked for.
+    pub(super) fn handle_assembled(&mut self, tenant: TenantId, now: Millis) {
+        if self.missing_origins(tenant).next().is_some() {
+            self.check_by(tenant, now);
+        }
+    }
+
     /// Schedules a check of what a tenant has to ask for, at the time `at` or sooner.
     pub(super) fn check_by(&mut self, tenant: TenantId, at: Millis) {
         if let Some(schedule) = self.schedules.get_mut(&tenant) {
@@ -103,24 +142,32 @@ impl Fetcher {
     }
 
     /// Asks for what is due.
-    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, trees: &Trees, now: Millis, out: &mut impl LinkOutboxes) {
         for (tenant, schedule) in &mut self.schedules {
             if schedule.next_check.take_due(now) {
-                fetch(cx, *tenant, schedule, now, out);
+                fetch(cx, *tenant, schedule, trees, now, out);
             }
         }
     }
 }
 
-fn fetch(cx: &mut Context, tenant: TenantId, schedule: &mut Schedule, now: Millis, out: &mut impl LinkOutboxes) {
+fn fetch(
+    cx: &mut Context,
+    tenant: TenantId,
+    schedule: &mut Schedule,
+    trees: &Trees,
+    now: Millis,
+    out: &mut impl LinkOutboxes,
+) {
     let Some(ledger) = cx.ledgers.get(&tenant) else { return };
     for link in cx.links.values_mut() {
         if let Some(exchange) = link.exchanges.get_mut(&tenant) {
-            exchange.expire_request(&link.round_trip, now);
+            exchange.expire_request(&link.round_trip, link.stalls_at, now);
         }
     }
-    let due = schedule.update(tenant, ledger, &mut cx.links, now);
-    let mut wants = plan_wants(tenant, ledger, &cx.links, &due, now);
+    let due = schedule.update(tenant, ledger, &mut cx.links, trees, now);
+    let arriving = schedule.arriving(tenant, &cx.links, now);
+    let mut wants = plan_wants(tenant, ledger, &cx.links, trees, &due, &arriving, now);
     for link in cx.links.ids().iter() {
         let ranges = wants.remove(&link).unwrap_or_default();
         ask(cx, link, tenant, ranges, now, out);
@@ -130,30 +177,39 @@ fn fetch(cx: &mut Context, tenant: TenantId, schedule: &mut Schedule, now: Milli
         schedule.next_check.by(deadline);
     }
     if !due.is_empty() {
-        // A message that was left out because its chunks are coming may stall.
-        schedule.next_check.by(now.after(STALL_MS));
+        schedule.next_check.by(now.after(RECHECK_MS));
     }
 }
 
 /// Distributes the counts that are due among the peers.
-fn plan_wants(tenant: TenantId, ledger: &Ledger, links: &Links, due: &[Serial], now: Millis) -> Wants {
+fn plan_wants(
+    tenant: TenantId,
+    ledger: &Ledger,
+    links: &Links,
+    trees: &Trees,
+    due: &[Serial],
+    arriving: &[Serial],
+    now: Millis,
+) -> Wants {
     let requested: BTreeSet<Incarnation> =
-        links.exchanges(tenant).flat_map(|exchange| exchange.requested_origins()).copied().collect();
+        links.exchanges(tenant).flat_map(|exchange| exchange.requested()).map(|range| range.origin).collect();
     let mut wants = Wants::new();
     // A daemon that starts reads from one peer at a time, so that its log is in the order of age.
     if ledger.is_starting() && !requested.is_empty() {
         return wants;
     }
-    let arrivals = links.arriving(now).filter(|arrival| arrival.tenant == tenant);
-    let arriving: Vec<Serial> = arrivals.filter_map(|arrival| arrival.label).map(|label| label.serial).collect();
+
     for &Serial { origin, number } in due {
         if requested.contains(&origin) {
             continue;
         }
         let Some(own) = ledger.sequence(origin) else { continue };
-        let Some(offer) = choose_offer(tenant, ledger, links, origin, &wants, now) else { continue };
+        if arriving.contains(&Serial { origin, number: own.have() + 1 }) {
+            continue;
+        }
+        let Some(offer) = choose_offer(tenant, ledger, links, trees, origin, &wants, now) else { continue };
         let last = Serial { origin, number: number.min(offer.have) };
-        wants.entry(offer.peer.id).or_default().extend(holes(own, &arriving, last));
+        wants.entry(offer.peer.id).or_default().extend(holes(own, arriving, last));
     }
     wants
 }
@@ -172,6 +228,8 @@ struct Drawbacks {
     is_failing: bool,
     /// How many of the missing numbers the peer has evicted.
     evicted: u64,
+    /// Whether another link may have the messages in flight.
+    is_outside_tree: bool,
 }
 
 /// Chooses the peer to ask for an origin. None if the best ones are busy: to wait for them is better than to lose what
@@ -180,6 +238,7 @@ fn choose_offer<'a>(
     tenant: TenantId,
     ledger: &Ledger,
     links: &'a Links,
+    trees: &Trees,
     origin: Incarnation,
     wants: &Wants,
     now: Millis,
@@ -191,7 +250,8 @@ fn choose_offer<'a>(
         if count.have > own_have {
             // During the start, every peer has evicted old messages, and nobody misses those.
             let evicted = if ledger.is_starting() { 0 } else { count.base.saturating_sub(own_have) };
-            let drawbacks = Drawbacks { is_failing: peer.exchange.is_failing(), evicted };
+            let is_parent = trees.parent(origin) == Some(peer.id) && peer.exchange.failures() == 0;
+            let drawbacks = Drawbacks { is_failing: peer.exchange.is_failing(), evicted, is_outside_tree: !is_parent };
             offers.push(Offer { peer, have: count.have, drawbacks });
         }
     }
@@ -202,7 +262,7 @@ fn choose_offer<'a>(
     }
     offers.into_iter().min_by_key(|offer| {
         let needs_another_request = !wants.contains_key(&offer.peer.id);
-        (offer.peer.exchange.failures(), needs_another_request)
+        (offer.peer.exchange.failures(), offer.peer.link.slow_at, needs_another_request)
     })
 }
 
@@ -244,17 +304,15 @@ fn ask(
     if ranges.is_empty() {
         return;
     }
-    let mut origins: Vec<Incarnation> = ranges.iter().map(|range| range.origin).collect();
-    origins.dedup();
 
-    let is_sent = cx.send_control(id, tenant, &Record::Want(ranges), out);
+    let is_sent = cx.send_control(id, tenant, &Record::Want(ranges.clone()), out);
     if !is_sent {
         return;
     }
     if let Some(link) = cx.links.get_mut(id)
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
     {
-        exchange.begin_request(origins, &link.round_trip, now);
+        exchange.begin_request(ranges, &link.round_trip, now);
     }
     cx.stats.grafts += 1;
     cx.announcements.handle_disturbance(now);

@@ -393,6 +393,18 @@ impl Log {
         self.bytes
     }
 
+    /// How many messages of the size of the latest ones the log can hold.
+    pub(super) fn capacity(&self) -> u64 {
+        let latest = self.entries.iter().rev().take(32);
+        let count = latest.len().max(1) as u64;
+        let average_bytes = latest.map(Entry::bytes).sum::<u64>() / count;
+        (self.max_bytes() / average_bytes.max(ENTRY_BYTES)).min(self.limits.dedupe_entries.into())
+    }
+
+    pub(super) fn max_bytes(&self) -> u64 {
+        self.limits.store_bytes
+    }
+
     /// The bytes of everything that was ever logged.
     pub(super) fn total_bytes(&self) -> u64 {
         self.total_bytes

@@ -27,12 +27,13 @@
 //! | `message`, `summary`, `ledger` | What does this daemon have of each origin, and is it current? |
 //! | `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
 //! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
-//! | `tree`, `senders`, `push` | To whom is a message pushed? |
-//! | `confirmations`, `acks` | When does a message have a second holder? |
+//! | `tree`, `senders`, `push`, `queued` | To whom is a message pushed? |
+//! | `window`, `confirmations`, `acks` | When does a message have a second holder? |
 //! | `order`, `version1_order`, `waiting`, `deliver` | When does a message enter the log? |
 //! | `aliases`, `receive` | What happens to a message that arrives? |
 //! | `fetch`, `pages`, `answer`, `overdue`, `announce` | What does a daemon lack, how does it get that, and by when? |
 //! | `compat` | How does it work with daemons of older versions? |
+//! | `congestion`, `bottleneck` | Can the mesh carry more? |
 //! | `publish` | What happens to the message of a local publisher? |
 //! | `liveness`, `review`, `handover` | What follows when links fail, and when this daemon stops? |
 //! | `events`, `selection`, `progress`, `cursor` | What does a subscription get from the log? |
@@ -53,6 +54,8 @@ mod context;
 mod tree;
 mod senders;
 mod push;
+mod queued;
+mod window;
 mod confirmations;
 mod acks;
 mod order;
@@ -67,6 +70,8 @@ mod answer;
 mod overdue;
 mod announce;
 mod compat;
+mod congestion;
+mod bottleneck;
 mod publish;
 mod liveness;
 mod review;
@@ -83,6 +88,7 @@ mod tests;
 
 pub(crate) use announce_timer::MAX_ANNOUNCE_MS;
 pub use announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
+pub use bottleneck::Bottleneck;
 pub use confirmations::CONFIRM_MS;
 pub use context::GossipStats;
 pub use cursor::{Cursor, SubscriptionKind};
@@ -95,3 +101,4 @@ pub use log::{Content, Delivery, Disposition, Entry};
 pub use message::{Message, digest};
 pub use outboxes::LinkOutboxes;
 pub(crate) use situation::Situation;
+pub(crate) use window::Pipelining;

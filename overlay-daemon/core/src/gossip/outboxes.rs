@@ -20,6 +20,10 @@ pub trait LinkOutboxes {
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool;
     /// Queues a record. Returns false if there is no capacity.
     fn send(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source, payload: Bytes) -> bool;
+    /// Visits the records of `tenant` that are still in a lane, in order, and removes those for which `keeps` is false.
+    /// The default suits an outbox that sends everything at once.
+    fn retain(&mut self, _link: LinkId, _tenant: TenantId, _class: TrafficClass, _keeps: impl FnMut(&Bytes) -> bool) {}
+
     /// Whether the daemon's memory budget has capacity for `bytes` more.
     fn has_memory(&self, bytes: u64) -> bool;
 }

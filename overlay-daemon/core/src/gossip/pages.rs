@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::context::Context;
-use super::links::{LinkId, Route};
+use super::links::{LinkId, Route, SLOW_MS};
 use super::outboxes::LinkOutboxes;
 use super::receive::{Pipeline, Provenance};
 use crate::counts::Serial;
@@ -60,18 +60,35 @@ pub(super) fn handle_page(
         pipeline.sequencer.log_losses(cx, tenant, now);
     }
 
+    if has_progress && let Some(exchange) = cx.links.exchange_mut(link, tenant) {
+        exchange.handle_progress();
+    }
     if let Some(link) = cx.links.get_mut(link)
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
     {
         exchange.handle_page(&mut link.round_trip, now);
-        if has_progress {
-            exchange.handle_progress(&link.round_trip, now);
-        }
-        if page.is_last {
-            exchange.finish_request(&link.round_trip, now);
-        }
+        link.handle_delivery(now);
+    }
+    if page.is_last {
+        finish_request(cx, link, tenant, now);
     }
     result
+}
+
+/// The last page of an answer has come.
+fn finish_request(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
+    let Some(ledger) = cx.ledgers.get(&tenant) else { return };
+    let Some(link) = cx.links.get_mut(id) else { return };
+    let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
+
+    // An answer leaves out what was in flight, so an empty one need not be a failure.
+    if exchange.requested().iter().any(|range| ledger.have(range.origin) > range.after) {
+        exchange.handle_progress();
+    }
+    if exchange.requested_at().is_some_and(|at| now.since(at) >= SLOW_MS + link.round_trip.min_ms()) {
+        link.slow_at = now;
+    }
+    exchange.finish_request(&link.round_trip, now);
 }
 
 /// A link has evicted an origin's numbers up to `base`. They are given up unless another link has the next one. Returns

@@ -66,7 +66,7 @@ pub(super) fn publish(
 
     let needs_confirmation = !cx.peers.is_empty();
     if needs_confirmation {
-        pipeline.confirmations.begin_wait(id, now);
+        pipeline.confirmations.begin_wait(cx, id, now);
     }
     version1::push_log(cx, &mut pipeline.confirmations, now, out);
     Ok(Outcome { id, is_confirmed: !needs_confirmation })
@@ -107,7 +107,8 @@ fn encode(origin: Origin, envelope: &Arc<Envelope>, payload: Bytes) -> Vec<Bytes
     frames
 }
 
-/// Handles a message that is here already. Unless it has a second holder, it is pushed again, to every link.
+/// Handles a message that is here already. Unless it has a second holder, it is pushed to every link on which it is
+/// not in flight.
 fn repeat(
     cx: &mut Context,
     confirmations: &mut Confirmations,
@@ -122,7 +123,7 @@ fn repeat(
     let Some(message) = unconfirmed.and_then(Entry::message).cloned() else {
         return Ok(Outcome { id, is_confirmed: true });
     };
-    confirmations.begin_wait(id, now);
+    confirmations.begin_wait(cx, id, now);
     for link in cx.links.ids().iter() {
         let is_pushed = push(cx, link, &message, out);
         if is_pushed {

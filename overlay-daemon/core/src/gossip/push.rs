@@ -1,13 +1,21 @@
 //! A new message must reach the mesh fast, so it is pushed along its origin's tree without being asked for. A push may
 //! fail, for example when an outbox is full. That loses nothing: the peer sees the next count, and fetches the message.
+//!
+//! A peer that has fallen behind is pushed nothing, since new messages would compete with those that it needs first. It
+//! fetches at its own pace, and its last Want makes one link eager again.
 
 use super::context::Context;
+use super::ledger::Slot;
 use super::links::{LinkId, LinkSet, PeerVersion};
 use super::message::Message;
 use super::outboxes::LinkOutboxes;
 use super::senders::Senders;
 use super::tree::Trees;
 use crate::time::Millis;
+
+/// A peer has fallen behind if its count lacks a message of this age, apart from the round trip. It leaves time for a
+/// push to become old, and for the peer's announcement.
+const BEHIND_MS: u64 = 2_000;
 
 /// Chooses the links to which a new message is pushed.
 #[derive(Debug, Default)]
@@ -17,6 +25,10 @@ pub(super) struct Pusher {
 }
 
 impl Pusher {
+    pub(super) fn trees(&self) -> &Trees {
+        &self.trees
+    }
+
     /// The trees, for prunes and grafts.
     pub(super) fn trees_mut(&mut self) -> &mut Trees {
         &mut self.trees
@@ -63,32 +75,66 @@ impl Pusher {
         if let Some(link) = from {
             self.trees.handle_new(origin, link, now);
         }
-        let mut eager = links.difference(self.trees.lazy(origin, now));
-        if from.is_none() {
-            // A peer confirms only what it gets from the origin itself, so an own message must go directly to another
-            // node.
-            let on_other_nodes = cx.links.ids_where(|link| !link.remote.shares_node);
-            if !on_other_nodes.iter().any(|link| eager.contains(link)) {
-                for link in on_other_nodes.iter() {
-                    eager.insert(link);
-                }
+        let mut eager = LinkSet::default();
+        for link in links.difference(self.trees.lazy(origin, now)).iter() {
+            if is_behind(cx, link, message, now) {
+                self.trees.handle_prune(origin, link);
+            } else {
+                eager.insert(link);
             }
+        }
+        if from.is_none() {
+            add_confirmers(cx, message, &mut eager, now);
         }
         eager
     }
 }
 
-/// Whether the count of a link's peer covers a message.
-fn peer_has(cx: &Context, link: LinkId, message: &Message) -> bool {
-    let exchange = cx.links.get(link).and_then(|link| link.exchanges.get(&message.tenant));
-    exchange.is_some_and(|exchange| exchange.has(message.label.serial))
+/// A peer confirms only what it gets from the origin itself. So an own message must be pushed to some peer, and to one
+/// on another node if there is any.
+fn add_confirmers(cx: &Context, message: &Message, eager: &mut LinkSet, now: Millis) {
+    let on_other_nodes = cx.links.ids_where(|link| !link.remote.shares_node);
+    let confirmers = if on_other_nodes.iter().next().is_some() { on_other_nodes } else { cx.links.ids() };
+    if confirmers.iter().any(|link| eager.contains(link)) {
+        return;
+    }
+    let are_all_behind = confirmers.iter().all(|link| is_behind(cx, link, message, now));
+    for link in confirmers.iter() {
+        if are_all_behind || !is_behind(cx, link, message, now) {
+            eager.insert(link);
+        }
+    }
 }
 
-/// Queues a message for one link. Returns false, and queues nothing, unless there is capacity for all of its frames.
+/// Whether the peer of a link has fallen behind the origin of a message.
+fn is_behind(cx: &Context, id: LinkId, message: &Message, now: Millis) -> bool {
+    let origin = message.label.serial.origin;
+    let Some(link) = cx.links.get(id) else { return false };
+    let Some(exchange) = link.exchanges.get(&message.tenant) else { return false };
+    let Some(sequence) = cx.ledger(message.tenant).and_then(|ledger| ledger.sequence(origin)) else { return false };
+    let have = exchange.claim(origin).map_or(0, |count| count.have);
+    let Some((_, Slot::Message(first_lacking))) = sequence.slots_after(have).next() else { return false };
+    now.since(first_lacking.message.published_at) >= BEHIND_MS + 2 * link.round_trip.min_ms()
+}
+
+/// Whether the count of a link's peer covers a message.
+fn peer_has(cx: &Context, link: LinkId, message: &Message) -> bool {
+    cx.links.exchange(link, message.tenant).is_some_and(|exchange| exchange.has(message.label.serial))
+}
+
+/// Queues a message for one link, unless it is in flight there. Returns false, and queues nothing, unless there is
+/// capacity for all of its frames.
 pub(super) fn push(cx: &mut Context, link: LinkId, message: &Message, out: &mut impl LinkOutboxes) -> bool {
+    let serial = message.label.serial;
+    if cx.links.exchange(link, message.tenant).is_some_and(|exchange| exchange.in_flight_up_to(serial).is_some()) {
+        return true;
+    }
     let class = message.class();
     if out.capacity(link, message.tenant, class, message.source) < message.frames.len() {
         return false;
+    }
+    if let Some(exchange) = cx.links.exchange_mut(link, message.tenant) {
+        exchange.in_flight.insert(serial);
     }
     let is_numbered = cx.links.version(link) == Some(PeerVersion::Counting);
     for frame in message.frames(is_numbered) {

@@ -17,7 +17,7 @@ use super::confirmations::Confirmations;
 use super::context::Context;
 use super::deliver::Sequencer;
 use super::ledger::Stored;
-use super::links::{Arrival, LinkId, MessageKey, Route};
+use super::links::{Arrival, LinkId, MessageKey, Route, SLOW_MS};
 use super::log::{Content, Disposition, Entry};
 use super::message::{Message, digest};
 use super::order::Held;
@@ -68,6 +68,9 @@ impl Pipeline {
         };
         let Provenance { link, tenant, label, mut route, mut published_at } = provenance;
         let id = envelope.id(tenant);
+        if let Some(link) = cx.links.get_mut(link) {
+            link.handle_delivery(now);
+        }
         // The answer of an older daemon looks like a push. Only its announcement has said how old the message is.
         let announced_time = cx.take_older_request(link, MessageKey { tenant, id }, now);
         if let Some(announced_time) = announced_time {
@@ -102,7 +105,9 @@ impl Pipeline {
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
         let Some(link) = cx.links.get_mut(provenance.link) else { return Ok(()) };
+        link.handle_delivery(now);
         let complete = link.assemblies.add(provenance.tenant, chunk, frame, now);
+        report_slow_arrival(cx, provenance, now, out);
         let mut result = Ok(());
         for arrival in complete {
             if !arrival.has_valid_chunks() {
@@ -112,6 +117,7 @@ impl Pipeline {
             // Another link may have completed the same message meanwhile.
             let is_absorbed = self.absorb_duplicate(cx, &arrival, now, out);
             if !is_absorbed {
+                self.prune_slower_copies(cx, &arrival, now, out);
                 let accepted = self.accept(cx, arrival, now, out);
                 result = result.and(accepted);
             }
@@ -142,15 +148,36 @@ impl Pipeline {
                 return false;
             }
         } else if arrival.route == Route::Pushed {
-            let origin = arrival.label.map_or(arrival.origin.daemon, |label| label.serial.origin);
-            let is_pruned = self.pusher.trees_mut().handle_duplicate(origin, link, now);
-            if is_pruned {
-                cx.send_control(link, arrival.tenant, &Record::Prune(origin), out);
-            }
+            self.count_duplicate(cx, link, arrival, now, out);
         }
         cx.stats.duplicates += 1;
         self.acks.handle_message(cx, link, arrival.key(), arrival.origin);
         true
+    }
+
+    /// A large message is complete. The links that are still pushing it are pruned now, before they begin the next one.
+    fn prune_slower_copies(&mut self, cx: &mut Context, complete: &Arrival, now: Millis, out: &mut impl LinkOutboxes) {
+        let is_copy = |arrival: &Arrival| arrival.id == complete.id && arrival.route == Route::Pushed;
+        for link in cx.links.ids_where(|link| link.assemblies.arrivals().any(is_copy)).iter() {
+            self.count_duplicate(cx, link, complete, now, out);
+        }
+    }
+
+    /// Counts a needless push against its link, and tells the peer if that prunes the link.
+    fn count_duplicate(
+        &mut self,
+        cx: &mut Context,
+        link: LinkId,
+        arrival: &Arrival,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) {
+        let origin = arrival.label.map_or(arrival.origin.daemon, |label| label.serial.origin);
+        let frames = 1 + arrival.envelope.chunk_count();
+        let is_pruned = self.pusher.trees_mut().handle_duplicate(origin, link, frames, now);
+        if is_pruned {
+            cx.send_control(link, arrival.tenant, &Record::Prune(origin), out);
+        }
     }
 
     /// Counts a verified message, passes it on, and delivers it when it is its turn.
@@ -182,11 +209,13 @@ impl Pipeline {
 
         let mut waits = !is_duplicate && must_wait(cx, self.sequencer.buffer(), &held, now);
         if waits && !self.sequencer.buffer().has_capacity(&held, cx.config.store_bytes / 4) {
-            if route == Route::Pushed {
+            let serial = message.label.serial;
+            let is_ahead = cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
+            if route == Route::Pushed || is_ahead {
                 cx.handle_dropped(from, key, message.published_at, now);
                 return Err(Reason::Overflow);
             }
-            // Dropping a fetched message would only have it fetched again, so its flow gives up the wait instead.
+            // This message would be the first to be fetched again, so its flow gives up the wait instead.
             self.sequencer.release_before(cx, &message, now);
             waits = false;
         }
@@ -224,6 +253,7 @@ impl Pipeline {
         cx.announcements.handle_message(message.bytes(), now);
         if message.is_old(now) {
             ledger.handle_old_message(now);
+            self.pusher.trees_mut().handle_old(message.label.serial.origin);
             cx.announcements.handle_disturbance(now);
         } else {
             self.pusher.spread(cx, message, from, now, out);
@@ -304,6 +334,19 @@ fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis,
     };
     if let Some(dropped) = dropped {
         cx.handle_dropped(dropped.from, dropped.key(), dropped.published_at, now);
+    }
+}
+
+/// While a large message arrives slowly, tells its sender so, who may be waiting for a confirmation.
+fn report_slow_arrival(cx: &mut Context, provenance: Provenance, now: Millis, out: &mut impl LinkOutboxes) {
+    let Some(link) = cx.links.get_mut(provenance.link) else { return };
+    let Some(began_at) = link.assemblies.oldest_began_at() else { return };
+    if now.since(began_at.max(link.slow_at)) < SLOW_MS {
+        return;
+    }
+    link.slow_at = now;
+    if link.remote.knows_backpressure {
+        cx.send_control(provenance.link, provenance.tenant, &Record::Receiving, out);
     }
 }
 

@@ -14,14 +14,16 @@ use crate::time::Millis;
 /// The most trees that are remembered. The least recently used one is evicted, and begins anew when it is needed.
 const MAX_TREES: usize = 1_024;
 const _: () = assert!(MAX_TREES >= crate::topology::MAX_MEMBERS as usize);
-/// A link is pruned after this many duplicates in a row. One alone may be chance.
-const PRUNE_AFTER_DUPLICATES: u8 = 2;
+/// A link is pruned after this many duplicate frames in a row. One alone may be chance.
+const PRUNE_AFTER_DUPLICATES: u32 = 2;
 
 #[derive(Debug, Default)]
 struct Tree {
     lazy: LinkSet,
-    /// For each link, the duplicates that it has brought since it last brought a new message.
-    duplicates: BTreeMap<LinkId, u8>,
+    /// The link that has brought the last new message, and so probably pushes the next ones.
+    parent: Option<LinkId>,
+    /// For each link, the duplicate frames that it has brought since it last brought a new message.
+    duplicates: BTreeMap<LinkId, u32>,
     used_at: Millis,
 }
 
@@ -72,13 +74,26 @@ impl Trees {
         let tree = self.tree_mut(origin, now);
         tree.duplicates.remove(&link);
         tree.lazy.remove(link);
+        tree.parent = Some(link);
     }
 
-    /// A link has brought a duplicate. Returns whether it was pruned for that.
-    pub(super) fn handle_duplicate(&mut self, origin: Incarnation, link: LinkId, now: Millis) -> bool {
+    /// An old message of `origin` has come. This daemon is catching up, so nobody pushes that origin to it.
+    pub(super) fn handle_old(&mut self, origin: Incarnation) {
+        if let Some(tree) = self.0.get_mut(&origin) {
+            tree.parent = None;
+        }
+    }
+
+    /// The link over which the messages of `origin` are pushed to this daemon.
+    pub(super) fn parent(&self, origin: Incarnation) -> Option<LinkId> {
+        self.0.get(&origin)?.parent
+    }
+
+    /// A link has brought a duplicate of so many frames. Returns whether it was pruned for that.
+    pub(super) fn handle_duplicate(&mut self, origin: Incarnation, link: LinkId, frames: u32, now: Millis) -> bool {
         let tree = self.tree_mut(origin, now);
         let duplicates = tree.duplicates.entry(link).or_default();
-        *duplicates = duplicates.saturating_add(1);
+        *duplicates = duplicates.saturating_add(frames);
         if *duplicates < PRUNE_AFTER_DUPLICATES {
             return false;
         }
@@ -87,7 +102,7 @@ impl Trees {
         true
     }
 
-    /// A link asks not to be pushed the messages of `origin`.
+    /// Stops pushing the messages of `origin` to a link.
     pub(super) fn handle_prune(&mut self, origin: Incarnation, link: LinkId) {
         // An origin without a tree was invented, and must not evict the tree of a real one.
         if let Some(tree) = self.0.get_mut(&origin) {
@@ -105,6 +120,7 @@ impl Trees {
     /// Makes a link eager in every tree, because it has asked for that or because its id will be used again.
     pub(super) fn reset_link(&mut self, link: LinkId) {
         for tree in self.0.values_mut() {
+            tree.parent.take_if(|parent| *parent == link);
             tree.lazy.remove(link);
             tree.duplicates.remove(&link);
         }

@@ -88,6 +88,7 @@ mod start_request;
 mod events;
 mod session_limits;
 mod shares;
+mod throttle;
 mod publisher;
 mod session_state;
 mod sessions;

@@ -27,7 +27,7 @@ use crate::freshness::{fresh_ms, ping_interval_ms};
 use crate::gossip::{MAX_LINKS, PeerVersion, Remote};
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId};
-use crate::record::{Name, OVERDUE_SINCE};
+use crate::record::{BACKPRESSURE_SINCE, Name, OVERDUE_SINCE};
 use crate::session::Role;
 use crate::status::Reason;
 use crate::time::{Millis, Time};
@@ -217,6 +217,7 @@ impl Peering {
             silence_timeout_ms,
             fresh_ms,
             knows_overdue: daemon.records >= OVERDUE_SINCE,
+            knows_backpressure: daemon.records >= BACKPRESSURE_SINCE,
         };
         let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
         let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };

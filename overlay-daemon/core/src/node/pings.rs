@@ -84,7 +84,7 @@ impl Node {
         // the next ping is due before that.
         self.cx.sessions.schedule(id);
         if let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer) {
-            self.cx.gossip.handle_pong(peer.link, asked_at, now);
+            self.cx.gossip.handle_pong(peer.link, asked_at, now, &mut self.cx.sessions);
         }
     }
 

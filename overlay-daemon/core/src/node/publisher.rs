@@ -12,7 +12,9 @@
 use std::collections::VecDeque;
 
 use super::request::Request;
+use super::throttle::Usage;
 use crate::control::LastMessage;
+use crate::gossip::Pipelining;
 use crate::message::{MessageId, PublisherId};
 use crate::routine::OUT_OF_TURN;
 use crate::status::{Rejection, Status};
@@ -57,13 +59,18 @@ pub(super) struct Publisher {
     last: LastMessage,
     has_published: bool,
     answers: VecDeque<Answer>,
+    pub(super) usage: Usage,
 }
 
 impl Publisher {
     /// Creates a publisher. `after` is its last message on an earlier stream, if it resumes.
     pub(super) fn new(id: PublisherId, after: Option<LastMessage>) -> Self {
         let none = LastMessage { number: 0, id: MessageId::NONE };
-        Self { id, last: after.unwrap_or(none), has_published: false, answers: VecDeque::new() }
+        Self { id, last: after.unwrap_or(none), has_published: false, answers: VecDeque::new(), usage: Usage::default() }
+    }
+
+    pub(super) fn pipelining(&self) -> Pipelining {
+        if self.answers.is_empty() { Pipelining::Idle } else { Pipelining::Waiting }
     }
 
     pub(super) fn id(&self) -> PublisherId {

@@ -20,16 +20,17 @@ use super::events::{Arrival, SessionId};
 use super::request::Request;
 use super::session_state::{Announcement, OpenUpload, StreamKind, Upload};
 use super::streams::Streams;
+use super::throttle::{self, Attempt, Throttle};
 use super::{answers, uploads};
 use crate::application::NAMED;
 use crate::control::LastMessage;
 use crate::frame::{CHUNK_BYTES, Flags, Frame};
-use crate::gossip::digest;
+use crate::gossip::{CONFIRM_MS, digest};
 use crate::message::{Envelope, MessageId};
 use crate::record::{Chunk, Publish, version1};
 use crate::routine::STOPPING;
 use crate::status::{Rejection, Status};
-use crate::time::Time;
+use crate::time::{Millis, Time};
 
 const NO_RECORD: Rejection =
     Rejection::new(Status::BadRequest, "not a publish record with at most 1,024 bytes of headers");
@@ -54,9 +55,23 @@ struct Published {
 #[derive(Debug, Default)]
 pub(super) struct Publishing {
     unconfirmed: BTreeSet<(MessageId, SessionId)>,
+    throttle: Throttle,
 }
 
 impl Publishing {
+    /// Pings the clients whose messages take longer than [`CONFIRM_MS`], since they would leave a silent daemon. Call it at
+    /// each tick.
+    pub(super) fn ping_waiting_clients(&self, cx: &mut Context, now: Millis) {
+        for &(message, id) in &self.unconfirmed {
+            if cx.gossip.unconfirmed_since(message).is_some_and(|since| now.since(since) >= CONFIRM_MS)
+                && let Some(state) = cx.sessions.open_mut(id)
+                && let Some(ping) = state.protocol.ping_now(now)
+            {
+                cx.sessions.push(id, ping);
+            }
+        }
+    }
+
     /// Answers the streams that wait for a message. `confirmed` is false if no peer has confirmed it in time.
     /// The node calls this when the gossip engine reports the end of a message's wait.
     pub(super) fn handle_confirmation(
@@ -117,7 +132,7 @@ impl Publishing {
                 let size = u32::try_from(payload.len()).unwrap_or(u32::MAX);
                 let request = uploads::begin_message(cx, id, frame.corr_id, number, size, arrival)?;
                 let announcement = Announcement { attributes, number, headers, size, hash: digest(&payload) };
-                let published = publish(cx, id, &frame, announcement, payload, arrival.time);
+                let published = publish(cx, &mut self.throttle, id, &frame, announcement, payload, arrival.time);
                 self.await_confirmation(cx, id, frame.corr_id, request, published)
             }
             Publish::Begin { number, headers, size, hash } => {
@@ -182,7 +197,7 @@ impl Publishing {
             cx.sessions.end_request(id, upload.request);
             return Err(WRONG_HASH);
         };
-        let published = publish(cx, id, frame, upload.announcement, payload, time);
+        let published = publish(cx, &mut self.throttle, id, frame, upload.announcement, payload, time);
         self.await_confirmation(cx, id, frame.corr_id, upload.request, published)
     }
 
@@ -216,6 +231,7 @@ impl Publishing {
 /// Gives a complete message to the gossip engine.
 fn publish(
     cx: &mut Context,
+    throttle: &mut Throttle,
     id: SessionId,
     frame: &Frame,
     Announcement { attributes, number, headers, size, hash }: Announcement,
@@ -242,8 +258,19 @@ fn publish(
     let topic = topic.clone();
     // Each message names its predecessor. This chain puts a publisher's messages in order.
     let previous = publisher.last().id;
-    let publisher = publisher.id();
-    let envelope = Envelope { attributes, topic, publisher, number, previous, headers, size, hash };
+    let envelope = Envelope { attributes, topic, publisher: publisher.id(), number, previous, headers, size, hash };
+
+    let pipelining = publisher.pipelining();
+    let attempt = Attempt {
+        size,
+        bottleneck: cx.gossip.bottleneck(frame.tenant, &envelope, pipelining),
+        daemons: cx.gossip.reachable_daemons(frame.tenant),
+        burst_frames: cx.config.gossip.burst_frames,
+    };
+    if let Err(bottleneck) = throttle.admit(attempt, &mut publisher.usage, &mut state.limits.reserve_usage, time.now) {
+        cx.gossip.count_throttled(bottleneck);
+        return Err(throttle::rejection(bottleneck, pipelining));
+    }
 
     // Version 1 of the records derives ids differently, and its clients expect such an id.
     let answer = state.version1().map(|node| version1::message_id(&envelope, time.unix_ms, frame.tenant, node));

@@ -8,6 +8,7 @@
 //! A daemon sends its gossip on *streams* that it opens within the session. The peer may reject such a stream, and ask
 //! for a delay. The session is then in `State::Backoff`, and opens no stream until the delay has passed.
 
+use super::throttle::Usage;
 use crate::admission::TokenBucket;
 use crate::backoff::{Backoff, Jitter, MAX_DELAY_MS};
 use crate::flood::{FloodGuard, FloodVerdict};
@@ -31,11 +32,19 @@ pub(super) struct SessionLimits {
     gossip: Option<TokenBucket>,
     /// Counts the peer's rejections in a row, and computes the delay after each.
     backoff: Backoff,
+    /// What the session has used of the [throttle](super::throttle)'s reserve.
+    pub(super) reserve_usage: Usage,
 }
 
 impl SessionLimits {
     pub(super) fn new(now: Millis) -> Self {
-        Self { flood: FloodGuard::new(now), useless: 0, gossip: None, backoff: Backoff::default() }
+        Self {
+            flood: FloodGuard::new(now),
+            useless: 0,
+            gossip: None,
+            backoff: Backoff::default(),
+            reserve_usage: Usage::default(),
+        }
     }
 
     /// Sets the rate limit on gossip from a peer. `burst` is how many gossip frames per second this daemon may send to
@@ -57,6 +66,7 @@ impl SessionLimits {
             Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
             Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,
             Some(Record::Table(table)) => 1 + table.items.len() / IDS_PER_RECORD,
+            Some(Record::Lag(reports)) => 1 + reports.len() / IDS_PER_RECORD,
             Some(Record::Ack(ids)) => 1 + ids.len() / IDS_PER_RECORD,
             _ => 1,
         };

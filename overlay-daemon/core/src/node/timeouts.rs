@@ -47,6 +47,7 @@ impl Node {
             // The answer to a client's ping is held until the data before it is queued. A sent batch normally
             // releases it, but a session that waits for memory sends none.
             self.release_pongs(now);
+            self.publishing.ping_waiting_clients(&mut self.cx, now);
         }
         // Let sessions that are *behind* catch up: their subscriptions have messages that are not queued yet. A held
         // pong waits for that, and so does the end of their subscriptions when the daemon is stopping.

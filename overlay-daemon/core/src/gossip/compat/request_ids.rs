@@ -4,7 +4,7 @@
 
 use super::announce_ids::RECENT_MS;
 use crate::gossip::context::Context;
-use crate::gossip::links::{LinkId, Links, MessageKey, MissingId, PeerVersion, STALL_MS};
+use crate::gossip::links::{LinkId, Links, MessageKey, MissingId, PeerVersion};
 use crate::gossip::message::OLD_MS;
 use crate::gossip::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
@@ -14,6 +14,8 @@ use crate::time::Millis;
 
 /// How often a link is asked for one message. Even an honest peer drops an answer while its lane is full.
 const MAX_ATTEMPTS: u8 = 8;
+/// The shortest time after which a message is asked for again.
+const MIN_TIMEOUT_MS: u64 = 300;
 
 /// Asks older peers for the messages that they have announced.
 #[derive(Debug, Default)]
@@ -62,7 +64,7 @@ impl IdRequester {
     pub(super) fn ask(&self, cx: &mut Context, id: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
         let Some(link) = cx.links.get_mut(id) else { return };
         let Some(older) = &mut link.older else { return };
-        let timeout_ms = link.round_trip.timeout_ms().max(STALL_MS);
+        let timeout_ms = link.round_trip.timeout_ms().max(MIN_TIMEOUT_MS);
         // The queue is taken out of the link meanwhile, so that `is_coming` sees only the requests of other links.
         let mut queue = std::mem::take(&mut older.missing);
 

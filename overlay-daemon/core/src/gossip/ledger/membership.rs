@@ -46,7 +46,7 @@ impl Membership {
         self.rows.get(&origin)
     }
 
-    pub(super) fn has_row(&self, origin: Incarnation) -> bool {
+    pub(in crate::gossip) fn has_row(&self, origin: Incarnation) -> bool {
         self.rows.contains_key(&origin)
     }
 
@@ -134,6 +134,11 @@ impl Membership {
             self.reachability = Reachability::new(&self.rows, self.own, has_retirement);
             self.is_reachability_stale = false;
         }
+    }
+
+    /// How many daemons are within reach, this one included.
+    pub(in crate::gossip) fn reachable(&self) -> usize {
+        self.reachability.reachable.len().max(1)
     }
 
     /// Whether a chain of live sessions leads to an origin.

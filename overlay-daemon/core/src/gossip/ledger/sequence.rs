@@ -202,7 +202,7 @@ impl Sequence {
         usize::try_from(offset).ok()
     }
 
-    fn slot(&self, number: u64) -> Option<&Slot> {
+    pub(in crate::gossip) fn slot(&self, number: u64) -> Option<&Slot> {
         let index = self.index(number)?;
         self.slots.get(index).map(|summed| &summed.slot)
     }

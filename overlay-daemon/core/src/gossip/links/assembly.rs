@@ -15,8 +15,7 @@ use crate::time::Millis;
 
 /// The most messages that may be incomplete on one link. A further one evicts the oldest.
 const MAX_INCOMPLETE: usize = 16;
-/// A message that gets no chunk for this long is asked for again.
-pub(in crate::gossip) const STALL_MS: u64 = 300;
+
 /// A message that gets no chunk for this long is dropped.
 const MAX_STALL_MS: u64 = 10_000;
 
@@ -67,6 +66,7 @@ pub(in crate::gossip) enum Route {
 struct Assembly {
     /// The frames of the chunks that have not come are empty.
     arrival: Arrival,
+    began_at: Millis,
     last_chunk_at: Millis,
 }
 
@@ -101,7 +101,7 @@ impl Assemblies {
     pub(in crate::gossip) fn begin(&mut self, mut arrival: Arrival, now: Millis) -> Option<Arrival> {
         self.0.retain(|assembly| assembly.arrival.id != arrival.id);
         arrival.frames.resize(1 + arrival.envelope.chunk_count() as usize, Bytes::new());
-        self.0.push(Assembly { arrival, last_chunk_at: now });
+        self.0.push(Assembly { arrival, began_at: now, last_chunk_at: now });
         if self.0.len() > MAX_INCOMPLETE { Some(self.0.remove(0).arrival) } else { None }
     }
 
@@ -130,10 +130,13 @@ impl Assemblies {
         taken.map(|assembly| assembly.arrival).collect()
     }
 
-    /// The messages of which a chunk has come within the last [`STALL_MS`].
-    pub(super) fn advancing(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
-        let advancing = self.0.iter().filter(move |assembly| now.since(assembly.last_chunk_at) < STALL_MS);
-        advancing.map(|assembly| &assembly.arrival)
+    pub(in crate::gossip) fn arrivals(&self) -> impl Iterator<Item = &Arrival> {
+        self.0.iter().map(|assembly| &assembly.arrival)
+    }
+
+    /// When the oldest incomplete message began.
+    pub(in crate::gossip) fn oldest_began_at(&self) -> Option<Millis> {
+        self.0.first().map(|assembly| assembly.began_at)
     }
 
     /// The bytes that all of them will take once they are complete.

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use super::in_flight::InFlight;
 use super::round_trip::RoundTrip;
 use crate::counts::Serial;
 use crate::gossip::ledger::{Changes, Sequence};
@@ -20,6 +21,8 @@ use crate::time::Millis;
 /// The number of useless answers in a row after which a peer is asked only for what no other peer offers. The backoff
 /// stops growing there.
 const MAX_FAILURES: u32 = 3;
+/// A request is given up after this time, even if its link keeps delivering.
+const MAX_REQUEST_MS: u64 = 10_000;
 
 /// Whether this daemon knows the peer's table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,9 +80,9 @@ impl Claim {
 /// A Want of this daemon that is not completely answered yet.
 #[derive(Debug)]
 struct Request {
-    origins: Vec<Incarnation>,
-    /// When it was sent. None once the first page has come.
-    sent_at: Option<Millis>,
+    ranges: Vec<Range>,
+    sent_at: Millis,
+    has_first_page: bool,
     deadline: Millis,
     /// Whether the answer has brought anything.
     has_progress: bool,
@@ -98,6 +101,7 @@ pub(in crate::gossip) struct Exchange {
     unannounced: Changes,
     /// The peer's Want, until there is capacity for the answer.
     peer_want: Option<Vec<Range>>,
+    pub(in crate::gossip) in_flight: InFlight,
     /// At most one for each known origin.
     claims: BTreeMap<Incarnation, Claim>,
     /// The ranges to ask for because the checksums differ, at most one for each origin.
@@ -202,7 +206,7 @@ impl Exchange {
 
     /// An estimate of the memory that it takes.
     pub(super) fn memory(&self) -> u64 {
-        96 * (self.claims.len() + self.mismatches.len()) as u64
+        96 * (self.claims.len() + self.mismatches.len()) as u64 + self.in_flight.memory()
     }
 }
 
@@ -212,6 +216,7 @@ impl Exchange {
     pub(in crate::gossip) fn restart(&mut self, everything: Changes) {
         self.state = SyncState::Down;
         self.unannounced = everything;
+        self.in_flight = InFlight::default();
         self.is_peer_sync_unanswered = self.peer_sync != 0;
     }
 
@@ -246,6 +251,11 @@ impl Exchange {
         self.is_peer_sync_unanswered = false;
     }
 
+    /// If a message is on its way to the peer, returns a number up to which the following ones are too.
+    pub(in crate::gossip) fn in_flight_up_to(&self, serial: Serial) -> Option<u64> {
+        if self.has(serial) { None } else { self.in_flight.end_of_run(serial) }
+    }
+
     /// Keeps the peer's Want until it can be answered. It replaces an earlier one.
     pub(in crate::gossip) fn set_peer_want(&mut self, ranges: Vec<Range>) {
         self.peer_want = Some(ranges);
@@ -273,9 +283,14 @@ impl Exchange {
         self.failures >= MAX_FAILURES
     }
 
-    /// The origins that the open request asks for.
-    pub(in crate::gossip) fn requested_origins(&self) -> &[Incarnation] {
-        self.request.as_ref().map_or(&[], |request| &request.origins)
+    /// What the open request asks for.
+    pub(in crate::gossip) fn requested(&self) -> &[Range] {
+        self.request.as_ref().map_or(&[], |request| &request.ranges)
+    }
+
+    /// When the open request was sent.
+    pub(in crate::gossip) fn requested_at(&self) -> Option<Millis> {
+        self.request.as_ref().map(|request| request.sent_at)
     }
 
     /// When the open request times out, or else when the backoff ends.
@@ -286,24 +301,24 @@ impl Exchange {
         }
     }
 
-    pub(in crate::gossip) fn begin_request(&mut self, origins: Vec<Incarnation>, round_trip: &RoundTrip, now: Millis) {
+    pub(in crate::gossip) fn begin_request(&mut self, ranges: Vec<Range>, round_trip: &RoundTrip, now: Millis) {
         let deadline = now.after(self.with_backoff(round_trip.page_timeout_ms()));
-        self.request = Some(Request { origins, sent_at: Some(now), deadline, has_progress: false });
+        self.request = Some(Request { ranges, sent_at: now, has_first_page: false, deadline, has_progress: false });
     }
 
     /// A page of the answer has come. The first one measures the round trip.
     pub(in crate::gossip) fn handle_page(&mut self, round_trip: &mut RoundTrip, now: Millis) {
         let Some(request) = &mut self.request else { return };
-        if let Some(sent_at) = request.sent_at.take() {
-            round_trip.update(now.since(sent_at));
+        if !request.has_first_page {
+            request.has_first_page = true;
+            round_trip.update(now.since(request.sent_at));
         }
     }
 
-    /// The answer has brought something, which earns the peer time for another page.
-    pub(in crate::gossip) fn handle_progress(&mut self, round_trip: &RoundTrip, now: Millis) {
+    /// The answer has brought something, or what it asks for has come in another way.
+    pub(in crate::gossip) fn handle_progress(&mut self) {
         if let Some(request) = &mut self.request {
             request.has_progress = true;
-            request.deadline = now.after(round_trip.page_timeout_ms());
         }
     }
 
@@ -317,9 +332,12 @@ impl Exchange {
         }
     }
 
-    /// Gives the open request up if it is overdue.
-    pub(in crate::gossip) fn expire_request(&mut self, round_trip: &RoundTrip, now: Millis) {
-        if self.request.as_ref().is_some_and(|request| request.deadline <= now) {
+    /// Gives the open request up if it is overdue. Until the link stalls, the answer may wait behind other messages.
+    pub(in crate::gossip) fn expire_request(&mut self, round_trip: &RoundTrip, stalls_at: Millis, now: Millis) {
+        let Some(request) = &mut self.request else { return };
+        let limit = request.sent_at.after(MAX_REQUEST_MS + 4 * round_trip.min_ms());
+        request.deadline = request.deadline.max(stalls_at.min(limit));
+        if request.deadline <= now {
             self.request = None;
             self.back_off(round_trip, now);
         }

@@ -5,6 +5,7 @@ mod id;
 mod version;
 mod round_trip;
 mod quota;
+mod in_flight;
 mod exchange;
 mod missing_ids;
 mod older;
@@ -22,16 +23,22 @@ use assembly::Assemblies;
 use quota::AnswerQuota;
 use round_trip::RoundTrip;
 
-pub(super) use assembly::{Arrival, Route, STALL_MS};
+pub(super) use assembly::{Arrival, Route};
 pub(super) use exchange::{Exchange, SyncState};
 pub use id::LinkId;
 pub(crate) use id::LinkSet;
 pub(super) use missing_ids::{MAX_ASKED, MessageKey, MissingId};
 pub(super) use older::{IdAnnouncements, OlderLink, Pause};
+pub(super) use quota::MAX_ANSWER_BYTES;
 pub use version::PeerVersion;
 
 /// The most links that one daemon may have: one for each configured peer.
 pub const MAX_LINKS: usize = crate::config::MAX_PEERS;
+
+/// A link that has brought no part of any message for this long has stalled. A chunk takes that long at 260 kbit/s.
+const STALL_MS: u64 = 2_000;
+/// A link is slow if a large message or an answer takes this long, apart from the round trip.
+pub(super) const SLOW_MS: u64 = 500;
 
 /// The daemon at the other end of a link.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +57,8 @@ pub struct Remote {
     pub fresh_ms: u64,
     /// Whether it knows the record [`Overdue`](crate::record::Overdue).
     pub knows_overdue: bool,
+    /// Whether its records are of [`BACKPRESSURE_SINCE`](crate::record::BACKPRESSURE_SINCE) or later.
+    pub knows_backpressure: bool,
 }
 
 /// A session with a peer.
@@ -58,6 +67,10 @@ pub(super) struct Link {
     pub(super) remote: Remote,
     /// When its last frame came.
     pub(super) heard_at: Millis,
+    /// It counts as delivering messages until this time.
+    pub(super) stalls_at: Millis,
+    /// When it was last found [slow](SLOW_MS).
+    pub(super) slow_at: Millis,
     pub(super) freshness: Freshness,
     /// Whether it was found silent for longer than its timeout, or not fresh.
     pub(super) is_silent: bool,
@@ -75,6 +88,8 @@ impl Link {
         Self {
             remote,
             heard_at: now,
+            stalls_at: Millis(0),
+            slow_at: Millis(0),
             freshness: Freshness::new(remote.fresh_ms, now),
             is_silent: false,
             round_trip: RoundTrip::default(),
@@ -83,6 +98,11 @@ impl Link {
             exchanges: BTreeMap::new(),
             older: None,
         }
+    }
+
+    /// A message, a chunk or a page has come.
+    pub(super) fn handle_delivery(&mut self, now: Millis) {
+        self.stalls_at = now.after(STALL_MS + self.round_trip.min_ms());
     }
 
     /// When it will count as silent. None if it does already.
@@ -176,6 +196,10 @@ impl Links {
     }
 
     /// The exchange of one link for a tenant. None if the peer is of an older version.
+    pub(super) fn exchange(&self, id: LinkId, tenant: TenantId) -> Option<&Exchange> {
+        self.get(id)?.exchanges.get(&tenant)
+    }
+
     pub(super) fn exchange_mut(&mut self, id: LinkId, tenant: TenantId) -> Option<&mut Exchange> {
         self.get_mut(id)?.exchanges.get_mut(&tenant)
     }
@@ -204,8 +228,13 @@ impl Links {
         self.get_mut(id)?.older.as_mut()
     }
 
-    /// The large messages of which some link has brought a chunk within the last [`STALL_MS`].
+    /// The incomplete messages of the links that have not stalled.
     pub(super) fn arriving(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
-        self.values().flat_map(move |link| link.assemblies.advancing(now))
+        self.values().filter(move |link| now < link.stalls_at).flat_map(|link| link.assemblies.arrivals())
+    }
+
+    /// The round trip to the farthest peer, without the time in queues.
+    pub(super) fn longest_round_trip_ms(&self) -> u64 {
+        self.values().map(|link| link.round_trip.min_ms()).max().unwrap_or(0)
     }
 }

@@ -199,6 +199,7 @@ impl Mesh {
                 silence_timeout_ms: u64::MAX,
                 fresh_ms: u64::MAX,
                 knows_overdue: false,
+                knows_backpressure: false,
             };
             let link = member.engine.handle_link_up(remote, self.now).unwrap();
             member.links.insert(other, link);

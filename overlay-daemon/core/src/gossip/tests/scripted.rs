@@ -160,6 +160,7 @@ impl Scripted {
             silence_timeout_ms: u64::MAX,
             fresh_ms: u64::MAX,
             knows_overdue: false,
+            knows_backpressure: false,
         };
         let link = self.engine.handle_link_up(remote, self.now).unwrap();
         for tenant in [TENANT, OTHER] {

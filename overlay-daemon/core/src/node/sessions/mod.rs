@@ -50,6 +50,10 @@ struct Entry {
     state: SessionState,
     outbox: Outbox,
     writer: Writer,
+    /// When the writer got its last batch.
+    batch_at: Millis,
+    /// Until when the writer gets small batches, because its link was slow to take one.
+    slow_until: Millis,
     /// Whether the session is in [`SessionTable::sendable`].
     is_sendable: bool,
     /// Whether the session is closing. It takes no more messages, and closes at the latest when its outbox is empty.
@@ -190,6 +194,8 @@ impl SessionTable {
             state,
             outbox: Outbox::new(lane_depth),
             writer: Writer::Idle,
+            batch_at: Millis(0),
+            slow_until: Millis(0),
             is_sendable: false,
             closing: false,
             usage: Usage { transport: transport_bytes, ..Usage::default() },

@@ -59,6 +59,11 @@ pub(in crate::node) const PARTIAL: u16 = 206;
 pub const BATCH_BYTES: usize = 256 * 1024;
 /// The maximum size of a batch while the working memory is used up. Sending a batch takes additional memory.
 const LEAN_BATCH_BYTES: usize = 4 * 1024;
+/// The maximum size of a batch for a slow link. Pings and acknowledgements wait for the batch before them.
+const SLOW_BATCH_BYTES: usize = 64 * 1024;
+/// A link whose writer needs this long for a batch counts as slow for [`SLOW_HOLD_MS`].
+const SLOW_WRITE_MS: u64 = 200;
+const SLOW_HOLD_MS: u64 = 30_000;
 /// Bytes of responses that a client may always leave unread.
 const MIN_UNREAD_BYTES: u64 = 64 * FRAME_BYTES;
 /// A session with this many queued frames gets no further updates of values.
@@ -235,7 +240,8 @@ impl SessionTable {
             let has_memory = self.has_memory_to_send();
             let Some(entry) = self.entries.get_mut(&id) else { continue };
             entry.is_sendable = false;
-            let mut batch = entry.outbox.take(if has_memory { BATCH_BYTES } else { LEAN_BATCH_BYTES }, now);
+            let max_bytes = if now < entry.slow_until { SLOW_BATCH_BYTES } else { BATCH_BYTES };
+            let mut batch = entry.outbox.take(if has_memory { max_bytes } else { LEAN_BATCH_BYTES }, now);
             if batch.is_empty() {
                 // The outbox's rate limit holds the frames back. Try again when the limit allows more.
                 self.deadlines.extend(entry.outbox.poll_timeout(now).map(|at| (at, id)));
@@ -250,6 +256,7 @@ impl SessionTable {
                 }
             }
             entry.start_writing(&batch);
+            entry.batch_at = now;
             entry.update_memory_usage(&mut self.memory);
             // A request stops being in flight when the writer gets its response.
             let responses = batch.iter().filter(|frame| counts_as_in_flight(frame)).count();
@@ -266,6 +273,9 @@ impl SessionTable {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.writer = Writer::Idle;
         entry.usage.writing = 0;
+        if now.since(entry.batch_at) >= SLOW_WRITE_MS && entry.state.peer().is_some() {
+            entry.slow_until = now.after(SLOW_HOLD_MS);
+        }
         entry.state.protocol.handle_sent(now);
         self.update_memory_usage(id);
     }
@@ -368,6 +378,18 @@ impl LinkOutboxes for SessionTable {
         let is_queued = self.push_message(id, class, source, frame);
         self.gossip_frames.sent += u64::from(is_queued);
         is_queued
+    }
+
+    fn retain(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, mut keeps: impl FnMut(&Bytes) -> bool) {
+        let Some(entry) = self.links.get(&link).and_then(|id| self.entries.get_mut(id)) else { return };
+        // A closing session ends with its last batch, so it must keep one.
+        if entry.closing {
+            return;
+        }
+        entry
+            .outbox
+            .retain(class, |frame| frame.app != AppProto::GOSSIP || frame.tenant != tenant || keeps(&frame.payload));
+        entry.update_memory_usage(&mut self.memory);
     }
 
     fn has_memory(&self, bytes: u64) -> bool {

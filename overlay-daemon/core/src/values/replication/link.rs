@@ -29,9 +29,8 @@ use crate::values::records::hop_countdown::HopCountdown;
 use crate::values::records::peer_record::{Availability, Comparison, Extension, Hello, encode_ack};
 use crate::values::storage::table::ValueTable;
 
-/// The lane for entries. They all take one lane, so that they stay in order. It is the bulk lane, so that no small
-/// message waits behind many of them.
-const ENTRIES_LANE: TrafficClass = TrafficClass::Bulk;
+/// Entries all take one lane, so that they stay in order.
+const ENTRIES_LANE: TrafficClass = TrafficClass::Values;
 
 /// The outbox of one link, during one flush.
 pub(crate) struct Lanes<'a, O> {

@@ -1,0 +1,124 @@
+//! Decides whether this daemon *lags*: whether it lacks accepted messages that it heard of a while ago, or so many that
+//! its peers may soon evict them.
+//!
+//! After a start or a partition, a daemon lacks many messages although the mesh is not overloaded. Such a backlog is
+//! excused for as long as it does not grow, and for [`MAX_CATCH_UP_MS`] at most.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::gossip::ledger::{Ledger, MAX_ORIGINS};
+use crate::identity::Incarnation;
+use crate::record::Lag;
+use crate::time::Millis;
+
+const MAX_CATCH_UP_MS: u64 = 30_000;
+
+/// What a daemon may lack without lagging.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tolerance {
+    /// The time since it heard of a message.
+    pub(super) age_ms: u64,
+    /// The number of messages, of all origins together.
+    pub(super) messages: u64,
+}
+
+/// A count that this daemon had heard of at some time.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    number: u64,
+    at: Millis,
+}
+
+/// A backlog from the time in which an origin was out of reach.
+#[derive(Clone, Copy, Debug)]
+struct CatchUp {
+    since: Millis,
+    messages: u64,
+}
+
+/// What this daemon lacks of one origin.
+#[derive(Debug, Default)]
+struct Arrears {
+    /// One for each review within the tolerated age, and the latest older one.
+    samples: VecDeque<Sample>,
+    catch_up: Option<CatchUp>,
+}
+
+impl Arrears {
+    /// Drops the samples that this daemon has reached. Returns whether one of the others is too old.
+    fn review_samples(&mut self, have: u64, age_ms: u64, now: Millis) -> bool {
+        let is_too_old = |sample: &Sample| now.since(sample.at) >= age_ms;
+        while self.samples.front().is_some_and(|sample| sample.number <= have)
+            || self.samples.get(1).is_some_and(is_too_old)
+        {
+            self.samples.pop_front();
+        }
+        self.samples.front().is_some_and(is_too_old)
+    }
+
+    /// Ends the excuse for a backlog that has grown or has lasted too long.
+    fn review_catch_up(&mut self, lacking: u64, age_ms: u64, now: Millis) {
+        let Some(catch_up) = &mut self.catch_up else { return };
+        let elapsed_ms = now.since(catch_up.since);
+        if elapsed_ms < age_ms {
+            // The fetching has hardly begun.
+            catch_up.messages = catch_up.messages.max(lacking);
+        } else if elapsed_ms >= MAX_CATCH_UP_MS || lacking > catch_up.messages + catch_up.messages / 4 {
+            self.catch_up = None;
+        }
+    }
+}
+
+/// The origins of one tenant of which this daemon lacks messages. Those beyond [`MAX_ORIGINS`] are ignored.
+#[derive(Debug, Default)]
+pub(super) struct Backlog(BTreeMap<Incarnation, Arrears>);
+
+impl Backlog {
+    /// This daemon has heard of messages that it lacks. Counts come before rows, so an origin that returns is still out
+    /// of reach here.
+    pub(super) fn add(&mut self, origin: Incarnation, ledger: &Ledger, now: Millis) {
+        if self.0.len() >= MAX_ORIGINS {
+            return;
+        }
+        let arrears = self.0.entry(origin).or_default();
+        if ledger.is_starting() || !ledger.membership().reaches(origin) {
+            arrears.catch_up = Some(CatchUp { since: now, messages: 0 });
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Compares the backlog with the ledger, and returns this daemon's lag.
+    pub(super) fn review(&mut self, ledger: &Ledger, tolerance: Tolerance, now: Millis) -> Lag {
+        self.0.retain(|origin, _| ledger.sequence(*origin).is_some_and(|sequence| sequence.have() < sequence.heard()));
+        let mut by_age = Lag::None;
+        let mut by_amount = Lag::None;
+        let mut messages = 0_u64;
+        for (&origin, arrears) in &mut self.0 {
+            let Some(sequence) = ledger.sequence(origin) else { continue };
+            let is_too_old = arrears.review_samples(sequence.have(), tolerance.age_ms, now);
+            // What was heard of since the last review may simply be on its way.
+            let lacking = arrears.samples.back().map_or(0, |sample| sample.number - sequence.have());
+            if arrears.samples.back().is_none_or(|sample| sample.number < sequence.heard()) {
+                arrears.samples.push_back(Sample { number: sequence.heard(), at: now });
+            }
+            arrears.review_catch_up(lacking, tolerance.age_ms, now);
+            if lacking == 0 || arrears.catch_up.is_some() || !ledger.membership().reaches(origin) {
+                continue;
+            }
+
+            messages = messages.saturating_add(lacking);
+            by_amount = including(by_amount, origin);
+            if is_too_old {
+                by_age = including(by_age, origin);
+            }
+        }
+        if messages > tolerance.messages { by_amount } else { by_age }
+    }
+}
+
+fn including(lag: Lag, origin: Incarnation) -> Lag {
+    if lag == Lag::None { Lag::One(origin) } else { Lag::Several }
+}

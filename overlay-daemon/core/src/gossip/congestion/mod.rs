@@ -1,0 +1,149 @@
+//! A confirmation shows only that one link keeps up. The bottleneck may be anywhere else, and its daemons lose what their
+//! peers evict before they have fetched it. So daemons tell the whole mesh when they lag. The mesh is *congested* for
+//! an origin while more than a third of its daemons, and at least two, lag behind it. Fewer slow nobody down.
+//!
+//! A daemon's own peers can't decide that: in a ring, a lagging half of the mesh looks like one slow peer.
+
+mod backlog;
+mod reports;
+
+use std::collections::BTreeMap;
+
+use super::context::Context;
+use super::links::LinkId;
+use super::outboxes::LinkOutboxes;
+use crate::identity::{Incarnation, TenantId};
+use crate::record::{Item, Lag, LagReport, MAX_LAG_REPORTS, Record, Table};
+use crate::time::{Deadline, Millis};
+use backlog::{Backlog, Tolerance};
+use reports::{News, Reports};
+
+/// How often the lag is reviewed and reports are passed on, while this daemon lacks anything or any daemon lags.
+const REVIEW_MS: u64 = 100;
+/// A daemon lags if it lacks a message for this long, apart from the round trips of a repair.
+const MAX_AGE_MS: u64 = 2_000;
+/// It also lags if it lacks one such part of what its log holds.
+const LOG_PARTS: u64 = 8;
+
+#[derive(Debug, Default)]
+struct TenantState {
+    backlog: Backlog,
+    reports: Reports,
+    lagging: usize,
+    is_congested: bool,
+}
+
+/// What a daemon knows about the lag in its mesh.
+#[derive(Debug, Default)]
+pub(super) struct Congestion {
+    tenants: BTreeMap<TenantId, TenantState>,
+    next_review: Deadline,
+}
+
+impl Congestion {
+    /// Notes the origins of which a peer has heard more than this daemon has.
+    pub(super) fn handle_table(&mut self, cx: &Context, tenant: TenantId, table: &Table, now: Millis) {
+        let Some(ledger) = cx.ledger(tenant) else { return };
+        for item in &table.items {
+            if let Item::Count(count) = item
+                && ledger.have(count.origin) < count.heard
+            {
+                self.tenants.entry(tenant).or_default().backlog.add(count.origin, ledger, now);
+                self.next_review.by(now.after(REVIEW_MS));
+            }
+        }
+    }
+
+    pub(super) fn handle_reports(
+        &mut self,
+        cx: &Context,
+        link: LinkId,
+        tenant: TenantId,
+        reports: Vec<LagReport>,
+        now: Millis,
+    ) {
+        let Some(ledger) = cx.ledger(tenant) else { return };
+        let state = self.tenants.entry(tenant).or_default();
+        for report in reports {
+            if report.author != cx.daemon {
+                state.reports.merge(News { report, from: Some(link) }, ledger, now);
+            }
+        }
+        self.next_review.by(now.after(REVIEW_MS));
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.next_review.get()
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+        if !self.next_review.take_due(now) {
+            return;
+        }
+        let tolerance = Tolerance {
+            age_ms: MAX_AGE_MS + 4 * cx.links.longest_round_trip_ms(),
+            messages: cx.log.capacity() / LOG_PARTS,
+        };
+        for (&tenant, state) in &mut self.tenants {
+            let Some(ledger) = cx.ledger(tenant) else { continue };
+            let own_lag = state.backlog.review(ledger, tolerance, now);
+            state.reports.purge(ledger);
+            state.reports.update_own(cx.daemon, own_lag, ledger, now);
+
+            let lags = state.reports.lags(ledger, now);
+            state.lagging = lags.len();
+            state.is_congested = is_congested(cx.daemon, &lags, ledger.membership().reachable());
+            if !lags.is_empty() || !state.backlog.is_empty() {
+                self.next_review.by(now.after(REVIEW_MS));
+            }
+            send_news(cx, tenant, &state.reports.take_news(), out);
+        }
+    }
+
+    /// Whether the mesh can't take more messages from this daemon.
+    pub(super) fn is_congested(&self, tenant: TenantId) -> bool {
+        self.tenants.get(&tenant).is_some_and(|state| state.is_congested)
+    }
+
+    /// How many daemons lag, in the tenant with the most.
+    pub(super) fn lagging(&self) -> usize {
+        self.tenants.values().map(|state| state.lagging).max().unwrap_or(0)
+    }
+}
+
+/// A daemon that lags behind one other origin alone does not count, since that origin may just have a bad link.
+fn is_congested(own: Incarnation, lags: &[Lag], daemons: usize) -> bool {
+    let lagging = lags.iter().filter(|lag| **lag == Lag::Several || **lag == Lag::One(own)).count();
+    lagging >= 2 && 3 * lagging > daemons
+}
+
+fn send_news(cx: &mut Context, tenant: TenantId, news: &[News], out: &mut impl LinkOutboxes) {
+    for link in cx.links.ids_where(|link| link.remote.knows_backpressure && !link.is_silent).iter() {
+        let reports: Vec<LagReport> =
+            news.iter().filter(|news| news.from != Some(link)).map(|news| news.report).collect();
+        for part in reports.chunks(MAX_LAG_REPORTS) {
+            cx.send_control(link, tenant, &Record::Lag(part.to_vec()), out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_than_a_third_and_at_least_two_daemons_congest_a_mesh() {
+        let own = Incarnation(1);
+        let other = Incarnation(2);
+        for (lag, lagging, daemons, expected) in [
+            (Lag::Several, 1, 2, false),
+            (Lag::Several, 2, 3, true),
+            (Lag::Several, 3, 9, false),
+            (Lag::Several, 4, 9, true),
+            (Lag::One(own), 4, 9, true),
+            (Lag::One(other), 8, 9, false),
+        ] {
+            assert_eq!(is_congested(own, &vec![lag; lagging], daemons), expected, "{lagging} of {daemons}: {lag:?}");
+        }
+    }
+}

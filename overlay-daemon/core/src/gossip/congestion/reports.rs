@@ -1,0 +1,80 @@
+//! The latest [`LagReport`] of each daemon. Reports are flooded through the mesh. A lagging daemon repeats its own, and
+//! one that is not repeated expires, so a lost report has no lasting effect. A mesh that keeps up sends none.
+
+use std::collections::BTreeMap;
+
+use crate::gossip::ledger::Ledger;
+use crate::gossip::links::LinkId;
+use crate::identity::Incarnation;
+use crate::record::{Lag, LagReport};
+use crate::time::Millis;
+
+/// How often a lagging daemon repeats its report. Every link carries the reports of all, so a large mesh waits longer.
+fn repeat_ms(ledger: &Ledger) -> u64 {
+    (10 * ledger.membership().reachable() as u64).max(2_000)
+}
+
+/// A report that has not been passed on yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct News {
+    pub(super) report: LagReport,
+    /// None for this daemon's own.
+    pub(super) from: Option<LinkId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Known {
+    report: LagReport,
+    at: Millis,
+}
+
+/// The reports for one tenant, at most one for each daemon that has a row.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    known: BTreeMap<Incarnation, Known>,
+    news: BTreeMap<Incarnation, News>,
+}
+
+impl Reports {
+    /// Keeps a report if it is new.
+    pub(super) fn merge(&mut self, news: News, ledger: &Ledger, now: Millis) {
+        let report = news.report;
+        let is_new = self.known.get(&report.author).is_none_or(|known| known.report.version < report.version);
+        if is_new && ledger.membership().has_row(report.author) {
+            self.known.insert(report.author, Known { report, at: now });
+            self.news.insert(report.author, news);
+        }
+    }
+
+    /// Writes a new report of this daemon, if one is due.
+    pub(super) fn update_own(&mut self, author: Incarnation, lag: Lag, ledger: &Ledger, now: Millis) {
+        let first = Known { report: LagReport { author, version: 0, lag: Lag::None }, at: Millis(0) };
+        let last = self.known.get(&author).copied().unwrap_or(first);
+        let wait_ms = match lag {
+            Lag::None if last.report.lag == Lag::None => return,
+            _ if last.report.lag == lag => repeat_ms(ledger),
+            _ => repeat_ms(ledger) / 10,
+        };
+        if now.since(last.at) >= wait_ms {
+            let report = LagReport { author, version: last.report.version + 1, lag };
+            self.merge(News { report, from: None }, ledger, now);
+        }
+    }
+
+    /// Forgets the daemons that have ended. An expired report stays, so that a late copy of it is not news again.
+    pub(super) fn purge(&mut self, ledger: &Ledger) {
+        self.known.retain(|author, _| ledger.membership().has_row(*author));
+    }
+
+    pub(super) fn take_news(&mut self) -> Vec<News> {
+        std::mem::take(&mut self.news).into_values().collect()
+    }
+
+    /// The lag of each daemon that is within reach and lags.
+    pub(super) fn lags(&self, ledger: &Ledger, now: Millis) -> Vec<Lag> {
+        let lifetime_ms = repeat_ms(ledger) * 5 / 2;
+        let valid = self.known.values().filter(|known| now.since(known.at) < lifetime_ms).map(|known| known.report);
+        let lagging = valid.filter(|report| report.lag != Lag::None && ledger.membership().reaches(report.author));
+        lagging.map(|report| report.lag).collect()
+    }
+}

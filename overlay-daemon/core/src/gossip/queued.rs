@@ -1,0 +1,124 @@
+//! What waits in the outbox of a link. On a full link, pushes would wait there for many seconds, while other peers could
+//! supply the same messages. So a push is *withdrawn* once it is old, and the peer fetches it from whom it likes.
+
+use std::collections::BTreeSet;
+
+use super::context::Context;
+use super::ledger::{Ledger, Slot};
+use super::links::LinkId;
+use super::message::Message;
+use super::outboxes::LinkOutboxes;
+use crate::counts::Serial;
+use crate::identity::TenantId;
+use crate::message::Digest;
+use crate::outbox::{Source, TrafficClass};
+use crate::record::{PageEntry, Range, Record};
+use crate::time::Millis;
+
+/// Withdraws the old pushes of all links.
+pub(super) fn withdraw_all_old(cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+    for tenant in cx.tenants() {
+        for link in cx.links.ids().iter() {
+            withdraw_old(cx, link, tenant, now, out);
+        }
+    }
+}
+
+/// Withdraws the old pushes of which no frame has left yet. Returns the numbers of the other such pushes.
+pub(super) fn withdraw_old(
+    cx: &mut Context,
+    link: LinkId,
+    tenant: TenantId,
+    now: Millis,
+    out: &mut impl LinkOutboxes,
+) -> BTreeSet<Serial> {
+    let mut kept = BTreeSet::new();
+    let Some(ledger) = cx.ledgers.get(&tenant) else { return kept };
+    let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return kept };
+    let is_withdrawn = |message: &Message| {
+        let needs_ack =
+            message.source == Source::Local && cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed);
+        message.is_old(now) && !needs_ack
+    };
+    for class in [TrafficClass::Interactive, TrafficClass::Bulk] {
+        // Chunks share the fate of the Begin before them.
+        let mut keeps = true;
+        out.retain(link, tenant, class, |payload| {
+            if let Some(Record::Numbered(label, _)) = Record::decode(payload.clone()) {
+                // A message that is evicted or ahead of a hole stays, because the peer could not fetch it.
+                keeps = !counted_message(ledger, label.serial).is_some_and(is_withdrawn);
+                if keeps {
+                    kept.insert(label.serial);
+                } else {
+                    exchange.in_flight.remove(label.serial);
+                }
+            }
+            keeps
+        });
+    }
+    kept
+}
+
+/// The peer of a link has answered a ping, which ends the flight of the messages that had left before it.
+pub(super) fn handle_pong(cx: &mut Context, link: LinkId, out: &mut impl LinkOutboxes) {
+    for (&tenant, ledger) in &cx.ledgers {
+        let Some(exchange) = cx.links.exchange_mut(link, tenant) else { continue };
+        let Contents { mut serials, chunk_hashes } = contents(link, tenant, out);
+        // A message whose first frame has left is known only by the hash in its chunks.
+        if !chunk_hashes.is_empty() {
+            for Range { origin, after, last } in exchange.in_flight.recent() {
+                let sent = (after + 1..=last).map(|number| Serial { origin, number });
+                let has_chunks = |message: &Message| chunk_hashes.contains(&message.envelope.hash);
+                serials.extend(sent.filter(|serial| counted_message(ledger, *serial).is_some_and(has_chunks)));
+            }
+        }
+        exchange.in_flight.handle_pong(serials);
+    }
+}
+
+/// The messages in an outbox, whether they are pushed or are part of an answer.
+#[derive(Default)]
+struct Contents {
+    serials: Vec<Serial>,
+    chunk_hashes: BTreeSet<Digest>,
+}
+
+impl Contents {
+    fn add(&mut self, record: Record) {
+        match record {
+            Record::Numbered(label, _) => self.serials.push(label.serial),
+            Record::Chunk(chunk) => {
+                self.chunk_hashes.insert(chunk.hash);
+            }
+            Record::Page(page) => {
+                for entry in page.entries {
+                    if let PageEntry::Message { label, .. } = entry {
+                        self.serials.push(label.serial);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn contents(link: LinkId, tenant: TenantId, out: &mut impl LinkOutboxes) -> Contents {
+    let mut contents = Contents::default();
+    for class in [TrafficClass::Interactive, TrafficClass::Bulk, TrafficClass::Repair] {
+        out.retain(link, tenant, class, |payload| {
+            if let Some(record) = Record::decode(payload.clone()) {
+                contents.add(record);
+            }
+            true
+        });
+    }
+    contents
+}
+
+/// The message with this number, if this daemon can answer a Want for it.
+fn counted_message(ledger: &Ledger, serial: Serial) -> Option<&Message> {
+    match ledger.sequence(serial.origin)?.slot(serial.number)? {
+        Slot::Message(stored) => Some(&stored.message),
+        Slot::Gone { .. } | Slot::Retirement => None,
+    }
+}

@@ -1,0 +1,84 @@
+//! Publishers may have more messages in flight than a thin link carries within their timeouts. So a daemon limits its
+//! unconfirmed messages to a *window*: about as much as its best link has lately confirmed in [`TARGET_MS`].
+
+use super::message::Message;
+use crate::outbox::TrafficClass;
+
+/// How long a confirmation should take on a full link, apart from the round trip. The window shrinks at twice as much.
+const TARGET_MS: u64 = 500;
+/// The smallest window. So little is delayed by a pause of the peer rather than by a full link.
+const MIN_BYTES: u64 = 16 << 10;
+
+/// A message's part of its window.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share {
+    pub(super) class: TrafficClass,
+    bytes: u64,
+    frames: usize,
+    /// The unconfirmed bytes when it was published, its own included.
+    queued_bytes: u64,
+}
+
+/// Whether the publisher of a message waits for the confirmation of earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pipelining {
+    Idle,
+    Waiting,
+}
+
+/// The unconfirmed messages of one lane. Each lane has its own window, so that large and small messages don't keep each
+/// other out.
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    bytes: u64,
+    frames: usize,
+    messages: usize,
+    /// None until a confirmation has been slow, so that bursts pass on fast links.
+    max_bytes: Option<u64>,
+}
+
+impl Window {
+    pub(super) fn enter(&mut self, message: &Message) -> Share {
+        let bytes = message.bytes();
+        let frames = message.frames.len();
+        self.bytes += bytes;
+        self.frames += frames;
+        self.messages += 1;
+        Share { class: message.class(), bytes, frames, queued_bytes: self.bytes }
+    }
+
+    pub(super) fn leave(&mut self, share: Share) {
+        self.bytes -= share.bytes;
+        self.frames -= share.frames;
+        self.messages -= 1;
+    }
+
+    /// Adapts the window to a message whose confirmation has taken `elapsed_ms`.
+    pub(super) fn measure(&mut self, share: Share, elapsed_ms: u64, round_trip_ms: u64) {
+        let target_ms = TARGET_MS + 2 * round_trip_ms;
+        let bytes_in_target = (share.queued_bytes * target_ms / elapsed_ms.max(1)).max(MIN_BYTES);
+        if elapsed_ms > 2 * target_ms && share.queued_bytes > MIN_BYTES {
+            self.max_bytes = Some(bytes_in_target);
+        } else if let Some(max_bytes) = &mut self.max_bytes {
+            *max_bytes = bytes_in_target.max(*max_bytes);
+        }
+    }
+
+    /// Whether a new message must wait. An idle publisher may exceed the window, or one that keeps it full would leave
+    /// the others no turn.
+    pub(super) fn is_full(&self, pipelining: Pipelining) -> bool {
+        let Some(max_bytes) = self.max_bytes else { return false };
+        match pipelining {
+            Pipelining::Waiting => self.bytes >= max_bytes,
+            Pipelining::Idle => self.bytes >= 2 * max_bytes && self.messages > 1,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn frames(&self) -> usize {
+        self.frames
+    }
+}

@@ -1,0 +1,117 @@
+//! Rejects new messages while gossip has a [`Bottleneck`]. That does not affect readiness, since it would take all
+//! daemons out of service together.
+//!
+//! Quiet publishers go on meanwhile, from a small *reserve*. A publisher may use only as much as is still free of it
+//! (Choudhury and Hahne 1998). So however many publishers want more, they leave room for one that wants less.
+
+use crate::gossip::{Bottleneck, Pipelining};
+use crate::status::{Rejection, Status};
+use crate::time::{Millis, TICK_MS};
+
+/// What a smaller message counts for.
+const MIN_COST_BYTES: u64 = 2 << 10;
+/// The bounds of a daemon's reserve, in small messages. An eighth of what is used becomes free each second.
+const MIN_RESERVE: u64 = 24;
+const MAX_RESERVE: u64 = 96;
+/// The reserves of all daemons together, within those bounds.
+const MESH_RESERVE: u64 = 768;
+/// The bytes that a congested mesh still accepts each second beyond its reserves, so that no size is locked out.
+const MIN_MESH_RATE: u64 = 64 << 10;
+
+const LINKS_FULL: &str = "the links to this daemon's peers are full: raise gossip.burst_frames \
+                          (spec.gossip.burstFrames), unless the network or the processor is the limit";
+const MESH_LAGS: &str = "more than a third of the daemons can't keep up: raise gossip.burst_frames \
+                         (spec.gossip.burstFrames), unless the network or the processor is the limit";
+
+/// The cost of recent messages. It fades by an eighth each second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    bytes: u64,
+    at: Millis,
+}
+
+impl Usage {
+    fn fade(&mut self, now: Millis) {
+        while self.bytes > 0 && now.since(self.at) >= TICK_MS {
+            self.bytes = self.bytes * 7 / 8;
+            self.at = self.at.after(TICK_MS);
+        }
+        if self.bytes == 0 {
+            self.at = now;
+        }
+    }
+
+    /// Nothing beyond a whole reserve is remembered, so a publisher counts as quiet soon after a burst.
+    fn add(&mut self, bytes: u64) {
+        self.bytes = (self.bytes + bytes).min(MAX_RESERVE * MIN_COST_BYTES);
+    }
+}
+
+/// A message that a publisher offers, and the state of the mesh.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) size: u32,
+    pub(super) bottleneck: Option<Bottleneck>,
+    pub(super) daemons: usize,
+    pub(super) burst_frames: u32,
+}
+
+impl Attempt {
+    /// The size of the daemon's reserve. It takes at most half of the gossip cap.
+    fn reserve_bytes(self) -> u64 {
+        let share = (MESH_RESERVE / self.daemons as u64).clamp(MIN_RESERVE, MAX_RESERVE);
+        share.min(4 * u64::from(self.burst_frames)) * MIN_COST_BYTES
+    }
+}
+
+/// Decides which messages pass a bottleneck.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    reserve: Usage,
+    /// When a message last passed without the reserve.
+    passed_at: Millis,
+}
+
+impl Throttle {
+    /// Admits a message. `publisher` counts all messages of its stream, and `session` those that its session has sent
+    /// from the reserve.
+    pub(super) fn admit(
+        &mut self,
+        attempt: Attempt,
+        publisher: &mut Usage,
+        session: &mut Usage,
+        now: Millis,
+    ) -> Result<(), Bottleneck> {
+        let cost = u64::from(attempt.size).max(MIN_COST_BYTES);
+        publisher.fade(now);
+        let pause_ms = (1_000 * cost * attempt.daemons as u64 / MIN_MESH_RATE).max(TICK_MS);
+        match attempt.bottleneck {
+            None => self.passed_at = now,
+            Some(Bottleneck::Mesh) if now.since(self.passed_at) >= pause_ms => self.passed_at = now,
+            Some(bottleneck) => {
+                self.reserve.fade(now);
+                session.fade(now);
+                let free = attempt.reserve_bytes().saturating_sub(self.reserve.bytes);
+                // The session counts too, or it could take the whole reserve with ever new topics.
+                if cost + publisher.bytes + session.bytes / 4 > free {
+                    return Err(bottleneck);
+                }
+                self.reserve.add(cost);
+                session.add(cost);
+            }
+        }
+        publisher.add(cost);
+        Ok(())
+    }
+}
+
+/// The answer to a message that was not admitted.
+pub(super) const fn rejection(bottleneck: Bottleneck, pipelining: Pipelining) -> Rejection {
+    let (message, retry_after_ms) = match (bottleneck, pipelining) {
+        // This answer follows those to the earlier messages, so the link may be idle when it arrives.
+        (Bottleneck::Links, Pipelining::Waiting) => (LINKS_FULL, 5),
+        (Bottleneck::Links, Pipelining::Idle) => (LINKS_FULL, 100),
+        (Bottleneck::Mesh, _) => (MESH_LAGS, 250),
+    };
+    Rejection::retry_after(Status::QuotaExhausted, message, retry_after_ms)
+}

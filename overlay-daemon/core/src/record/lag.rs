@@ -1,0 +1,58 @@
+//! What daemons tell the whole mesh when they can't keep up with its publishers.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::identity::Incarnation;
+
+/// Reports that one record lists, at most.
+pub const MAX_LAG_REPORTS: usize = 1_024;
+
+/// With whose messages a daemon can't keep up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Lag {
+    /// It keeps up with all origins.
+    #[default]
+    None,
+    /// It lags behind this origin alone.
+    One(Incarnation),
+    /// It lags behind several origins.
+    Several,
+}
+
+/// What one daemon says about its lag. The others pass it on unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LagReport {
+    /// The daemon.
+    pub author: Incarnation,
+    /// A higher version replaces a lower one.
+    pub version: u64,
+    /// Its lag.
+    pub lag: Lag,
+}
+
+impl LagReport {
+    pub(super) fn encode(self, out: &mut BytesMut) {
+        out.put_u64(self.author.0);
+        out.put_u64(self.version);
+        match self.lag {
+            Lag::None => out.put_u8(0),
+            Lag::One(origin) => {
+                out.put_u8(1);
+                out.put_u64(origin.0);
+            }
+            Lag::Several => out.put_u8(2),
+        }
+    }
+
+    pub(super) fn decode(from: &mut Bytes) -> Option<Self> {
+        let author = Incarnation(from.try_get_u64().ok()?);
+        let version = from.try_get_u64().ok()?;
+        let lag = match from.try_get_u8().ok()? {
+            0 => Lag::None,
+            1 => Lag::One(Incarnation(from.try_get_u64().ok()?)),
+            2 => Lag::Several,
+            _ => return None,
+        };
+        Some(Self { author, version, lag })
+    }
+}

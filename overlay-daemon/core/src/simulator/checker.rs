@@ -67,6 +67,8 @@ pub(super) struct Checker {
     /// Whether the subscription says that it is current.
     pub(super) is_current: bool,
     pub(super) delivered: BTreeSet<MessageIndex>,
+    /// Each message that it got, and when.
+    pub(super) arrivals: Vec<(MessageIndex, u64)>,
     pub(super) gaps: Vec<Gap>,
     /// The messages that these gaps cover.
     reported: BTreeSet<MessageIndex>,
@@ -96,6 +98,7 @@ impl Checker {
             topics,
             is_current: false,
             delivered: BTreeSet::new(),
+            arrivals: Vec::new(),
             gaps: Vec::new(),
             reported: BTreeSet::new(),
             checked: 0,
@@ -207,6 +210,7 @@ impl Checker {
         let is_in_order = previous.is_none_or(|previous| previous < index);
         assert!(is_in_order, "{now}: {name} gets messages out of order: {index} after {previous:?}");
         self.delivered.insert(index);
+        self.arrivals.push((index, now));
     }
 
     pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, truth: &mut GroundTruth) {
@@ -218,9 +222,10 @@ impl Checker {
         if missed > 0 {
             truth.coverage.counted_gaps += 1;
         }
+        let filled_since = truth.log_filled_since();
         for (index, message) in truth.messages.iter().enumerate() {
             let is_lacking = gap.concerns(message.topic) && !self.delivered.contains(&index);
-            if is_lacking && truth.loss(index, self.heard_by_daemon, now).is_some() {
+            if is_lacking && truth.loss(index, filled_since, self.heard_by_daemon, now).is_some() {
                 self.reported.insert(index);
             }
         }

@@ -23,7 +23,7 @@ impl World {
         let host = MAX_DAEMONS + self.publishers.len() + self.subscribers.len() + self.value_clients.len();
         let addresses = match at {
             At::Only(daemon) => vec![daemon],
-            At::First(_) => (0..MAX_DAEMONS).collect(),
+            At::First(_) => (0..self.configs.len()).collect(),
         };
         let (At::Only(preferred) | At::First(preferred)) = at;
         Settings { host, tenant: self.tenant, addresses, preferred: Some(preferred) }

@@ -78,6 +78,11 @@ impl Session {
         id
     }
 
+    fn forget_stream(&mut self) {
+        self.stream_id = 0;
+        self.request = None;
+    }
+
     fn send(&self, frame: Frame, network: &mut Network) {
         network.send(self.socket, [frame], ProcessSet::EMPTY);
     }
@@ -124,6 +129,10 @@ pub(super) struct Connection {
     avoided: Option<Host>,
     tenant: TenantId,
     protocol: AppProto,
+    /// A publisher keeps its session after a rejection, and gets that as a [`Notice::Frame`].
+    is_publisher: bool,
+    /// How many requests its daemon allows in flight.
+    pub(super) max_inflight: u32,
     state: State,
     backoff_ms: u64,
     /// When any daemon last sent anything.
@@ -146,6 +155,8 @@ impl Connection {
             avoided: None,
             tenant: settings.tenant,
             protocol: AppProto::PUBSUB,
+            is_publisher: false,
+            max_inflight: 1,
             state: State::Closed { dials_at: 0 },
             backoff_ms: MIN_BACKOFF_MS,
             received_at: 0,
@@ -157,6 +168,10 @@ impl Connection {
 
     pub(super) fn with_protocol(self, protocol: AppProto) -> Self {
         Self { protocol, ..self }
+    }
+
+    pub(super) fn for_publishing(self) -> Self {
+        Self { is_publisher: true, ..self }
     }
 
     /// The daemon that has answered HELLO, and has accepted the stream if there is one.
@@ -269,8 +284,20 @@ impl Connection {
         }
 
         let is_of_stream = frame.corr_id == session.stream_id;
-        if frame.code >= 400 || (is_of_stream && frame.flags.has(Flags::END)) {
+        let is_for_publisher = self.is_publisher && frame.corr_id > HELLO_ID;
+        if is_for_publisher && !is_of_stream {
+            return None;
+        }
+        let has_ended = is_of_stream && frame.flags.has(Flags::END);
+        if has_ended {
+            session.forget_stream();
+        }
+        if frame.code >= 400 || has_ended {
             self.handle_rejection(&frame, network);
+            if is_for_publisher {
+                return Some(Notice::Frame(frame));
+            }
+            self.leave(network);
             return Some(Notice::Lost);
         }
         if is_of_stream {
@@ -279,6 +306,7 @@ impl Connection {
         let Some(request) = session.request.take() else { return Some(Notice::Frame(frame)) };
         if request.id == HELLO_ID {
             let reply = parse::<HelloReply>(&frame.payload).unwrap();
+            self.max_inflight = reply.max_inflight;
             return Some(Notice::Established(reply.daemon.unwrap().incarnation));
         }
         assert!(frame.flags.has(Flags::RESP), "an event has overtaken the answer to START");
@@ -291,12 +319,19 @@ impl Connection {
         trace!(network, "client {} is at daemon {daemon}", self.host);
         self.preferred = Some(daemon);
         self.avoided = None;
-        self.backoff_ms = MIN_BACKOFF_MS;
         self.started_at = network.now;
+        // For a publisher, only an accepted message is a success.
+        if !self.is_publisher {
+            self.reset_backoff();
+        }
+    }
+
+    pub(super) fn reset_backoff(&mut self) {
+        self.backoff_ms = MIN_BACKOFF_MS;
     }
 
     /// The daemon has refused a request, or has ended the stream. A correct client gets only a few codes for that.
-    fn handle_rejection(&mut self, frame: &Frame, network: &mut Network) {
+    fn handle_rejection(&mut self, frame: &Frame, network: &Network) {
         trace!(network, "client {} gets {} {:?}", self.host, frame.code, frame.payload);
         let is_expected = match frame.code {
             200 | 429 | 503 => true,
@@ -305,7 +340,6 @@ impl Connection {
         };
         assert!(is_expected, "a client gets {} {:?}", frame.code, frame.payload);
         self.rejection = Some(frame.payload.clone());
-        self.leave(network);
     }
 
     /// Opens the stream.
@@ -330,6 +364,17 @@ impl Connection {
     pub(super) fn send(&mut self, payload: Bytes, network: &mut Network) {
         let State::Open(session) = &self.state else { return };
         session.send(Frame::new(Flags::REQ, self.protocol, self.tenant, session.stream_id, payload), network);
+    }
+
+    /// Ends the stream, if there is one, and keeps the session.
+    pub(super) fn end_stream(&mut self, network: &mut Network) {
+        if let State::Open(session) = &mut self.state
+            && session.stream_id != 0
+        {
+            let end = Frame::new(Flags::REQ | Flags::END, self.protocol, self.tenant, session.stream_id, Bytes::new());
+            session.send(end, network);
+            session.forget_stream();
+        }
     }
 
     /// Ends the session, and prefers other daemons for the next.

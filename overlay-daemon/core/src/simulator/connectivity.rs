@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::daemon::{Daemon, Stage};
 use super::ground_truth::{CURRENT_MS, GroundTruth, RECOVERY_MS};
-use super::network::{Host, MAX_DAEMONS, Network};
+use super::network::{Host, Network};
 
 /// Daemons that could accept a message without a certain other daemon hearing of it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,7 +142,7 @@ pub(super) struct Connectivity {
     /// Whether they have changed since the mesh was last settled.
     is_scaling: bool,
     /// The blind spots of each daemon, and since when it has had each.
-    blind_spots: [BTreeMap<BlindSpot, u64>; MAX_DAEMONS],
+    blind_spots: Vec<BTreeMap<BlindSpot, u64>>,
     unreachable: Vec<Unreachable>,
 }
 
@@ -153,8 +153,10 @@ impl Connectivity {
         // The daemons that were apart before this change have been so until now.
         self.record_unreachable(now, truth);
         let unreachable_before = std::mem::take(&mut self.unreachable);
-        let spots_before = std::mem::take(&mut self.blind_spots);
-        for host in 0..MAX_DAEMONS {
+        let hosts = self.blind_spots.len().max(mesh.plan.len());
+        let mut spots_before = std::mem::replace(&mut self.blind_spots, vec![BTreeMap::new(); hosts]);
+        spots_before.resize(hosts, BTreeMap::new());
+        for host in 0..hosts {
             let unheard = mesh.unheard_by(host);
             let unheard_before = unreachable_before.iter().filter(|pair| pair.to == host).map(|pair| pair.from);
             let regained: Vec<Host> =
@@ -217,7 +219,7 @@ impl Connectivity {
 
     fn record_unreachable(&self, now: u64, truth: &mut GroundTruth) {
         for pair in &self.unreachable {
-            truth.last_unreachable_at[pair.from][pair.to] = Some(now);
+            truth.last_unreachable_at.insert((pair.from, pair.to), now);
         }
     }
 
@@ -237,7 +239,7 @@ impl Connectivity {
 
     /// The next time at which subscriptions must have noticed a blind spot, or must have recovered.
     pub(super) fn next_deadline(&self, now: u64) -> Option<u64> {
-        let blind_since = (0..MAX_DAEMONS).filter_map(|daemon| self.blind_since(daemon));
+        let blind_since = (0..self.blind_spots.len()).filter_map(|daemon| self.blind_since(daemon));
         let deadlines = blind_since.map(|since| since + CURRENT_MS).chain(self.settles_at());
         deadlines.filter(|at| *at > now).min()
     }

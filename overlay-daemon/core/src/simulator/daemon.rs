@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::clock::Clock;
 use super::credentials::{daemon_name, grant, identity, is_daemon, principal};
 use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
@@ -19,8 +21,10 @@ use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
 use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
 use crate::record::Record;
-use crate::time::Time;
 use crate::transport::Transport;
+
+/// A busy daemon updates its readiness this often.
+const HEARTBEAT_MS: u64 = 200;
 
 /// The defaults of a daemon. Its addresses and paths are never used.
 pub(super) fn default_config() -> DaemonConfig {
@@ -94,6 +98,9 @@ pub(super) struct Daemon {
     pub(super) refusals: Refusals,
     /// None unless the scenario is about overload.
     readiness: Option<ReadinessTracker>,
+    next_heartbeat_at: u64,
+    /// What its readiness probe says, if it tracks its readiness.
+    pub(super) is_ready: bool,
     host: Host,
     drain: Drain,
     peer_table: PeerTable,
@@ -137,6 +144,8 @@ impl Daemon {
             traffic: Traffic::default(),
             refusals: Refusals::default(),
             readiness: None,
+            next_heartbeat_at: 0,
+            is_ready: true,
             host,
             drain,
             peer_table,
@@ -181,8 +190,12 @@ impl Daemon {
         self.readiness = Some(ReadinessTracker::new(thresholds));
     }
 
-    fn update_readiness(&mut self, time: Time) {
+    fn update_readiness(&mut self, now: u64) {
         let Some(tracker) = &mut self.readiness else { return };
+        if now < self.next_heartbeat_at {
+            return;
+        }
+        self.next_heartbeat_at = now + HEARTBEAT_MS;
         let observed = Observations {
             listeners: true,
             queues_percent: self.node.queue_utilization(),
@@ -191,7 +204,8 @@ impl Daemon {
             draining: self.stage != Stage::Running,
             ..Observations::default()
         };
-        let report = tracker.handle_observations(&observed, time);
+        let report = tracker.handle_observations(&observed, self.clock.at(now));
+        self.is_ready = report.ready;
         self.node.handle_readiness(report, tracker.shedding());
     }
 
@@ -226,7 +240,7 @@ impl Daemon {
                 self.open(socket, from, None, network.now + HANDSHAKE_TIMEOUT_MS, network);
             }
             Input::Frame { socket, frame, heard } if network.is_open(socket) => {
-                self.receive(socket, frame, heard, network);
+                self.receive(socket, frame, heard, network, truth);
             }
             Input::Sent(socket) if network.is_open(socket) => {
                 self.node.handle_sent(session_of(socket), self.clock.at(network.now).now);
@@ -236,6 +250,7 @@ impl Daemon {
             // This daemon has closed the socket meanwhile.
             Input::Accepted { .. } | Input::Frame { .. } | Input::Sent(_) | Input::Closed(_) => {}
         }
+        self.update_readiness(network.now);
         self.flush(network, truth);
         self.stop_if_drained(network, truth);
     }
@@ -271,7 +286,6 @@ impl Daemon {
         if self.node.poll_timeout().is_some_and(|at| at <= time.now) {
             self.node.handle_timeout(time);
         }
-        self.update_readiness(time);
         if matches!(self.stage, Stage::Unready { drains_at } if drains_at <= network.now) {
             network.stop_listening(self.host);
             self.node.handle_drain();
@@ -303,11 +317,21 @@ impl Daemon {
         }
     }
 
-    fn receive(&mut self, socket: Socket, frame: Frame, heard_by_sender: ProcessSet, network: &Network) {
+    fn receive(
+        &mut self,
+        socket: Socket,
+        frame: Frame,
+        heard_by_sender: ProcessSet,
+        network: &Network,
+        truth: &mut GroundTruth,
+    ) {
         let sender = self.remote_hosts[&socket];
         if frame.app == AppProto::GOSSIP && frame.flags == Flags::REQ {
             self.heard.add(heard_by_sender);
             self.last_gossip_from = Some(sender);
+            if let Some(wire) = &mut truth.wire {
+                wire.handle_gossip(sender, self.host, &frame.payload);
+            }
         }
         let token = frame.flags.has(Flags::START).then(|| Ok(grant(sender)));
         self.node.handle_frame(session_of(socket), frame, token, self.clock.at(network.now));
@@ -335,12 +359,16 @@ impl Daemon {
 
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = self.clock.at(network.now).now;
-        while let Some((session, frames)) = self.node.poll_transmit(now) {
+        while let Some((session, mut frames)) = self.node.poll_transmit(now) {
             let socket = socket_of(session);
-            for frame in &frames {
+            for frame in &mut frames {
                 let receiver = self.remote_hosts[&socket];
                 self.trace_frame(receiver, frame, network);
                 self.record_frame(receiver, frame, truth);
+                if frame.app == AppProto::GOSSIP {
+                    // A log counts an evicted message against the memory budget while anything shares its bytes.
+                    frame.payload = Bytes::copy_from_slice(&frame.payload);
+                }
             }
             let is_taken = network.send(socket, frames, self.heard);
             if is_taken {

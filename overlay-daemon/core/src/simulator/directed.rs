@@ -7,7 +7,7 @@ use super::random::Random;
 use super::world::{At, World};
 use crate::counts::Cause;
 
-const SEED: u64 = 1;
+pub(super) const SEED: u64 = 1;
 /// The default fanout. Up to seven members are all peers of each other.
 pub(super) const FANOUT: u32 = 6;
 pub(super) const NEWS: &[&str] = &["news"];

@@ -15,7 +15,7 @@ const ENTRY_BYTES: u64 = 1_024;
 pub(super) enum Loss {
     /// It is older than the retention.
     Expired,
-    /// Later messages have filled a log.
+    /// Later messages have filled a log. If only the load has caused that, `overload/judge.rs` limits who may get a gap.
     Evicted,
     /// Both of its holders have ended: the process that accepted it, and the one that confirmed it.
     HoldersEnded,
@@ -59,7 +59,14 @@ pub(super) enum Exemption {
 
 impl GroundTruth {
     /// Why a message that was sent may be lost by now, for an application whose daemon has heard of these processes.
-    pub(super) fn loss(&self, index: MessageIndex, heard_by_daemon: ProcessSet, now: u64) -> Option<Loss> {
+    /// `filled_since` is the result of [`Self::log_filled_since`].
+    pub(super) fn loss(
+        &self,
+        index: MessageIndex,
+        filled_since: Option<u64>,
+        heard_by_daemon: ProcessSet,
+        now: u64,
+    ) -> Option<Loss> {
         let message = &self.messages[index];
         let sent_at = message.sent_at?;
         if now - sent_at >= self.retention.ms {
@@ -68,7 +75,7 @@ impl GroundTruth {
         // Normally only later messages can evict this one. But a log gets the messages of a disturbance in any order,
         // so all that were sent since the disturbance began count too.
         let evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
-        if self.is_log_filled_since(evictors_since.saturating_sub(DELAY_MS)) {
+        if filled_since.is_some_and(|since| evictors_since <= since + DELAY_MS) {
             return Some(Loss::Evicted);
         }
         if message.accepted_at.is_some() && !message.holders.overlaps(self.living) {
@@ -84,23 +91,26 @@ impl GroundTruth {
 
     pub(super) fn separation(&self, now: u64) -> Separation {
         let mut cut_off = ProcessSet::EMPTY;
-        for (daemon, unreachable_at) in self.last_unreachable_at.iter().enumerate() {
-            if unreachable_at.iter().flatten().any(|at| now <= at + RECOVERY_MS) {
+        for (&(daemon, _), at) in &self.last_unreachable_at {
+            if now <= at + RECOVERY_MS {
                 cut_off.add(self.latest_process(daemon));
             }
         }
         Separation { replaced: self.replaced, cut_off }
     }
 
-    /// Whether the messages that were sent from this time on are enough to fill the smallest log.
-    fn is_log_filled_since(&self, since: u64) -> bool {
-        let mut messages = 0;
+    /// The latest time since which enough messages were sent to fill the smallest log.
+    pub(super) fn log_filled_since(&self) -> Option<u64> {
+        let mut sent: Vec<_> = self.messages.iter().filter(|message| message.sent_at.is_some()).collect();
+        sent.sort_by_key(|message| message.sent_at);
         let mut bytes = 0;
-        for message in self.messages.iter().filter(|message| message.sent_at.is_some_and(|at| at >= since)) {
-            messages += 1;
+        for (later, message) in sent.iter().rev().enumerate() {
             bytes += message.size as u64 + ENTRY_BYTES;
+            if later + 1 >= self.retention.messages || bytes >= self.retention.bytes {
+                return message.sent_at;
+            }
         }
-        messages >= self.retention.messages || bytes >= self.retention.bytes
+        None
     }
 
     /// One daemon keeps a publisher's messages in order. So a later one can overtake only if the publisher has moved.

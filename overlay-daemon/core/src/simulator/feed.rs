@@ -5,7 +5,7 @@ use super::clock::Clock;
 use super::connection::{Connection, Notice, Settings};
 use super::ground_truth::MessageIndex;
 use super::network::{Input, Network};
-use super::publisher::index_of;
+use super::publish_queue::index_of;
 use crate::record::VERSION;
 use crate::subscriber::{Buffer, Event, InvalidEvent, Item, Start, SubscriptionState};
 use crate::time::Time;

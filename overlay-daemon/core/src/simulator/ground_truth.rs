@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::coverage::Coverage;
 use super::network::{Host, MAX_DAEMONS};
 use super::process_set::ProcessSet;
+use super::wire::Wire;
 use crate::message::MessageId;
 
 /// A subscription that is current has everything that was accepted more than this long ago.
@@ -107,9 +108,11 @@ pub(super) struct GroundTruth {
     pub(super) two_down_since: Option<u64>,
     /// When each cut began that was not the first of its disturbance.
     further_cuts: Vec<u64>,
-    /// `last_unreachable_at[from][to]` is the last time at which no path led from one daemon to the other.
-    pub(super) last_unreachable_at: [[Option<u64>; MAX_DAEMONS]; MAX_DAEMONS],
+    /// The last time at which no path led from the first daemon to the second.
+    pub(super) last_unreachable_at: BTreeMap<(Host, Host), u64>,
 
+    /// None unless the scenario judges how many copies cross the links.
+    pub(super) wire: Option<Wire>,
     pub(super) gaps: Gaps,
     pub(super) coverage: Coverage,
 }
@@ -127,13 +130,14 @@ impl GroundTruth {
             replaced: ProcessSet::EMPTY,
             started_after_drain: ProcessSet::EMPTY,
             added: ProcessSet::EMPTY,
-            latest_process: Default::default(),
+            latest_process: [ProcessSet::EMPTY; MAX_DAEMONS],
             starts: 0,
             retention: Retention::UNLIMITED,
             disturbed_since: None,
             two_down_since: None,
             further_cuts: Vec::new(),
-            last_unreachable_at: Default::default(),
+            last_unreachable_at: BTreeMap::new(),
+            wire: None,
             gaps,
             coverage: Coverage::default(),
         }
@@ -247,8 +251,8 @@ impl GroundTruth {
     /// Whether a publisher has moved between daemons that were apart. After a cut, they stay apart until they have
     /// dialed each other again.
     fn crosses_cut(&self, moved: &PublisherMove) -> bool {
-        let forward = self.last_unreachable_at[moved.from][moved.to];
-        let backward = self.last_unreachable_at[moved.to][moved.from];
+        let forward = self.last_unreachable_at.get(&(moved.from, moved.to));
+        let backward = self.last_unreachable_at.get(&(moved.to, moved.from));
         forward.max(backward).is_some_and(|apart_at| moved.at <= apart_at + RECOVERY_MS)
     }
 }

@@ -27,10 +27,12 @@ mod random;
 mod clock;
 mod process_set;
 mod bottleneck;
+mod shared_link;
 mod network;
 
 // What really happened, and the checks of one application.
 mod coverage;
+mod wire;
 mod ground_truth;
 mod excuses;
 mod checker;
@@ -41,6 +43,8 @@ mod dialer;
 mod credentials;
 mod daemon;
 mod connection;
+mod load;
+mod publish_queue;
 mod publisher;
 mod feed;
 mod application;
@@ -70,6 +74,7 @@ mod scaling;
 mod renewals;
 mod regressions;
 mod values;
+mod overload;
 
 use std::sync::LazyLock;
 

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use super::coverage::Coverage;
 use super::ground_truth::Gaps;
-use super::network::MAX_DAEMONS;
+use super::network::MAX_GROWN_DAEMONS;
 use super::random_scene::RandomScene;
 use super::scaling::LINGER_MS;
 use super::world::World;
@@ -143,7 +143,7 @@ fn draw_log_limits(world: &mut World) {
     let retention_ms = world.random().pick(&[10_000, 30_000, 120_000]);
     let has_small_logs = world.random().one_in(3);
     let are_equal = world.random().one_in(2);
-    for host in 0..MAX_DAEMONS {
+    for host in 0..MAX_GROWN_DAEMONS {
         let is_small = has_small_logs && (are_equal || world.random().one_in(2));
         let gossip = &mut world.configs[host].gossip;
         gossip.dedupe_window_ms = retention_ms;
@@ -204,7 +204,7 @@ fn with_changing_peers(seed: u64) -> RandomScene {
         scene.cause_any_fault();
         let world = &mut scene.world;
         let added = world.random().index(3);
-        world.announce_newcomers(MAX_DAEMONS.min(world.plan.len() + added));
+        world.announce_newcomers(MAX_GROWN_DAEMONS.min(world.plan.len() + added));
         for newcomer in world.newcomers.clone() {
             if world.random().one_in(2) {
                 world.start(newcomer);

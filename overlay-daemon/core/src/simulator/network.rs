@@ -10,17 +10,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::bottleneck::Bottleneck;
 use super::process_set::ProcessSet;
 use super::random::Random;
+use super::shared_link::{FRAME_TIMEOUT_MS, Progress, SOCKET_BUFFER_BYTES, STEP_MS, SharedLink};
 use crate::frame::{Frame, MAX_FRAME_BYTES};
 
 /// The address of a machine, which runs one process at a time. Daemons have the addresses below [`MAX_DAEMONS`].
 pub(super) type Host = usize;
-pub(super) const MAX_DAEMONS: usize = 12;
-pub(super) const MAX_HOSTS: usize = 64;
+pub(super) const MAX_DAEMONS: usize = 100;
+pub(super) const MAX_HOSTS: usize = 320;
+/// A mesh that starts smaller can grow to this many daemons.
+pub(super) const MAX_GROWN_DAEMONS: usize = 12;
 
-/// Bytes that a socket takes while nothing is acknowledged.
-const SOCKET_BUFFER_BYTES: usize = 128 * 1024;
-/// A writer that cannot write for this long ends its session. This is the default of `overlay.write_timeout_ms`.
-const WRITE_TIMEOUT_MS: u64 = 5_000;
+/// What a shared link adds to the latency of a connection.
+const SHARED_LATENCY_MS: u64 = 15;
 /// A dial tries the next address after this time without an answer.
 const NEXT_ADDRESS_MS: u64 = 250;
 const SYN_RETRY_MS: u64 = 1_000;
@@ -97,7 +98,16 @@ struct Dial {
     deadline: u64,
 }
 
+/// One direction of the link between a daemon and all its peers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Direction {
+    From(Host),
+    To(Host),
+}
+
 enum Event {
+    /// A shared link moves its next bytes.
+    Step(Direction),
     Deliver(Delivery),
     /// A dial tries its next address.
     Dial(Dial),
@@ -121,6 +131,15 @@ struct EventKey {
 enum Payload {
     Frame { frame: Frame, heard: ProcessSet },
     Close,
+}
+
+impl Payload {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Frame { frame, .. } => frame.wire_len(),
+            Self::Close => 0,
+        }
+    }
 }
 
 struct Packet {
@@ -164,11 +183,7 @@ impl Endpoint {
     }
 
     fn unread_bytes(&self) -> usize {
-        let bytes_of = |packet: &Packet| match &packet.payload {
-            Payload::Frame { frame, .. } => frame.wire_len(),
-            Payload::Close => 0,
-        };
-        self.packets.iter().map(bytes_of).sum()
+        self.packets.iter().map(|packet| packet.payload.bytes()).sum()
     }
 }
 
@@ -180,8 +195,6 @@ struct Machine {
     /// It answers no packet at all, as after a power failure.
     is_off: bool,
     is_paused: bool,
-    /// A bit for each host that its packets do not reach.
-    blocked_hosts: u64,
 }
 
 pub(super) struct Network {
@@ -192,6 +205,9 @@ pub(super) struct Network {
     pub(super) slow: BTreeMap<(Host, Host), u64>,
     /// The bottleneck from the first host to the second, for links that have or had one.
     pub(super) bottlenecks: BTreeMap<(Host, Host), Bottleneck>,
+    shared_links: BTreeMap<Direction, SharedLink<Socket, Payload>>,
+    /// Packets from the first host do not reach the second.
+    blocked: BTreeSet<(Host, Host)>,
     pub(super) max_latency_ms: u64,
     events: BTreeMap<EventKey, Event>,
     last_sequence: u64,
@@ -212,6 +228,8 @@ impl Network {
             bytes_per_ms,
             slow: BTreeMap::new(),
             bottlenecks: BTreeMap::new(),
+            shared_links: BTreeMap::new(),
+            blocked: BTreeSet::new(),
             max_latency_ms,
             events: BTreeMap::new(),
             last_sequence: 0,
@@ -241,6 +259,10 @@ impl Network {
             self.now = entry.key().at;
             let delivery = match entry.remove() {
                 Event::Deliver(delivery) => Some(delivery),
+                Event::Step(direction) => {
+                    self.step(direction);
+                    None
+                }
                 Event::Dial(dial) => self.try_next_address(dial),
                 Event::Arrival(sender) => self.arrive(sender),
                 Event::Departure(sender) => self.depart(sender),
@@ -256,7 +278,7 @@ impl Network {
 
     /// Whether packets get from one host to another.
     pub(super) fn reaches(&self, from: Host, to: Host) -> bool {
-        self.machines[from].blocked_hosts & (1 << to) == 0
+        !self.blocked.contains(&(from, to))
     }
 
     pub(super) fn is_open(&self, socket: Socket) -> bool {
@@ -343,6 +365,13 @@ impl Network {
         if !self.is_open(socket) {
             return false;
         }
+        if let Some(direction) = self.shared_link_of(socket) {
+            let mut is_taken = true;
+            for frame in frames {
+                is_taken = self.send_shared(direction, socket, Payload::Frame { frame, heard });
+            }
+            return is_taken;
+        }
         let link = (self.host_of(socket), self.host_of(socket.other_end()));
         let bytes_per_ms = self.slow.get(&link).copied().unwrap_or(self.bytes_per_ms);
         let bottleneck = self.bottlenecks.get(&link).filter(|bottleneck| self.now < bottleneck.until);
@@ -370,7 +399,7 @@ impl Network {
     fn depart(&mut self, socket: Socket) -> Option<Delivery> {
         if self.is_cut(socket) && self.endpoints[socket.0].unread_bytes() > SOCKET_BUFFER_BYTES {
             self.endpoints[socket.0].stalled_since = Some(self.now);
-            self.schedule(self.now + WRITE_TIMEOUT_MS, Event::WriteTimeout { socket, stalled_since: self.now });
+            self.schedule(self.now + FRAME_TIMEOUT_MS, Event::WriteTimeout { socket, stalled_since: self.now });
             return None;
         }
         self.deliver_if_open(socket, Input::Sent(socket))
@@ -426,6 +455,10 @@ impl Network {
     }
 
     fn send_close(&mut self, socket: Socket) {
+        if let Some(direction) = self.shared_link_of(socket) {
+            self.send_shared(direction, socket, Payload::Close);
+            return;
+        }
         let endpoint = &mut self.endpoints[socket.0];
         let arrives_at = self.now.max(endpoint.busy_until()) + endpoint.latency_ms;
         endpoint.packets.push_back(Packet { arrives_at, payload: Payload::Close });
@@ -439,6 +472,10 @@ impl Network {
         }
         self.endpoints[socket.0].is_open = false;
         let gives_up = self.is_cut(socket) && !self.random.stream("closes").one_in(3);
+        let is_reset = !self.is_open(socket.other_end());
+        if gives_up || is_reset {
+            self.discard_unsent(socket);
+        }
         if gives_up {
             self.endpoints[socket.0].packets.clear();
         } else {
@@ -487,6 +524,7 @@ impl Network {
     }
 
     fn abort(&mut self, socket: Socket, crash: Crash) {
+        self.discard_unsent(socket);
         let is_cut = self.is_cut(socket);
         let endpoint = &mut self.endpoints[socket.0];
         let arrival_if_sent_now = self.now + endpoint.latency_ms;
@@ -501,14 +539,12 @@ impl Network {
 
     /// Cuts a link in one direction.
     pub(super) fn block(&mut self, from: Host, to: Host) {
-        self.machines[from].blocked_hosts |= 1 << to;
+        self.blocked.insert((from, to));
     }
 
     /// Ends all cuts. Each connection goes on with its next retransmission.
     pub(super) fn heal(&mut self) {
-        for machine in &mut self.machines {
-            machine.blocked_hosts = 0;
-        }
+        self.blocked.clear();
         for sender in std::mem::take(&mut self.held_senders) {
             let retransmits_at = self.now + self.random.stream("retransmissions").within(0..MAX_RETRANSMISSION_MS);
             self.schedule(retransmits_at, Event::Arrival(sender));
@@ -516,6 +552,88 @@ impl Network {
             if stalled_since.is_some() {
                 self.schedule(retransmits_at, Event::Departure(sender));
             }
+        }
+    }
+}
+
+/// Shared links.
+impl Network {
+    /// Puts a daemon behind one link to all its peers, or changes the bandwidth of that link. Its clients stay near it.
+    pub(super) fn shape(&mut self, daemon: Host, bytes_per_ms: u64) {
+        for direction in [Direction::From(daemon), Direction::To(daemon)] {
+            let link = self.shared_links.entry(direction).or_insert_with(|| SharedLink::new(bytes_per_ms));
+            link.bytes_per_ms = bytes_per_ms;
+        }
+    }
+
+    /// Changes the bandwidth of all shared links.
+    pub(super) fn reshape_all(&mut self, bytes_per_ms: u64) {
+        for link in self.shared_links.values_mut() {
+            link.bytes_per_ms = bytes_per_ms;
+        }
+    }
+
+    /// The link that limits what a socket sends. If both daemons have one, only the slower counts, or else the sender's.
+    fn shared_link_of(&self, sender: Socket) -> Option<Direction> {
+        let from = self.host_of(sender);
+        let to = self.host_of(sender.other_end());
+        if self.shared_links.is_empty() || from.max(to) >= MAX_DAEMONS {
+            return None;
+        }
+        let links =
+            [Direction::From(from), Direction::To(to)].map(|direction| self.shared_links.get_key_value(&direction));
+        // A connection stays on a link while it has packets there, so that they keep their order.
+        let chosen =
+            links.into_iter().flatten().min_by_key(|(_, link)| (!link.has_packets_of(sender), link.bytes_per_ms));
+        chosen.map(|(direction, _)| *direction)
+    }
+
+    fn send_shared(&mut self, direction: Direction, sender: Socket, payload: Payload) -> bool {
+        let bytes = payload.bytes();
+        assert!(bytes <= MAX_FRAME_BYTES, "a frame has {bytes} bytes");
+        let is_taken = self.shared_links.get_mut(&direction).unwrap().push(sender, payload, bytes, self.now);
+        self.schedule_step(direction);
+        is_taken
+    }
+
+    fn discard_unsent(&mut self, sender: Socket) {
+        for link in self.shared_links.values_mut() {
+            link.discard(sender);
+        }
+    }
+
+    fn schedule_step(&mut self, direction: Direction) {
+        let link = self.shared_links.get_mut(&direction).unwrap();
+        if !link.has_step_event && link.senders().next().is_some() {
+            link.has_step_event = true;
+            self.schedule(self.now + STEP_MS, Event::Step(direction));
+        }
+    }
+
+    fn step(&mut self, direction: Direction) {
+        let cut: Vec<Socket> = self.shared_links[&direction].senders().filter(|sender| self.is_cut(*sender)).collect();
+        let link = self.shared_links.get_mut(&direction).unwrap();
+        link.has_step_event = false;
+        let events = link.step(&cut, self.now);
+        let leaves_at = self.now + link.queue_ms() + SHARED_LATENCY_MS;
+        for (sender, progress) in events {
+            match progress {
+                Progress::Crossed(payload) => {
+                    let endpoint = &mut self.endpoints[sender.0];
+                    endpoint.packets.push_back(Packet { arrives_at: leaves_at + endpoint.latency_ms, payload });
+                    self.schedule_arrival(sender, self.now);
+                }
+                Progress::Written => self.notify(sender, Input::Sent),
+                Progress::WriteTimedOut => self.notify(sender, Input::Closed),
+                Progress::ReadTimedOut => self.notify(sender.other_end(), Input::Closed),
+            }
+        }
+        self.schedule_step(direction);
+    }
+
+    fn notify(&mut self, socket: Socket, input: fn(Socket) -> Input) {
+        if let Some(delivery) = self.deliver_if_open(socket, input(socket)) {
+            self.schedule(self.now, Event::Deliver(delivery));
         }
     }
 }

@@ -2,28 +2,27 @@
 //! are, as the client library does: it repeats a message that has no answer, at another daemon if need be, and counts
 //! only 200 as accepted.
 
-use std::collections::VecDeque;
-
-use bytes::Bytes;
-
 use super::connection::{Connection, Notice};
 use super::ground_truth::{GroundTruth, MessageIndex, PublisherMove};
+use super::load::{Caller, DEFAULT_TIMEOUT_MS};
 use super::network::{Host, Input, Network};
 use super::process_set::ProcessSet;
-use crate::control::{LastMessage, Operation, json};
-use crate::frame::CHUNK_BYTES;
+use super::publish_queue::{Pending, PublishQueue, Window};
+use crate::control::{LastMessage, Operation, json, parse};
+use crate::frame::{CHUNK_BYTES, Flags, Frame};
 use crate::message::{MessageId, PublisherNonce};
-use crate::record::{Publish, split_chunks};
+use crate::status::ErrorBody;
 
 /// The size of most messages.
 pub(super) const SMALL: usize = 16;
 /// The size of a message that travels in chunks.
 pub(super) const LARGE: usize = CHUNK_BYTES + 1_000;
-const MAX_IN_FLIGHT: usize = 8;
-/// Without an answer for this long, a publisher leaves its daemon.
-const ANSWER_TIMEOUT_MS: u64 = 5_000;
-/// If a message is not accepted within this time, the publisher gives up all its messages, and takes a new nonce.
-const GIVE_UP_MS: u64 = 10_000;
+/// A publisher leaves a daemon that owes it an answer, and is silent for this long.
+const SILENCE_MS: u64 = 5_000;
+/// It also leaves one that has answered only with 503 for this long.
+const MAX_REFUSED_MS: u64 = 1_000;
+/// The pause after the end of a stream, if the daemon names none.
+const REOPEN_AFTER_MS: u64 = 100;
 
 /// What a publisher sends without being told to by the scenario.
 #[derive(Clone, Copy)]
@@ -36,12 +35,11 @@ pub(super) struct Workload {
     pub(super) sends_once: bool,
 }
 
-/// A message that has no answer yet.
-#[derive(Clone, Copy)]
-struct PendingMessage {
-    index: MessageIndex,
-    size: usize,
-    deadline: u64,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stream {
+    Closed,
+    Opening,
+    Open,
 }
 
 /// A publisher on one topic.
@@ -53,13 +51,20 @@ pub(super) struct Publisher {
     pub(super) workload: Option<Workload>,
     /// When the workload's next message is due.
     next_message_at: u64,
+    pub(super) caller: Option<Caller>,
+    /// How many pauses daemons have asked for with 429, and with 503.
+    pub(super) throttled: usize,
+    pub(super) unavailable: usize,
     last_accepted: Option<LastMessage>,
-    /// The messages that have no answer yet, oldest first.
-    pending: VecDeque<PendingMessage>,
-    /// How many of the pending messages were sent in this session. They are the first ones in `pending`.
-    in_flight: usize,
-    /// Since when it has waited for the next answer.
-    waiting_since: u64,
+    queue: PublishQueue,
+    window: Window,
+    stream: Stream,
+    /// It sends nothing before this time.
+    resumes_at: Option<u64>,
+    /// Since when the daemon has owed it an answer.
+    waiting_since: Option<u64>,
+    /// When it got the first 503 since the last accepted message.
+    refused_since: Option<u64>,
     /// The daemon to which it last sent a message.
     last_daemon: Option<Host>,
     /// The process that this daemon had then.
@@ -74,15 +79,21 @@ impl Publisher {
         network: &mut Network,
     ) -> Self {
         Self {
-            connection,
+            connection: connection.for_publishing(),
             topic,
             nonce: network.random.stream("nonces").within(0..u64::MAX),
             workload,
             next_message_at: network.now,
             last_accepted: None,
-            pending: VecDeque::new(),
-            in_flight: 0,
-            waiting_since: 0,
+            caller: None,
+            throttled: 0,
+            unavailable: 0,
+            queue: PublishQueue::default(),
+            window: Window::new(1),
+            stream: Stream::Closed,
+            resumes_at: None,
+            waiting_since: None,
+            refused_since: None,
             last_daemon: None,
             last_process: ProcessSet::EMPTY,
         }
@@ -90,60 +101,142 @@ impl Publisher {
 
     /// Queues a new message.
     pub(super) fn publish(&mut self, size: usize, network: &Network, truth: &mut GroundTruth) -> MessageIndex {
+        self.enqueue(size, None, network.now, truth)
+    }
+
+    fn enqueue(&mut self, size: usize, call: Option<usize>, now: u64, truth: &mut GroundTruth) -> MessageIndex {
         let index = truth.add_message(self.topic, self.nonce, size);
-        self.pending.push_back(PendingMessage { index, size, deadline: network.now + GIVE_UP_MS });
+        let timeout_ms = self.caller.as_ref().map_or(DEFAULT_TIMEOUT_MS, |caller| caller.load.timeout_ms);
+        self.queue.push(Pending::new(index, size, call, now + timeout_ms));
         index
     }
 
     pub(super) fn move_to(&mut self, daemon: Host, network: &mut Network) {
         self.connection.move_to(daemon, network);
-        self.in_flight = 0;
+        self.handle_disconnect();
+    }
+
+    /// Ends its process, with all messages that wait. Later ones come from a new publisher.
+    pub(super) fn exit(&mut self, network: &mut Network) {
+        if let Some(caller) = &mut self.caller {
+            caller.load.count = 0;
+        }
+        self.queue = PublishQueue::default();
+        self.connection.close(network);
+        self.handle_disconnect();
+        self.take_new_nonce(network);
     }
 
     fn wants_session(&self) -> bool {
-        !self.pending.is_empty()
+        !self.queue.is_empty()
     }
 
-    /// When it leaves its daemon, unless an answer comes first.
+    /// When it leaves its daemon, unless a frame comes first.
     fn leaves_at(&self) -> Option<u64> {
-        (self.in_flight > 0).then_some(self.waiting_since + ANSWER_TIMEOUT_MS)
-    }
-
-    /// When it gives up all its messages, unless the oldest is accepted first.
-    fn gives_up_at(&self) -> Option<u64> {
-        self.pending.front().map(|message| message.deadline)
+        Some(self.waiting_since?.max(self.connection.received_at) + SILENCE_MS)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
         let connection = self.connection.poll_timeout(self.wants_session());
         let next_message = self.workload.is_some().then_some(self.next_message_at);
-        [self.leaves_at(), self.gives_up_at(), connection, next_message].into_iter().flatten().min()
+        let next_call = self.caller.as_ref().and_then(Caller::next_call_at);
+        let timeouts =
+            [self.leaves_at(), self.queue.poll_timeout(), self.resumes_at, connection, next_message, next_call];
+        timeouts.into_iter().flatten().min()
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network, truth: &mut GroundTruth) {
-        self.handle_deadlines(network);
+        self.handle_deadlines(network, truth);
         self.run_workload(network, truth);
         let wants_session = self.wants_session();
         match self.connection.handle(input, wants_session, network) {
-            Some(Notice::Established(_)) => self.start_stream(network),
-            Some(Notice::Frame(frame)) => {
-                assert_eq!(frame.code, 200);
+            Some(Notice::Established(_)) => self.window = Window::new(self.connection.max_inflight),
+            Some(Notice::Started(_)) => self.stream = Stream::Open,
+            Some(Notice::Frame(frame)) if frame.code == 200 && !frame.flags.has(Flags::END) => {
                 let id = MessageId(frame.payload[..].try_into().unwrap());
                 self.handle_accepted(id, network, truth);
             }
-            Some(Notice::Lost) => self.in_flight = 0,
-            Some(Notice::Started(_) | Notice::Pong(_) | Notice::Finished(_)) | None => {}
+            Some(Notice::Frame(frame)) => self.handle_rejection(&frame, network),
+            Some(Notice::Lost) => self.handle_disconnect(),
+            Some(Notice::Pong(_) | Notice::Finished(_)) | None => {}
         }
+        self.run_caller(network, truth);
         self.transmit(network, truth);
+        let is_waiting = self.queue.in_flight() > 0 || self.stream == Stream::Opening;
+        self.waiting_since = is_waiting.then_some(self.waiting_since.unwrap_or(network.now));
     }
 
-    fn handle_deadlines(&mut self, network: &mut Network) {
-        if self.leaves_at().is_some_and(|at| at <= network.now) {
-            self.connection.leave(network);
-            self.in_flight = 0;
+    fn handle_deadlines(&mut self, network: &mut Network, truth: &mut GroundTruth) {
+        let now = network.now;
+        self.resumes_at = self.resumes_at.filter(|at| now < *at);
+        if self.leaves_at().is_some_and(|at| at <= now) {
+            self.leave(network);
         }
-        if self.gives_up_at().is_some_and(|at| at <= network.now) {
-            self.become_new_publisher(network);
+        while self.queue.poll_timeout().is_some_and(|at| at <= now) {
+            let (call, size) = self.queue.time_out();
+            if self.queue.give_up() {
+                self.connection.end_stream(network);
+                self.stream = Stream::Closed;
+                self.take_new_nonce(network);
+            }
+            if let Some(caller) = &mut self.caller {
+                caller.timeouts += 1;
+                self.enqueue(size, call, now, truth);
+            }
+        }
+    }
+
+    /// The daemon has rejected a message or the stream, or has ended the stream.
+    fn handle_rejection(&mut self, frame: &Frame, network: &mut Network) {
+        let has_ended = frame.flags.has(Flags::END);
+        let is_cut_off = has_ended && self.queue.in_flight() > 0;
+        if has_ended || !self.queue.is_interrupted() {
+            self.pause(frame, network.now);
+        }
+        if has_ended {
+            self.stream = Stream::Closed;
+            self.queue.requeue();
+        } else {
+            self.queue.handle_rejected();
+        }
+        if frame.code == 503 {
+            let refused_since = *self.refused_since.get_or_insert(network.now);
+            if is_cut_off || refused_since + MAX_REFUSED_MS <= network.now {
+                self.leave(network);
+            }
+        }
+    }
+
+    fn pause(&mut self, frame: &Frame, now: u64) {
+        let mut pause_ms = REOPEN_AFTER_MS;
+        if frame.code >= 400 {
+            let body = parse::<ErrorBody>(&frame.payload).unwrap();
+            pause_ms = body.retry_after_ms.expect("without a time to wait, the library gives the message up");
+            self.window.handle_busy();
+        }
+        self.resumes_at = Some(now + pause_ms);
+        self.throttled += usize::from(frame.code == 429);
+        self.unavailable += usize::from(frame.code == 503);
+    }
+
+    fn leave(&mut self, network: &mut Network) {
+        self.connection.leave(network);
+        self.handle_disconnect();
+    }
+
+    fn handle_disconnect(&mut self) {
+        self.stream = Stream::Closed;
+        self.resumes_at = None;
+        self.waiting_since = None;
+        self.refused_since = None;
+        self.queue.requeue();
+    }
+
+    fn run_caller(&mut self, network: &mut Network, truth: &mut GroundTruth) {
+        while let Some(caller) = &mut self.caller
+            && let Some((call, size)) = caller.poll_call(network.now, &mut network.random)
+        {
+            self.enqueue(size, Some(call), network.now, truth);
         }
     }
 
@@ -166,6 +259,7 @@ impl Publisher {
             after: self.last_accepted,
         };
         self.connection.start(json(&operation), network);
+        self.stream = Stream::Opening;
     }
 
     fn accepted_count(&self) -> u64 {
@@ -173,40 +267,48 @@ impl Publisher {
     }
 
     fn handle_accepted(&mut self, id: MessageId, network: &mut Network, truth: &mut GroundTruth) {
-        let index = self.pending.pop_front().unwrap().index;
+        let Pending { index, call, .. } = self.queue.handle_accepted();
         trace!(network, "message {index} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
         truth.handle_accepted(index, id, network.now);
         self.last_accepted = Some(LastMessage { number: self.accepted_count() + 1, id });
-        self.in_flight -= 1;
-        self.waiting_since = network.now;
-        if self.pending.is_empty() && self.workload.is_some_and(|workload| workload.sends_once) {
-            self.become_new_publisher(network);
+        self.window.handle_accepted();
+        self.refused_since = None;
+        self.connection.reset_backoff();
+        if let Some(caller) = &mut self.caller
+            && let Some(call) = call
+        {
+            caller.handle_accepted(call, index);
+        }
+        if self.queue.is_empty() && self.workload.is_some_and(|workload| workload.sends_once) {
+            self.exit(network);
         }
     }
 
-    fn become_new_publisher(&mut self, network: &mut Network) {
-        self.connection.close(network);
+    fn take_new_nonce(&mut self, network: &mut Network) {
         self.nonce = network.random.stream("nonces").within(0..u64::MAX);
         self.last_accepted = None;
-        self.pending.clear();
-        self.in_flight = 0;
         self.last_daemon = None;
     }
 
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let Some(daemon) = self.connection.daemon() else { return };
-        while self.in_flight < self.pending.len().min(MAX_IN_FLIGHT) {
-            self.note_daemon(daemon, network.now, truth);
-            if self.in_flight == 0 {
-                self.waiting_since = network.now;
-            }
-            let message = self.pending[self.in_flight];
-            self.in_flight += 1;
+        if self.queue.is_empty() || self.resumes_at.is_some() {
+            return;
+        }
+        if self.stream == Stream::Closed {
+            self.start_stream(network);
+            return;
+        }
+        loop {
+            let number = self.accepted_count() + self.queue.in_flight() as u64 + 1;
+            let Some(message) = self.queue.poll_transmit(&self.window) else { return };
+            // The nonce may have changed while the message waited.
+            truth.messages[message.index].publisher = self.nonce;
             truth.handle_sent(message.index, network.now);
-            let number = self.accepted_count() + self.in_flight as u64;
-            for record in records(message, number) {
-                self.connection.send(record.encode(), network);
+            for record in message.records(number) {
+                self.connection.send(record.clone(), network);
             }
+            self.note_daemon(daemon, network.now, truth);
         }
     }
 
@@ -222,24 +324,4 @@ impl Publisher {
         self.last_daemon = Some(daemon);
         self.last_process = process;
     }
-}
-
-/// The records of a message. Its payload begins with its index, by which the checks recognise it.
-fn records(message: PendingMessage, number: u64) -> Vec<Publish> {
-    let mut payload = vec![0; message.size];
-    payload[..8].copy_from_slice(&(message.index as u64).to_be_bytes());
-    let payload = Bytes::from(payload);
-    let headers = Bytes::new();
-    if message.size <= CHUNK_BYTES {
-        return vec![Publish::Message { number, headers, payload }];
-    }
-    let hash = blake3::hash(&payload).into();
-    let mut records = vec![Publish::Begin { number, headers, size: message.size as u32, hash }];
-    records.extend(split_chunks(&payload, hash).map(Publish::Chunk));
-    records
-}
-
-/// The index of the message that has this payload.
-pub(super) fn index_of(payload: &[u8]) -> MessageIndex {
-    u64::from_be_bytes(payload[..8].try_into().unwrap()) as MessageIndex
 }

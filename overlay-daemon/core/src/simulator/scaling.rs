@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::directed::{FANOUT, NEWS, assert_cause, assert_got, started, subscribe};
 use super::ground_truth::{Gaps, RECOVERY_MS};
-use super::network::{Host, MAX_DAEMONS};
+use super::network::{Host, MAX_GROWN_DAEMONS};
 use super::publisher::{SMALL, Workload};
 use super::random::Random;
 use super::world::{At, World};
@@ -59,7 +59,7 @@ fn rolling_restart(world: &mut World) {
 
 /// Scales or restarts a mesh three times, and asserts that its applications were current throughout.
 fn scale_at_random(seed: u64) {
-    const SIZES: Range<u64> = 2..MAX_DAEMONS as u64 - 2;
+    const SIZES: Range<u64> = 2..MAX_GROWN_DAEMONS as u64 - 2;
     let mut random = Random::new(seed);
     let members = random.pick(&[2, 3, 3, 5, 8]);
     let mut world = started(World::new(random, members, FANOUT, Gaps::Never));

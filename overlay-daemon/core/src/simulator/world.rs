@@ -11,7 +11,7 @@ use super::audit::Audit;
 use super::connectivity::{Connectivity, MeshView};
 use super::daemon::{Daemon, Stage, default_config};
 use super::ground_truth::{Gaps, GroundTruth};
-use super::network::{Crash, Delivery, Host, Input, MAX_DAEMONS, MAX_HOSTS, Network};
+use super::network::{Crash, Delivery, Host, Input, MAX_GROWN_DAEMONS, MAX_HOSTS, Network};
 use super::process_set::ProcessSet;
 use super::publisher::Publisher;
 use super::random::Random;
@@ -70,6 +70,8 @@ pub(super) struct World {
     /// The daemon that never starts again once it has ended.
     pub(super) never_returns: Option<Host>,
     pub(super) is_cut: bool,
+    /// Whether publishers may offer more than the mesh carries. Subscriptions need not be current meanwhile.
+    pub(super) is_overloaded: bool,
     /// The paused daemons, and the inputs that wait for each.
     pub(super) paused: BTreeMap<Host, Vec<Input>>,
 }
@@ -89,12 +91,13 @@ impl World {
             plan: Vec::new(),
             fanout,
             newcomers: BTreeSet::new(),
-            configs: vec![default_config(); MAX_DAEMONS],
+            configs: vec![default_config(); members.max(MAX_GROWN_DAEMONS)],
             clock_errors: Vec::new(),
             nodes: Vec::new(),
             tenant: TenantId(0),
             never_returns: None,
             is_cut: false,
+            is_overloaded: false,
             paused: BTreeMap::new(),
         };
         world.replan(members);
@@ -248,7 +251,7 @@ impl World {
             plan: &self.plan,
             newcomers: &self.newcomers,
             nodes: &self.nodes,
-            has_faults: self.is_cut || !self.paused.is_empty(),
+            has_faults: self.is_cut || self.is_overloaded || !self.paused.is_empty(),
         };
         self.connectivity.update(&mesh, &mut self.truth);
         self.truth.heard_by_survivors = ProcessSet::EMPTY;

@@ -1,0 +1,40 @@
+//! A daemon's own counters could miss the duplicates that fill a link. So the simulator reads the frames that arrive,
+//! and counts the payloads of the messages in them.
+
+use bytes::Bytes;
+
+use super::network::Host;
+use crate::record::{PageEntry, Record};
+
+/// The bytes of payloads that have crossed the links of each daemon.
+#[derive(Clone)]
+pub(super) struct Wire {
+    pub(super) sent: Vec<usize>,
+    pub(super) received: Vec<usize>,
+}
+
+impl Wire {
+    pub(super) fn new(daemons: usize) -> Self {
+        Self { sent: vec![0; daemons], received: vec![0; daemons] }
+    }
+
+    pub(super) fn handle_gossip(&mut self, from: Host, to: Host, record: &Bytes) {
+        let bytes = payload_bytes(record);
+        self.sent[from] += bytes;
+        self.received[to] += bytes;
+    }
+}
+
+fn payload_bytes(record: &Bytes) -> usize {
+    let of_entry = |entry: &PageEntry| match entry {
+        PageEntry::Message { record, .. } => payload_bytes(record),
+        _ => 0,
+    };
+    match Record::decode(record.clone()) {
+        Some(Record::Message { payload, .. }) => payload.len(),
+        Some(Record::Chunk(chunk)) => chunk.bytes.len(),
+        Some(Record::Numbered(_, inner)) => payload_bytes(&inner),
+        Some(Record::Page(page)) => page.entries.iter().map(of_entry).sum(),
+        _ => 0,
+    }
+}

@@ -376,16 +376,15 @@ impl Outbox {
             self.has_quantum = true;
         }
         while let Some(len) = self.lanes[self.turn].queue.front().map(|queued| queued.frame.wire_len()) {
-            if len > self.lanes[self.turn].deficit {
+            let needs_token = class != TrafficClass::Control;
+if needs_token && !self.has_token(now) { break; }
+if len > self.lanes[self.turn].deficit {
                 return Stop::DeficitUsed;
             }
             if *batch_bytes > 0 && *batch_bytes + len > max_bytes {
                 return Stop::BatchFull;
             }
-            let may_send = class == TrafficClass::Control || self.take_token(now);
-            if !may_send {
-                break;
-            }
+            if needs_token && let Some(bucket) = &mut self.rate_limit { bucket.take(now); self.last_charged = self.turn; }
             let lane = &mut self.lanes[self.turn];
             let Some(QueuedFrame { frame, .. }) = lane.pop() else { break };
             lane.deficit -= len;
@@ -399,24 +398,16 @@ impl Outbox {
         Stop::NothingToSend
     }
 
-    /// Takes a token of the rate limit for the lane whose turn it is.
+    /// Whether the rate limit has a token for the lane whose turn it is.
     ///
     /// The limit counts frames, so weights by bytes would give nearly all tokens to the smallest ones. While there are too
     /// few tokens for what is queued, the waiting lanes therefore take them in turn.
-    fn take_token(&mut self, now: Millis) -> bool {
-        let Some(bucket) = &mut self.rate_limit else { return true };
+    fn has_token(&self, now: Millis) -> bool { let Some(bucket) = &self.rate_limit else { return true };
         let queued: usize = self.lanes[1..].iter().map(|lane| lane.queue.len()).sum();
-        let is_binding = bucket.wait_for(u32::try_from(queued).unwrap_or(u32::MAX), now) > 0;
+        if bucket.wait_for(u32::try_from(queued).unwrap_or(u32::MAX), now) == 0 { return true; }
         let mut rotation = (self.last_charged + 1..self.lanes.len()).chain(1..=self.last_charged);
-        if is_binding && rotation.find(|index| !self.lanes[*index].queue.is_empty()) != Some(self.turn) {
-            return false;
-        }
-        let has_token = bucket.take(now);
-        if has_token {
-            self.last_charged = self.turn;
-        }
-        has_token
-    }
+        let next = rotation.find(|index| !self.lanes[*index].queue.is_empty());
+next == Some(self.turn) && bucket.wait_ms(now) == 0 }
 
     /// When the rate limit lets the next message through. None if no message waits for it.
     #[must_use]

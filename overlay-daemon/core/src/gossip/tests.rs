@@ -13,6 +13,7 @@ mod bookkeeping;
 mod calm;
 mod false_claims;
 mod flood;
+mod full_links;
 mod hostile;
 mod hostile_members;
 mod older;

@@ -115,3 +115,46 @@ pub(super) const fn rejection(bottleneck: Bottleneck, pipelining: Pipelining) ->
     };
     Rejection::retry_after(Status::QuotaExhausted, message, retry_after_ms)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SMALL: Attempt = Attempt { size: 100, bottleneck: Some(Bottleneck::Links), daemons: 3, burst_frames: 2_048 };
+
+    #[test]
+    fn a_quiet_publisher_passes_beside_greedy_ones_and_ever_new_topics() {
+        for has_new_topics in [false, true] {
+            let mut throttle = Throttle::default();
+            let mut greedy = [Usage::default(); 4];
+            let [mut quiet, mut quiet_session, mut greedy_session] = [Usage::default(); 3];
+            let mut passed = 0;
+            for now in (0..60_000).step_by(10).map(Millis) {
+                if has_new_topics {
+                    greedy = Default::default();
+                }
+                for publisher in &mut greedy {
+                    passed += u64::from(throttle.admit(SMALL, publisher, &mut greedy_session, now).is_ok());
+                }
+                if now.0 % 1_000 == 500 {
+                    assert_eq!(throttle.admit(SMALL, &mut quiet, &mut quiet_session, now), Ok(()), "{now:?}");
+                }
+            }
+            assert!((300..800).contains(&passed), "{passed} of 24,000");
+        }
+    }
+
+    #[test]
+    fn a_mesh_that_stays_congested_still_accepts_some_large_messages() {
+        let large = Attempt { size: 1 << 20, bottleneck: Some(Bottleneck::Mesh), ..SMALL };
+        let mut throttle = Throttle::default();
+        let [mut publisher, mut session] = [Usage::default(); 2];
+        let mut passed_at = Vec::new();
+        for second in 0..100 {
+            if throttle.admit(large, &mut publisher, &mut session, Millis(1_000 * second)).is_ok() {
+                passed_at.push(second);
+            }
+        }
+        assert_eq!(passed_at, [48, 96]);
+    }
+}

@@ -121,3 +121,18 @@ fn a_frame_of_maximum_size_is_sent() {
     outbox.push(TrafficClass::Bulk, frame(crate::frame::MAX_FRAME_BYTES - HEADER_LEN)).unwrap();
     assert_eq!(outbox.take(1, Millis(0)).len(), 1, "it is larger than the batch and the quantum");
 }
+
+#[test]
+fn lanes_take_the_tokens_of_a_binding_cap_in_turn() {
+    let mut outbox = Outbox::new(256);
+    outbox.limit(12, Millis(0));
+    let lanes = [(TrafficClass::Interactive, 10), (TrafficClass::Bulk, CHUNK_BYTES), (TrafficClass::Repair, 60_000), (TrafficClass::Values, 100)];
+    for (class, len) in lanes.repeat(50) {
+        outbox.push(class, frame(len)).unwrap();
+    }
+    let mut sent = Vec::new();
+    for ms in 0..=2_000 {
+        sent.extend(outbox.take(BATCH, Millis(ms)));
+    }
+    assert_eq!(lanes.map(|(_, len)| sent.iter().filter(|frame| frame.payload.len() == len).count()), [9; 4]);
+}

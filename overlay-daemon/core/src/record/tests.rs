@@ -106,6 +106,12 @@ fn all() -> Vec<Record> {
         Record::DialTransfers,
         Record::Numbered(label, Record::Begin { origin, envelope: envelope(65_537) }.encode()),
         Record::Sync(3),
+        Record::Receiving,
+        Record::Lag(
+            [Lag::None, Lag::One(origin.daemon), Lag::Several]
+                .map(|lag| LagReport { author: origin.daemon, version: 2, lag })
+                .into(),
+        ),
         Record::Overdue(Overdue { series: Series::Writes, serials: vec![Serial { origin: origin.daemon, number: 9 }] }),
         Record::Want(vec![Range { origin: origin.daemon, after: 2, last: 9 }]),
         Record::Table(Table { mesh_age_ms: 8, synced: 3, items: items() }),

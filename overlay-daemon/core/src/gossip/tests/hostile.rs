@@ -81,6 +81,9 @@ fn g10_a_log_is_read_three_times_a_minute() {
     }
     test.out.records.clear();
     let read = |test: &mut Scripted, link| {
+        // After two pongs, nothing is in flight.
+        test.pong(link);
+        test.pong(link);
         test.receive(link, Record::Want(vec![Range { origin: ORIGIN, after: 0, last: 20 }])).unwrap();
         test.sent(link).iter().map(|record| record.encode().len()).sum::<usize>()
     };
@@ -89,9 +92,9 @@ fn g10_a_log_is_read_three_times_a_minute() {
         total += read(&mut test, LINK_A);
     }
     assert!((3 << 20..4 << 20).contains(&total), "{total}");
-    assert!(read(&mut test, LINK_B) > 500_000, "each link is counted separately");
+    assert!(read(&mut test, LINK_B) > 100_000, "each link is counted separately");
     test.run(60_000);
-    assert!(read(&mut test, LINK_A) > 500_000);
+    assert!(read(&mut test, LINK_A) > 100_000);
 }
 
 /// G7: links send a message again and again, each time with a new number. It is delivered once, and the log bounds the
@@ -141,7 +144,7 @@ fn chunks_survive_reordering_and_loss() {
         }
     }
     test.offer(LINK_A, 2);
-    test.run(250);
+    test.run(1_900);
     assert_eq!(test.delivered_numbers(), [1]);
     assert_eq!(test.wants(LINK_A), [], "the chunks of the second may still come");
     test.run(500);

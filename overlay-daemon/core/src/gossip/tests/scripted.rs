@@ -228,6 +228,11 @@ impl Scripted {
         self.receive(link, Record::Page(Page { is_last: true, entries })).unwrap();
     }
 
+    /// A link answers a ping.
+    pub(super) fn pong(&mut self, link: usize) {
+        self.engine.handle_pong(self.links[link], self.now, self.now, &mut self.out);
+    }
+
     /// Lets time pass, and runs the timers that become due.
     pub(super) fn run(&mut self, ms: u64) {
         let end = self.now.after(ms);

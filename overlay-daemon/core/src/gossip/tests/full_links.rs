@@ -1,0 +1,90 @@
+//! One engine, whose links deliver slowly. Slow is not lost, but no link can hold anything for ever.
+
+use super::scripted::*;
+use super::*;
+use crate::record::{Lag, LagReport, Range};
+
+fn publish(test: &mut Scripted, (envelope, payload): &Published) {
+    let time = Time { now: test.now, unix_ms: 0 };
+    test.engine.publish(TENANT, Envelope::clone(envelope), payload.clone(), time, &mut test.out).unwrap();
+}
+
+/// Takes what a link was sent, and counts the messages in it.
+fn copies(test: &mut Scripted, link: usize) -> usize {
+    let count = |record: Record| match record {
+        Record::Numbered(..) => 1,
+        Record::Page(page) => page.entries.len(),
+        _ => 0,
+    };
+    test.sent(link).into_iter().map(count).sum()
+}
+
+#[test]
+fn a_message_is_sent_again_only_after_a_later_ping_is_answered() {
+    let mut test = Scripted::new(1);
+    let want = Record::Want(vec![Range { origin: test.engine.cx().daemon, after: 0, last: 1 }]);
+    // The first pong may answer a ping that was sent before the message.
+    for expected in [1, 0, 1] {
+        publish(&mut test, &message(1));
+        test.receive(LINK_A, want.clone()).unwrap();
+        assert_eq!(copies(&mut test, LINK_A), expected);
+        test.pong(LINK_A);
+    }
+}
+
+#[test]
+fn a_link_that_never_finishes_a_message_holds_it_up_for_20_seconds() {
+    let mut test = Scripted::new(2);
+    let begin = Record::Numbered(label(1), records_of(&Chain::new(1).next(vec![7; 200_000]))[0].encode());
+    test.offer(LINK_B, 1);
+    for second in 0..=20 {
+        test.receive(LINK_A, begin.clone()).unwrap();
+        test.run(1_000);
+        assert_eq!(test.wants(LINK_B).is_empty(), second < 20, "{second}");
+    }
+}
+
+#[test]
+fn a_link_that_delivers_other_messages_holds_a_request_for_10_seconds() {
+    let mut test = Scripted::new(2);
+    test.offer(LINK_A, 1);
+    test.offer(LINK_B, 1);
+    for second in 0..=10 {
+        test.push(LINK_A, &message(second));
+        test.run(1_000);
+        assert_eq!(test.wants(LINK_B).is_empty(), second < 10, "{second}");
+    }
+}
+
+#[test]
+fn a_peer_that_keeps_receiving_holds_a_confirmation_for_30_seconds() {
+    let mut test = Scripted::new(1);
+    publish(&mut test, &message(1));
+    for _ in 0..30 {
+        assert_eq!(test.engine.poll_confirmation(), None);
+        test.receive(LINK_A, Record::Receiving).unwrap();
+        test.run(1_000);
+    }
+    assert_eq!(test.engine.poll_confirmation(), Some((id_of(&message(1)), false)));
+}
+
+#[test]
+fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
+    let mut test = Scripted::new(3);
+    test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_backpressure = true;
+    let bottleneck = |test: &Scripted, n| test.engine.bottleneck(TENANT, &message(n).0, Pipelining::Idle);
+    publish(&mut test, &message(1));
+
+    let reports = [LINK_A, LINK_C].map(|link| LagReport { author: peer(link).origin, version: 1, lag: Lag::Several });
+    let record = Record::Lag(reports.into());
+    test.receive(LINK_A, record.clone()).unwrap();
+    test.run(4_000);
+    assert_eq!(bottleneck(&test, 2), Some(Bottleneck::Mesh));
+    assert_eq!(bottleneck(&test, 1), None);
+    assert!(test.sent(LINK_B).contains(&record));
+    assert!(!test.sent(LINK_C).contains(&record));
+
+    test.receive(LINK_B, record).unwrap();
+    test.run(1_200);
+    assert_eq!(bottleneck(&test, 2), None, "a second copy of a report is no news");
+}

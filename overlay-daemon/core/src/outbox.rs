@@ -377,14 +377,19 @@ impl Outbox {
         }
         while let Some(len) = self.lanes[self.turn].queue.front().map(|queued| queued.frame.wire_len()) {
             let needs_token = class != TrafficClass::Control;
-if needs_token && !self.has_token(now) { break; }
-if len > self.lanes[self.turn].deficit {
+            if needs_token && !self.has_token(now) {
+                break;
+            }
+            if len > self.lanes[self.turn].deficit {
                 return Stop::DeficitUsed;
             }
             if *batch_bytes > 0 && *batch_bytes + len > max_bytes {
                 return Stop::BatchFull;
             }
-            if needs_token && let Some(bucket) = &mut self.rate_limit { bucket.take(now); self.last_charged = self.turn; }
+            if needs_token && let Some(bucket) = &mut self.rate_limit {
+                bucket.take(now);
+                self.last_charged = self.turn;
+            }
             let lane = &mut self.lanes[self.turn];
             let Some(QueuedFrame { frame, .. }) = lane.pop() else { break };
             lane.deficit -= len;
@@ -402,12 +407,16 @@ if len > self.lanes[self.turn].deficit {
     ///
     /// The limit counts frames, so weights by bytes would give nearly all tokens to the smallest ones. While there are too
     /// few tokens for what is queued, the waiting lanes therefore take them in turn.
-    fn has_token(&self, now: Millis) -> bool { let Some(bucket) = &self.rate_limit else { return true };
+    fn has_token(&self, now: Millis) -> bool {
+        let Some(bucket) = &self.rate_limit else { return true };
         let queued: usize = self.lanes[1..].iter().map(|lane| lane.queue.len()).sum();
-        if bucket.wait_for(u32::try_from(queued).unwrap_or(u32::MAX), now) == 0 { return true; }
+        if bucket.wait_for(u32::try_from(queued).unwrap_or(u32::MAX), now) == 0 {
+            return true;
+        }
         let mut rotation = (self.last_charged + 1..self.lanes.len()).chain(1..=self.last_charged);
         let next = rotation.find(|index| !self.lanes[*index].queue.is_empty());
-next == Some(self.turn) && bucket.wait_ms(now) == 0 }
+        next == Some(self.turn) && bucket.wait_ms(now) == 0
+    }
 
     /// When the rate limit lets the next message through. None if no message waits for it.
     #[must_use]
@@ -481,9 +490,11 @@ fn three_quarters(total: usize) -> usize {
 }
 
 /// Bytes that a queued frame takes of the memory budget. All queues share a message's payload, so that is
-/// counted in the log.
+/// counted in the log. Pages are copies.
 fn cost(class: TrafficClass, frame: &Frame) -> u64 {
-    let own = if class == TrafficClass::Control || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES) {
+    let own = if matches!(class, TrafficClass::Control | TrafficClass::Repair)
+        || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES)
+    {
         frame.payload.len() + frame.cap.len()
     } else {
         0

@@ -136,13 +136,16 @@ pub(super) fn handle_table(
 
     ledger.handle_mesh_start(now.before(table.mesh_age_ms));
     // A push of the announced messages may still be under way.
-    let push_due_at = now.after(link.round_trip.timeout_ms());
+    let push_due_at = now.after(link.round_trip.push_timeout_ms());
     for item in table.items {
         match item {
             Item::Retirement(retirement) => ledger.merge_retirement(retirement, now),
             Item::Row(row) => ledger.merge_row(row),
             Item::Count(count) => {
                 ledger.merge_count(&count);
+                if count.origin != link.remote.daemon {
+                    ledger.handle_relayed(Serial { origin: count.origin, number: count.have });
+                }
                 let Some(own) = ledger.sequence(count.origin) else { continue };
                 exchange.handle_count(count, own);
                 if exchange.is_live() && is_missing(ledger, &count) {

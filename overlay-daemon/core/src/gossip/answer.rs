@@ -15,6 +15,7 @@ use super::links::{Exchange, LinkId, MAX_ANSWER_BYTES};
 use super::outboxes::LinkOutboxes;
 use super::queued::withdraw_old;
 use crate::counts::Serial;
+use crate::frame::MAX_MESSAGE_BYTES;
 use crate::identity::{TenantId, Topic};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{Label, Page, PageEntry, Range, Record, Trace};
@@ -126,9 +127,11 @@ fn send_answer(
     let Some(exchange) = link.exchanges.get_mut(&tenant) else { return true };
     let max_frames = out.capacity(id, tenant, TrafficClass::Repair, Source::Forwarded);
     let max_bytes = match occasion {
-        Occasion::Want => link.quota.answer_bytes(link.round_trip.min_ms(), now),
+        Occasion::Want => link.quota.answer_bytes(link.ping_ms, now),
         Occasion::Adoption => MAX_ANSWER_BYTES,
     };
+    // Pages are copies, so a daemon with little memory makes fewer.
+    let max_bytes = max_bytes.min((cx.log.max_bytes() / 8).max(MAX_MESSAGE_BYTES as u64));
 
     let mut answer = Answer { max_frames, max_bytes, free_bytes: Page::CAPACITY, ..Answer::default() };
     let filled = answer.fill(ledger, exchange, ranges, now);

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::context::Context;
 use super::links::{Link, LinkId};
 use super::log;
+use super::meter::Meter;
 use super::window::{Share, Window};
 use crate::identity::TenantId;
 use crate::message::MessageId;
@@ -26,6 +27,10 @@ use crate::time::Millis;
 pub const CONFIRM_MS: u64 = 3_000;
 /// How long it may take in all, so that a peer that trickles can't hold a publisher for ever.
 const MAX_CONFIRM_MS: u64 = 30_000;
+/// A confirmation that takes this long, apart from the round trip, has waited in a queue even on the best link. The
+/// links then count as full for [`FULL_FOR_MS`].
+const QUEUED_MS: u64 = 200;
+const FULL_FOR_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Awaited {
@@ -59,6 +64,8 @@ pub(super) struct Confirmations {
     advanced_at: Millis,
     small: Window,
     large: Window,
+    confirmed_bytes: Meter,
+    full_until: Millis,
 }
 
 impl Confirmations {
@@ -153,6 +160,10 @@ impl Confirmations {
         sender.round_trip.update(elapsed_ms);
         if let Some(share) = awaited.share {
             self.window_mut(share.class).measure(share, elapsed_ms, sender.round_trip.min_ms());
+            self.confirmed_bytes.add(share.bytes, now);
+        }
+        if elapsed_ms >= QUEUED_MS + 2 * sender.round_trip.min_ms() {
+            self.full_until = now.after(FULL_FOR_MS);
         }
     }
 
@@ -172,6 +183,16 @@ impl Confirmations {
 
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
         self.oldest().map(|(_, awaited)| self.deadline(awaited))
+    }
+
+    /// The bytes a second that are being confirmed.
+    pub(super) fn rate(&self, now: Millis) -> u64 {
+        self.confirmed_bytes.rate(now)
+    }
+
+    /// The bytes a second that this daemon's links can confirm. That is known only while they are full.
+    pub(super) fn max_rate(&self, now: Millis) -> Option<u64> {
+        (now < self.full_until).then(|| self.confirmed_bytes.peak_rate(now))
     }
 
     /// Since when a message has waited.

@@ -175,7 +175,7 @@ impl Sequencer {
         if turn == Turn::Late {
             entry.disposition = Disposition::Late;
         } else {
-            self.buffer.handle_delivery(message, now);
+            self.buffer.handle_delivery(message, turn, now);
         }
         for successor in self.buffer.successors(message) {
             self.buffer.release(&successor);

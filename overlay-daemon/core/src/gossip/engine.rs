@@ -195,6 +195,7 @@ impl Engine {
         }
         self.handle_activity(link, now);
         let Self { cx, pipeline, fetcher, responder, congestion, compat, .. } = self;
+        congestion.count_intake(frame.len(), now);
         let pushed = Provenance { link, tenant, label: None, route: Route::Pushed, published_at: now };
         match record {
             // The records of all versions.
@@ -203,9 +204,7 @@ impl Engine {
             }
             Record::Chunk(chunk) => {
                 pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?;
-                if cx.links.get(link).is_some_and(|link| link.assemblies.oldest_began_at().is_none()) {
-                    fetcher.handle_assembled(tenant, now);
-                }
+                fetcher.handle_chunk(tenant, now);
             }
             Record::Ack(ids) => {
                 for id in ids {
@@ -324,7 +323,7 @@ impl Engine {
             self.announce(now, out);
         }
         self.responder.handle_timeout(&mut self.cx, now, out);
-        self.congestion.handle_timeout(&mut self.cx, now, out);
+        self.congestion.handle_timeout(&mut self.cx, &self.pipeline.confirmations, now, out);
         self.pipeline.confirmations.handle_timeout(now);
     }
 

@@ -63,7 +63,7 @@ impl Schedule {
         trees: &Trees,
         now: Millis,
     ) -> Vec<Serial> {
-        let push_ms = links.values().map(|link| link.round_trip.timeout_ms()).min().unwrap_or(0);
+        let push_ms = links.values().map(|link| link.round_trip.push_timeout_ms()).min().unwrap_or(0);
         let mut due = Vec::new();
         for (origin, mut missing) in std::mem::take(&mut self.missing) {
             let Some(own) = ledger.sequence(origin) else { continue };
@@ -123,8 +123,8 @@ impl Fetcher {
         self.schedules.get(&tenant).into_iter().flat_map(|schedule| schedule.missing.keys().copied())
     }
 
-    /// A large message is complete, so the ones after it can be asked for.
-    pub(super) fn handle_assembled(&mut self, tenant: TenantId, now: Millis) {
+    /// A chunk may have completed a message, after which its origin and its link can be asked again.
+    pub(super) fn handle_chunk(&mut self, tenant: TenantId, now: Millis) {
         if self.missing_origins(tenant).next().is_some() {
             self.check_by(tenant, now);
         }
@@ -250,19 +250,20 @@ fn choose_offer<'a>(
         if count.have > own_have {
             // During the start, every peer has evicted old messages, and nobody misses those.
             let evicted = if ledger.is_starting() { 0 } else { count.base.saturating_sub(own_have) };
-            let is_parent = trees.parent(origin) == Some(peer.id) && peer.exchange.failures() == 0;
+            let is_parent = trees.parent(origin) == Some(peer.id) && peer.exchange.is_reliable(now);
             let drawbacks = Drawbacks { is_failing: peer.exchange.is_failing(), evicted, is_outside_tree: !is_parent };
             offers.push(Offer { peer, have: count.have, drawbacks });
         }
     }
     let fewest_drawbacks = offers.iter().map(|offer| offer.drawbacks).min()?;
     offers.retain(|offer| offer.drawbacks == fewest_drawbacks && offer.peer.exchange.can_be_asked(now));
+    offers.retain(|offer| !offer.peer.link.is_answering(now));
     if ledger.is_starting() && !wants.is_empty() {
         offers.retain(|offer| wants.contains_key(&offer.peer.id));
     }
     offers.into_iter().min_by_key(|offer| {
         let needs_another_request = !wants.contains_key(&offer.peer.id);
-        (offer.peer.exchange.failures(), offer.peer.link.slow_at, needs_another_request)
+        (offer.peer.exchange.failures(), offer.peer.link.next_turn, needs_another_request)
     })
 }
 

@@ -66,6 +66,8 @@ struct LastDelivered {
     /// A message with a lower number is too late if it was published before this time. The number alone proves nothing,
     /// because a peer may have invented the last message.
     late_before: Millis,
+    /// The same, but only for the deliveries that have skipped a message.
+    skipped_before: Millis,
 }
 
 /// When a message may be delivered.
@@ -124,7 +126,13 @@ impl ReorderBuffer {
     pub(super) fn turn(&self, message: &Message, log: &Log, now: Millis) -> Turn {
         let Envelope { number, previous, .. } = *message.envelope;
         let last = self.flows.peek(&FlowKey::of(message));
-        let is_overtaken = last.is_some_and(|last| number <= last.number && message.published_at < last.late_before);
+        // A new message that follows one in the log can't have been delivered yet. Unless it was skipped, those that have
+        // overtaken it are inventions, however slow its link was.
+        let is_late = |last: &LastDelivered| {
+            let follows_logged = log.position(&previous).is_some();
+            message.published_at < if follows_logged { last.skipped_before } else { last.late_before }
+        };
+        let is_overtaken = last.is_some_and(|last| number <= last.number && is_late(last));
         if is_overtaken {
             return Turn::Late;
         }
@@ -169,22 +177,25 @@ impl ReorderBuffer {
     }
 
     /// A message is delivered, and is now the last of its flow.
-    pub(super) fn handle_delivery(&mut self, message: &Message, now: Millis) {
+    pub(super) fn handle_delivery(&mut self, message: &Message, turn: Turn, now: Millis) {
         let key = FlowKey::of(message);
         let mut delivered = LastDelivered {
             id: message.id,
             number: message.envelope.number,
             origin: message.label.serial.origin,
             late_before: now.before(LATE_MS),
+            skipped_before: Millis(0),
         };
         if let Some(last) = self.flows.get_mut(&key) {
             delivered.late_before = delivered.late_before.max(last.late_before);
+            delivered.skipped_before = if turn == Turn::Now { last.skipped_before } else { delivered.late_before };
             *last = delivered;
             return;
         }
         if delivered.number != 1 {
             // The flow begins in its middle here. Earlier messages may still be under way, and would then look new.
             delivered.late_before = now.after(LATE_MS);
+            delivered.skipped_before = delivered.late_before;
         }
         self.add_flow(key, delivered);
     }

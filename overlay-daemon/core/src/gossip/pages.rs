@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::context::Context;
-use super::links::{LinkId, Route, SLOW_MS};
+use super::links::{LinkId, Route};
 use super::outboxes::LinkOutboxes;
 use super::receive::{Pipeline, Provenance};
 use crate::counts::Serial;
@@ -61,7 +61,7 @@ pub(super) fn handle_page(
     }
 
     if has_progress && let Some(exchange) = cx.links.exchange_mut(link, tenant) {
-        exchange.handle_progress();
+        exchange.handle_progress(now);
     }
     if let Some(link) = cx.links.get_mut(link)
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
@@ -83,12 +83,11 @@ fn finish_request(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
 
     // An answer leaves out what was in flight, so an empty one need not be a failure.
     if exchange.requested().iter().any(|range| ledger.have(range.origin) > range.after) {
-        exchange.handle_progress();
+        exchange.handle_progress(now);
     }
-    if exchange.requested_at().is_some_and(|at| now.since(at) >= SLOW_MS + link.round_trip.min_ms()) {
-        link.slow_at = now;
-    }
+    let Some(requested_at) = exchange.requested_at() else { return };
     exchange.finish_request(&link.round_trip, now);
+    link.handle_transfer(requested_at, now);
 }
 
 /// A link has evicted an origin's numbers up to `base`. They are given up unless another link has the next one. Returns

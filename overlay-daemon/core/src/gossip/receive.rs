@@ -341,10 +341,11 @@ fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis,
 fn report_slow_arrival(cx: &mut Context, provenance: Provenance, now: Millis, out: &mut impl LinkOutboxes) {
     let Some(link) = cx.links.get_mut(provenance.link) else { return };
     let Some(began_at) = link.assemblies.oldest_began_at() else { return };
-    if now.since(began_at.max(link.slow_at)) < SLOW_MS {
+    if now.since(began_at.max(link.receipt_at)) < SLOW_MS {
         return;
     }
-    link.slow_at = now;
+    link.receipt_at = now;
+    link.handle_transfer(began_at, now);
     if link.remote.knows_backpressure {
         cx.send_control(provenance.link, provenance.tenant, &Record::Receiving, out);
     }

@@ -57,10 +57,10 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// The size of the daemon's reserve. It takes at most half of the gossip cap.
+    /// The size of the daemon's reserve. It takes at most three quarters of the gossip cap.
     fn reserve_bytes(self) -> u64 {
         let share = (MESH_RESERVE / self.daemons as u64).clamp(MIN_RESERVE, MAX_RESERVE);
-        share.min(4 * u64::from(self.burst_frames)) * MIN_COST_BYTES
+        share.min(6 * u64::from(self.burst_frames)) * MIN_COST_BYTES
     }
 }
 

@@ -97,7 +97,7 @@ fn shares_follow_weights() {
         };
         bytes[lane] += sent.wire_len();
     }
-    assert!(outbox.lanes.iter().all(|lane| !lane.queue.is_empty()), "no lane ran empty");
+    assert!(outbox.lanes[..3].iter().all(|lane| !lane.queue.is_empty()), "no lane ran empty");
     let share = |lane: usize| bytes[lane] * 100 / bytes.iter().sum::<usize>();
     assert!(share(0).abs_diff(57) <= 5 && share(1).abs_diff(29) <= 5 && share(2).abs_diff(14) <= 5, "{bytes:?}");
 }
@@ -126,7 +126,12 @@ fn a_frame_of_maximum_size_is_sent() {
 fn lanes_take_the_tokens_of_a_binding_cap_in_turn() {
     let mut outbox = Outbox::new(256);
     outbox.limit(12, Millis(0));
-    let lanes = [(TrafficClass::Interactive, 10), (TrafficClass::Bulk, CHUNK_BYTES), (TrafficClass::Repair, 60_000), (TrafficClass::Values, 100)];
+    let lanes = [
+        (TrafficClass::Interactive, 10),
+        (TrafficClass::Bulk, CHUNK_BYTES),
+        (TrafficClass::Repair, 60_000),
+        (TrafficClass::Values, 100),
+    ];
     for (class, len) in lanes.repeat(50) {
         outbox.push(class, frame(len)).unwrap();
     }

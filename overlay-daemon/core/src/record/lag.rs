@@ -28,12 +28,15 @@ pub struct LagReport {
     pub version: u64,
     /// Its lag.
     pub lag: Lag,
+    /// The bytes a second that it gets from its peers, or that they confirm to it, whichever is more.
+    pub speed: u32,
 }
 
 impl LagReport {
     pub(super) fn encode(self, out: &mut BytesMut) {
         out.put_u64(self.author.0);
         out.put_u64(self.version);
+        out.put_u32(self.speed);
         match self.lag {
             Lag::None => out.put_u8(0),
             Lag::One(origin) => {
@@ -47,12 +50,13 @@ impl LagReport {
     pub(super) fn decode(from: &mut Bytes) -> Option<Self> {
         let author = Incarnation(from.try_get_u64().ok()?);
         let version = from.try_get_u64().ok()?;
+        let speed = from.try_get_u32().ok()?;
         let lag = match from.try_get_u8().ok()? {
             0 => Lag::None,
             1 => Lag::One(Incarnation(from.try_get_u64().ok()?)),
             2 => Lag::Several,
             _ => return None,
         };
-        Some(Self { author, version, lag })
+        Some(Self { author, version, lag, speed })
     }
 }

@@ -109,7 +109,7 @@ fn all() -> Vec<Record> {
         Record::Receiving,
         Record::Lag(
             [Lag::None, Lag::One(origin.daemon), Lag::Several]
-                .map(|lag| LagReport { author: origin.daemon, version: 2, lag })
+                .map(|lag| LagReport { author: origin.daemon, version: 2, lag, speed: 9 })
                 .into(),
         ),
         Record::Overdue(Overdue { series: Series::Writes, serials: vec![Serial { origin: origin.daemon, number: 9 }] }),

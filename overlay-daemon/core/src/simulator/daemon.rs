@@ -84,6 +84,8 @@ pub(super) struct Traffic {
     pub(super) pings: u64,
     /// All other frames.
     pub(super) others: u64,
+    /// How many of the others are about values.
+    pub(super) values: u64,
     /// The bytes of both kinds.
     pub(super) bytes: u64,
 }
@@ -414,6 +416,7 @@ impl Daemon {
                 self.traffic.pings += 1;
             } else {
                 self.traffic.others += 1;
+                self.traffic.values += u64::from(frame.payload.first() == Some(&crate::values::RECORD_KIND));
             }
             self.traffic.bytes += frame.wire_len() as u64;
         } else if let Some(id) = accepted_message(frame) {

@@ -95,7 +95,13 @@ impl World {
         self.run(IDLE_MS);
         for (host, daemon) in &self.daemons {
             let traffic = daemon.traffic;
-            assert!(traffic.others == 0 && traffic.pings > 0, "{}: idle daemon {host} sends {traffic:?}", self.now());
+            // Daemons that have values compare them once a minute: a comparison, its answer and an acknowledgement.
+            let max_values = if self.value_clients.is_empty() { 0 } else { 3 * self.plan[*host].len() as u64 };
+            assert!(
+                traffic.others == traffic.values.min(max_values) && traffic.pings > 0,
+                "{}: idle daemon {host} sends {traffic:?}",
+                self.now()
+            );
             self.truth.coverage.idle_pings += traffic.pings;
         }
     }

@@ -18,6 +18,8 @@ const MAX_CATCH_UP_MS: u64 = 30_000;
 pub(super) struct Tolerance {
     /// The time since it heard of a message.
     pub(super) age_ms: u64,
+    /// What it has heard of before this time is too old. That may be less than `age_ms` ago if the log is busy.
+    pub(super) heard_since: Millis,
     /// The number of messages, of all origins together.
     pub(super) messages: u64,
 }
@@ -46,8 +48,8 @@ struct Arrears {
 
 impl Arrears {
     /// Drops the samples that this daemon has reached. Returns whether one of the others is too old.
-    fn review_samples(&mut self, have: u64, age_ms: u64, now: Millis) -> bool {
-        let is_too_old = |sample: &Sample| now.since(sample.at) >= age_ms;
+    fn review_samples(&mut self, have: u64, heard_since: Millis) -> bool {
+        let is_too_old = |sample: &Sample| sample.at < heard_since;
         while self.samples.front().is_some_and(|sample| sample.number <= have)
             || self.samples.get(1).is_some_and(is_too_old)
         {
@@ -98,7 +100,7 @@ impl Backlog {
         let mut messages = 0_u64;
         for (&origin, arrears) in &mut self.0 {
             let Some(sequence) = ledger.sequence(origin) else { continue };
-            let is_too_old = arrears.review_samples(sequence.have(), tolerance.age_ms, now);
+            let is_too_old = arrears.review_samples(sequence.have(), tolerance.heard_since);
             // What was heard of since the last review may simply be on its way.
             let lacking = arrears.samples.back().map_or(0, |sample| sample.number - sequence.have());
             if arrears.samples.back().is_none_or(|sample| sample.number < sequence.heard()) {

@@ -1,6 +1,10 @@
 //! A confirmation shows only that one link keeps up. The bottleneck may be anywhere else, and its daemons lose what their
 //! peers evict before they have fetched it. So daemons tell the whole mesh when they lag. The mesh is *congested* for
-//! an origin while more than a third of its daemons, and at least two, lag behind it. Fewer slow nobody down.
+//! an origin while more than a third of its daemons, and at least two, lag behind it.
+//!
+//! Fewer slow nobody down, with one exception. If all links are equal and full, the daemon that publishes least has to
+//! receive most, and lags alone. So an origin whose own links are full also waits for any daemon that is about as fast
+//! as it is itself.
 //!
 //! A daemon's own peers can't decide that: in a ring, a lagging half of the mesh looks like one slow peer.
 
@@ -9,8 +13,11 @@ mod reports;
 
 use std::collections::BTreeMap;
 
+use super::confirmations::Confirmations;
 use super::context::Context;
 use super::links::LinkId;
+use super::message::saturating_u32;
+use super::meter::Meter;
 use super::outboxes::LinkOutboxes;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{Item, Lag, LagReport, MAX_LAG_REPORTS, Record, Table};
@@ -22,7 +29,8 @@ use reports::{News, Reports};
 const REVIEW_MS: u64 = 100;
 /// A daemon lags if it lacks a message for this long, apart from the round trips of a repair.
 const MAX_AGE_MS: u64 = 2_000;
-/// It also lags if it lacks one such part of what its log holds.
+/// It also lags if it lacks one such part of what its log holds, or has logged as much since it heard of a
+/// message that it lacks.
 const LOG_PARTS: u64 = 8;
 
 #[derive(Debug, Default)]
@@ -38,9 +46,15 @@ struct TenantState {
 pub(super) struct Congestion {
     tenants: BTreeMap<TenantId, TenantState>,
     next_review: Deadline,
+    /// What the peers send, of all tenants.
+    intake: Meter,
 }
 
 impl Congestion {
+    pub(super) fn count_intake(&mut self, bytes: usize, now: Millis) {
+        self.intake.add(bytes as u64, now);
+    }
+
     /// Notes the origins of which a peer has heard more than this daemon has.
     pub(super) fn handle_table(&mut self, cx: &Context, tenant: TenantId, table: &Table, now: Millis) {
         let Some(ledger) = cx.ledger(tenant) else { return };
@@ -76,24 +90,29 @@ impl Congestion {
         self.next_review.get()
     }
 
-    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+    pub(super) fn handle_timeout(
+        &mut self,
+        cx: &mut Context,
+        confirmations: &Confirmations,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) {
         if !self.next_review.take_due(now) {
             return;
         }
-        let tolerance = Tolerance {
-            age_ms: MAX_AGE_MS + 4 * cx.links.longest_round_trip_ms(),
-            messages: cx.log.capacity() / LOG_PARTS,
-        };
+        let tolerance = tolerance(cx, now);
+        let speed = saturating_u32(self.intake.rate(now).max(confirmations.rate(now)));
+        let own_speed = confirmations.max_rate(now).map(|output| output.max(self.intake.peak_rate(now)));
         for (&tenant, state) in &mut self.tenants {
             let Some(ledger) = cx.ledger(tenant) else { continue };
             let own_lag = state.backlog.review(ledger, tolerance, now);
             state.reports.purge(ledger);
-            state.reports.update_own(cx.daemon, own_lag, ledger, now);
+            state.reports.update_own(cx.daemon, own_lag, speed, ledger, now);
 
-            let lags = state.reports.lags(ledger, now);
-            state.lagging = lags.len();
-            state.is_congested = is_congested(cx.daemon, &lags, ledger.membership().reachable());
-            if !lags.is_empty() || !state.backlog.is_empty() {
+            let lagging = state.reports.lagging(ledger, now);
+            state.lagging = lagging.len();
+            state.is_congested = is_congested(cx.daemon, own_speed, &lagging, ledger.membership().reachable());
+            if !lagging.is_empty() || !state.backlog.is_empty() {
                 self.next_review.by(now.after(REVIEW_MS));
             }
             send_news(cx, tenant, &state.reports.take_news(), out);
@@ -111,10 +130,22 @@ impl Congestion {
     }
 }
 
-/// A daemon that lags behind one other origin alone does not count, since that origin may just have a bad link.
-fn is_congested(own: Incarnation, lags: &[Lag], daemons: usize) -> bool {
-    let lagging = lags.iter().filter(|lag| **lag == Lag::Several || **lag == Lag::One(own)).count();
-    lagging >= 2 && 3 * lagging > daemons
+fn tolerance(cx: &Context, now: Millis) -> Tolerance {
+    let age_ms = MAX_AGE_MS + 4 * cx.links.longest_round_trip_ms();
+    let messages = cx.log.capacity() / LOG_PARTS;
+    // Each new message brings the eviction of a missing one closer.
+    let turnover_ms =
+        if cx.log.len() as u64 > messages { cx.log.lag_ms(cx.log.end() - messages - 1, now) } else { age_ms };
+    Tolerance { age_ms, heard_since: now.before(age_ms.min(turnover_ms)), messages }
+}
+
+/// `own_speed` is in bytes a second, and None unless this daemon's links are full.
+fn is_congested(own: Incarnation, own_speed: Option<u64>, lagging: &[LagReport], daemons: usize) -> bool {
+    // A daemon that lags behind one other origin alone does not count, since that origin may just have a bad link.
+    let mut behind = lagging.iter().filter(|report| report.lag == Lag::Several || report.lag == Lag::One(own));
+    let count = behind.clone().count();
+    let is_as_fast = |report: &LagReport| own_speed.is_some_and(|speed| u64::from(report.speed) >= speed * 3 / 4);
+    (count >= 2 && 3 * count > daemons) || behind.any(is_as_fast)
 }
 
 fn send_news(cx: &mut Context, tenant: TenantId, news: &[News], out: &mut impl LinkOutboxes) {
@@ -143,7 +174,16 @@ mod tests {
             (Lag::One(own), 4, 9, true),
             (Lag::One(other), 8, 9, false),
         ] {
-            assert_eq!(is_congested(own, &vec![lag; lagging], daemons), expected, "{lagging} of {daemons}: {lag:?}");
+            let reports = vec![LagReport { author: other, version: 1, lag, speed: 0 }; lagging];
+            assert_eq!(is_congested(own, None, &reports, daemons), expected, "{lagging} of {daemons}: {lag:?}");
+        }
+    }
+
+    #[test]
+    fn one_daemon_holds_up_only_an_origin_that_is_hardly_faster() {
+        let report = LagReport { author: Incarnation(2), version: 1, lag: Lag::Several, speed: 750 };
+        for (own_speed, expected) in [(None, false), (Some(1_000), true), (Some(1_100), false)] {
+            assert_eq!(is_congested(Incarnation(1), own_speed, &[report], 9), expected, "{own_speed:?}");
         }
     }
 }

@@ -47,8 +47,8 @@ impl Reports {
     }
 
     /// Writes a new report of this daemon, if one is due.
-    pub(super) fn update_own(&mut self, author: Incarnation, lag: Lag, ledger: &Ledger, now: Millis) {
-        let first = Known { report: LagReport { author, version: 0, lag: Lag::None }, at: Millis(0) };
+    pub(super) fn update_own(&mut self, author: Incarnation, lag: Lag, speed: u32, ledger: &Ledger, now: Millis) {
+        let first = Known { report: LagReport { author, version: 0, lag: Lag::None, speed }, at: Millis(0) };
         let last = self.known.get(&author).copied().unwrap_or(first);
         let wait_ms = match lag {
             Lag::None if last.report.lag == Lag::None => return,
@@ -56,7 +56,7 @@ impl Reports {
             _ => repeat_ms(ledger) / 10,
         };
         if now.since(last.at) >= wait_ms {
-            let report = LagReport { author, version: last.report.version + 1, lag };
+            let report = LagReport { author, version: last.report.version + 1, lag, speed };
             self.merge(News { report, from: None }, ledger, now);
         }
     }
@@ -70,11 +70,10 @@ impl Reports {
         std::mem::take(&mut self.news).into_values().collect()
     }
 
-    /// The lag of each daemon that is within reach and lags.
-    pub(super) fn lags(&self, ledger: &Ledger, now: Millis) -> Vec<Lag> {
+    /// The report of each daemon that is within reach and lags.
+    pub(super) fn lagging(&self, ledger: &Ledger, now: Millis) -> Vec<LagReport> {
         let lifetime_ms = repeat_ms(ledger) * 5 / 2;
         let valid = self.known.values().filter(|known| now.since(known.at) < lifetime_ms).map(|known| known.report);
-        let lagging = valid.filter(|report| report.lag != Lag::None && ledger.membership().reaches(report.author));
-        lagging.map(|report| report.lag).collect()
+        valid.filter(|report| report.lag != Lag::None && ledger.membership().reaches(report.author)).collect()
     }
 }

@@ -134,6 +134,12 @@ impl Assemblies {
         self.0.iter().map(|assembly| &assembly.arrival)
     }
 
+    /// The messages of which a chunk has come within the last `max_pause_ms`.
+    pub(super) fn advancing(&self, max_pause_ms: u64, now: Millis) -> impl Iterator<Item = &Arrival> {
+        let advancing = self.0.iter().filter(move |assembly| now.since(assembly.last_chunk_at) < max_pause_ms);
+        advancing.map(|assembly| &assembly.arrival)
+    }
+
     /// When the oldest incomplete message began.
     pub(in crate::gossip) fn oldest_began_at(&self) -> Option<Millis> {
         self.0.first().map(|assembly| assembly.began_at)

@@ -21,8 +21,12 @@ use crate::time::Millis;
 /// The number of useless answers in a row after which a peer is asked only for what no other peer offers. The backoff
 /// stops growing there.
 const MAX_FAILURES: u32 = 3;
-/// A request is given up after this time, even if its link keeps delivering.
+/// While its link delivers other messages, a request waits this long for its next page.
+const MAX_PAGE_MS: u64 = 4_000;
+/// It waits this long in all.
 const MAX_REQUEST_MS: u64 = 10_000;
+/// After a request has timed out, the peer gets no such extra time for a first page for this long.
+const PROBATION_MS: u64 = 30_000;
 
 /// Whether this daemon knows the peer's table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,8 +88,8 @@ struct Request {
     sent_at: Millis,
     has_first_page: bool,
     deadline: Millis,
-    /// Whether the answer has brought anything.
-    has_progress: bool,
+    /// When the answer last brought anything.
+    progress_at: Option<Millis>,
 }
 
 /// What this daemon and one peer have told each other about one tenant.
@@ -111,6 +115,7 @@ pub(in crate::gossip) struct Exchange {
     failures: u32,
     /// The peer is not asked before this time.
     backoff_until: Millis,
+    probation_until: Millis,
 }
 
 /// Learning the peer's table.
@@ -283,6 +288,11 @@ impl Exchange {
         self.failures >= MAX_FAILURES
     }
 
+    /// Whether the last request has brought something, and none has timed out lately.
+    pub(in crate::gossip) fn is_reliable(&self, now: Millis) -> bool {
+        self.failures == 0 && now >= self.probation_until
+    }
+
     /// What the open request asks for.
     pub(in crate::gossip) fn requested(&self) -> &[Range] {
         self.request.as_ref().map_or(&[], |request| &request.ranges)
@@ -303,7 +313,7 @@ impl Exchange {
 
     pub(in crate::gossip) fn begin_request(&mut self, ranges: Vec<Range>, round_trip: &RoundTrip, now: Millis) {
         let deadline = now.after(self.with_backoff(round_trip.page_timeout_ms()));
-        self.request = Some(Request { ranges, sent_at: now, has_first_page: false, deadline, has_progress: false });
+        self.request = Some(Request { ranges, sent_at: now, has_first_page: false, deadline, progress_at: None });
     }
 
     /// A page of the answer has come. The first one measures the round trip.
@@ -316,16 +326,16 @@ impl Exchange {
     }
 
     /// The answer has brought something, or what it asks for has come in another way.
-    pub(in crate::gossip) fn handle_progress(&mut self) {
+    pub(in crate::gossip) fn handle_progress(&mut self, now: Millis) {
         if let Some(request) = &mut self.request {
-            request.has_progress = true;
+            request.progress_at = Some(now);
         }
     }
 
     /// The last page of the answer has come.
     pub(in crate::gossip) fn finish_request(&mut self, round_trip: &RoundTrip, now: Millis) {
         let Some(request) = self.request.take() else { return };
-        if request.has_progress {
+        if request.progress_at.is_some() {
             self.failures = 0;
         } else {
             self.back_off(round_trip, now);
@@ -335,9 +345,13 @@ impl Exchange {
     /// Gives the open request up if it is overdue. Until the link stalls, the answer may wait behind other messages.
     pub(in crate::gossip) fn expire_request(&mut self, round_trip: &RoundTrip, stalls_at: Millis, now: Millis) {
         let Some(request) = &mut self.request else { return };
-        let limit = request.sent_at.after(MAX_REQUEST_MS + 4 * round_trip.min_ms());
-        request.deadline = request.deadline.max(stalls_at.min(limit));
+        let page_limit = request.progress_at.unwrap_or(request.sent_at).after(MAX_PAGE_MS);
+        let limit = page_limit.min(request.sent_at.after(MAX_REQUEST_MS)).after(4 * round_trip.min_ms());
+        if request.has_first_page || now >= self.probation_until {
+            request.deadline = request.deadline.max(stalls_at.min(limit));
+        }
         if request.deadline <= now {
+            self.probation_until = now.after(PROBATION_MS);
             self.request = None;
             self.back_off(round_trip, now);
         }

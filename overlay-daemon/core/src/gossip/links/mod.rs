@@ -69,12 +69,16 @@ pub(super) struct Link {
     pub(super) heard_at: Millis,
     /// It counts as delivering messages until this time.
     pub(super) stalls_at: Millis,
-    /// When it was last found [slow](SLOW_MS).
-    pub(super) slow_at: Millis,
+    /// Of several links, the one with the earliest turn is asked for messages.
+    pub(super) next_turn: Millis,
+    /// When the peer was last told that its chunks are arriving.
+    pub(super) receipt_at: Millis,
     pub(super) freshness: Freshness,
     /// Whether it was found silent for longer than its timeout, or not fresh.
     pub(super) is_silent: bool,
     pub(super) round_trip: RoundTrip,
+    /// How long its last ping took, including the time in queues.
+    pub(super) ping_ms: u64,
     pub(super) quota: AnswerQuota,
     pub(super) assemblies: Assemblies,
     /// There is one exchange for each tenant. A peer of an older version knows no counts, and has none.
@@ -89,10 +93,12 @@ impl Link {
             remote,
             heard_at: now,
             stalls_at: Millis(0),
-            slow_at: Millis(0),
+            next_turn: Millis(0),
+            receipt_at: Millis(0),
             freshness: Freshness::new(remote.fresh_ms, now),
             is_silent: false,
             round_trip: RoundTrip::default(),
+            ping_ms: 0,
             quota: AnswerQuota::default(),
             assemblies: Assemblies::default(),
             exchanges: BTreeMap::new(),
@@ -100,9 +106,28 @@ impl Link {
         }
     }
 
+    /// An answer or a large message has taken since `began_at`. The slower that is, the later comes the link's next turn.
+    pub(super) fn handle_transfer(&mut self, began_at: Millis, now: Millis) {
+        let duration_ms = now.since(began_at).saturating_sub(self.round_trip.min_ms());
+        if duration_ms >= SLOW_MS {
+            self.next_turn = now.after(8 * duration_ms);
+        }
+    }
+
     /// A message, a chunk or a page has come.
     pub(super) fn handle_delivery(&mut self, now: Millis) {
         self.stalls_at = now.after(STALL_MS + self.round_trip.min_ms());
+    }
+
+    /// The large messages whose chunks keep coming. A chunk may take longer while the link delivers other messages.
+    fn arriving(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
+        let max_pause_ms = if now < self.stalls_at { 2 * STALL_MS } else { 0 };
+        self.assemblies.advancing(max_pause_ms, now)
+    }
+
+    /// Whether the chunks of an answer are still coming, behind which the next answer would wait.
+    pub(super) fn is_answering(&self, now: Millis) -> bool {
+        self.arriving(now).any(|arrival| arrival.route == Route::Fetched)
     }
 
     /// When it will count as silent. None if it does already.
@@ -228,9 +253,9 @@ impl Links {
         self.get_mut(id)?.older.as_mut()
     }
 
-    /// The incomplete messages of the links that have not stalled.
+    /// The large messages whose chunks keep coming.
     pub(super) fn arriving(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
-        self.values().filter(move |link| now < link.stalls_at).flat_map(|link| link.assemblies.arrivals())
+        self.values().flat_map(move |link| link.arriving(now))
     }
 
     /// The round trip to the farthest peer, without the time in queues.

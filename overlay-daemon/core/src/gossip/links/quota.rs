@@ -8,8 +8,9 @@ const MAX_READS: u64 = 3;
 const WINDOW_MS: u64 = 60_000;
 /// An answer should take a link about this long. The peer can then turn to a faster link before it is far behind.
 const ANSWER_MS: u64 = 1_000;
+const MAX_ANSWER_MS: u64 = 3_000;
 const MIN_ANSWER_BYTES: u64 = 96 << 10;
-pub(in crate::gossip) const MAX_ANSWER_BYTES: u64 = 1 << 20;
+pub(in crate::gossip) const MAX_ANSWER_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 struct Window {
@@ -47,7 +48,7 @@ impl AnswerQuota {
     pub(in crate::gossip) fn answer_bytes(&self, round_trip_ms: u64, now: Millis) -> u64 {
         let bytes_per_ms = self.last_answer_bytes / now.since(self.last_answer_at).max(1);
         // The link is idle for a round trip between two answers, so they must last for several.
-        let duration_ms = ANSWER_MS + 4 * round_trip_ms;
+        let duration_ms = (ANSWER_MS + 4 * round_trip_ms).min(MAX_ANSWER_MS);
         (bytes_per_ms * duration_ms).clamp(MIN_ANSWER_BYTES, MAX_ANSWER_BYTES)
     }
 

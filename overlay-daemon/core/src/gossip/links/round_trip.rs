@@ -41,6 +41,12 @@ impl RoundTrip {
         }
     }
 
+    /// How long to wait for a push that may be under way. Full queues add little to that, because the peer that has queued
+    /// the push does not send it twice.
+    pub(in crate::gossip) fn push_timeout_ms(&self) -> u64 {
+        self.timeout_ms().min(MIN_PAGE_TIMEOUT_MS + 2 * self.min_ms())
+    }
+
     /// The timeout for a page of messages, on a link that delivers nothing meanwhile.
     pub(in crate::gossip) fn page_timeout_ms(&self) -> u64 {
         self.timeout_ms().max(MIN_PAGE_TIMEOUT_MS)

@@ -45,14 +45,14 @@ fn a_link_that_never_finishes_a_message_holds_it_up_for_20_seconds() {
 }
 
 #[test]
-fn a_link_that_delivers_other_messages_holds_a_request_for_10_seconds() {
+fn a_link_that_delivers_other_messages_holds_a_request_for_4_seconds() {
     let mut test = Scripted::new(2);
     test.offer(LINK_A, 1);
     test.offer(LINK_B, 1);
-    for second in 0..=10 {
+    for second in 0..=4 {
         test.push(LINK_A, &message(second));
         test.run(1_000);
-        assert_eq!(test.wants(LINK_B).is_empty(), second < 10, "{second}");
+        assert_eq!(test.wants(LINK_B).is_empty(), second < 4, "{second}");
     }
 }
 
@@ -75,7 +75,8 @@ fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
     let bottleneck = |test: &Scripted, n| test.engine.bottleneck(TENANT, &message(n).0, Pipelining::Idle);
     publish(&mut test, &message(1));
 
-    let reports = [LINK_A, LINK_C].map(|link| LagReport { author: peer(link).origin, version: 1, lag: Lag::Several });
+    let reports =
+        [LINK_A, LINK_C].map(|link| LagReport { author: peer(link).origin, version: 1, lag: Lag::Several, speed: 0 });
     let record = Record::Lag(reports.into());
     test.receive(LINK_A, record.clone()).unwrap();
     test.run(4_000);

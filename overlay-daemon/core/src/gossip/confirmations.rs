@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, VecDeque};
 use super::context::Context;
 use super::links::{Link, LinkId};
 use super::log;
-use super::meter::Meter;
 use super::window::{Share, Window};
 use crate::identity::TenantId;
 use crate::message::MessageId;
@@ -64,7 +63,6 @@ pub(super) struct Confirmations {
     advanced_at: Millis,
     small: Window,
     large: Window,
-    confirmed_bytes: Meter,
     full_until: Millis,
 }
 
@@ -160,7 +158,6 @@ impl Confirmations {
         sender.round_trip.update(elapsed_ms);
         if let Some(share) = awaited.share {
             self.window_mut(share.class).measure(share, elapsed_ms, sender.round_trip.min_ms());
-            self.confirmed_bytes.add(share.bytes, now);
         }
         if elapsed_ms >= QUEUED_MS + 2 * sender.round_trip.min_ms() {
             self.full_until = now.after(FULL_FOR_MS);
@@ -185,14 +182,8 @@ impl Confirmations {
         self.oldest().map(|(_, awaited)| self.deadline(awaited))
     }
 
-    /// The bytes a second that are being confirmed.
-    pub(super) fn rate(&self, now: Millis) -> u64 {
-        self.confirmed_bytes.rate(now)
-    }
-
-    /// The bytes a second that this daemon's links can confirm. That is known only while they are full.
-    pub(super) fn max_rate(&self, now: Millis) -> Option<u64> {
-        (now < self.full_until).then(|| self.confirmed_bytes.peak_rate(now))
+    pub(super) fn are_links_full(&self, now: Millis) -> bool {
+        now < self.full_until
     }
 
     /// Since when a message has waited.

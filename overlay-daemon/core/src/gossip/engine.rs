@@ -287,6 +287,11 @@ impl Engine {
         self.pipeline.acks.flush(&mut self.cx, out);
     }
 
+    /// These bytes of gossip have left an outbox.
+    pub(crate) fn count_output(&mut self, bytes: usize, now: Millis) {
+        self.congestion.count_output(bytes, now);
+    }
+
     /// When [`Self::handle_timeout`] next has something to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {

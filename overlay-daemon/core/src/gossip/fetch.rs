@@ -208,7 +208,9 @@ fn plan_wants(
             continue;
         }
         let Some(offer) = choose_offer(tenant, ledger, links, trees, origin, &wants, now) else { continue };
-        let last = Serial { origin, number: number.min(offer.have) };
+        // While an origin is pushed, its later numbers may be under way.
+        let number = if trees.parent(origin).is_some() { number.min(offer.have) } else { offer.have };
+        let last = Serial { origin, number };
         wants.entry(offer.peer.id).or_default().extend(holes(own, arriving, last));
     }
     wants

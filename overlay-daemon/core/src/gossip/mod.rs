@@ -28,7 +28,7 @@
 //! | `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
 //! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
 //! | `tree`, `senders`, `push`, `queued` | To whom is a message pushed? |
-//! | `meter`, `window`, `confirmations`, `acks` | When does a message have a second holder? |
+//! | `window`, `confirmations`, `acks` | When does a message have a second holder? |
 //! | `order`, `version1_order`, `waiting`, `deliver` | When does a message enter the log? |
 //! | `aliases`, `receive` | What happens to a message that arrives? |
 //! | `fetch`, `pages`, `answer`, `overdue`, `announce` | What does a daemon lack, how does it get that, and by when? |
@@ -55,7 +55,6 @@ mod tree;
 mod senders;
 mod push;
 mod queued;
-mod meter;
 mod window;
 mod confirmations;
 mod acks;

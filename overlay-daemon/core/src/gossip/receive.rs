@@ -134,7 +134,7 @@ impl Pipeline {
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> bool {
-        if is_outdated_answer(cx, arrival) {
+        if is_outdated(cx, arrival) {
             return true;
         }
         let Some(link) = arrival.from else { return false };
@@ -309,18 +309,19 @@ fn plausible_publication_time(cx: &Context, arrival: &Arrival) -> Millis {
     previous.map_or(arrival.published_at, |previous| previous.published_at().max(arrival.published_at))
 }
 
-/// Whether a fetched message must not count as new, even if the log does not know its id.
+/// Whether a message must not count as new, even if the log does not know its id.
 ///
 /// A checksum that differs makes a daemon fetch numbers that it has passed. It may have evicted such a message together
 /// with its id. Or the message is from before the start, and was skipped because another peer had evicted it.
-fn is_outdated_answer(cx: &Context, arrival: &Arrival) -> bool {
-    if arrival.route != Route::Fetched {
-        return false;
-    }
+/// A push can be as old, if it has waited in a link that was cut.
+fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
     let Some(Label { serial, .. }) = arrival.label else { return false };
     let Some(sequence) = cx.ledger(arrival.tenant).and_then(|ledger| ledger.sequence(serial.origin)) else {
         return false;
     };
+    if arrival.route != Route::Fetched {
+        return sequence.has_expired(serial.number) && !cx.log.knows(&arrival.id);
+    }
     let was_skipped_at_start = serial.number <= sequence.base() && arrival.published_at < cx.started_at;
     sequence.is_gone(serial.number) || was_skipped_at_start
 }

@@ -13,7 +13,7 @@ const MIN_BYTES: u64 = 16 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share {
     pub(super) class: TrafficClass,
-    pub(super) bytes: u64,
+    bytes: u64,
     frames: usize,
     /// The unconfirmed bytes when it was published, its own included.
     queued_bytes: u64,

@@ -134,7 +134,7 @@ use self::transfer_sessions::TransferSessions;
 use crate::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use crate::control::{Hello, USER_AGENT};
 use crate::counts::Cause;
-use crate::frame::Frame;
+use crate::frame::{AppProto, Frame};
 use crate::grant::{PeerTokens, TokenKey};
 use crate::identity::{Incarnation, SpiffeId};
 use crate::memory::{max_history_bytes, working_memory};
@@ -336,7 +336,10 @@ impl Node {
             // is repeated until the peers have all messages.
             self.cx.gossip.leave(now, &mut self.cx.sessions);
         }
-        self.cx.sessions.poll_transmit(now)
+        let (id, batch) = self.cx.sessions.poll_transmit(now)?;
+        let gossip = batch.iter().filter(|frame| frame.app == AppProto::GOSSIP);
+        self.cx.gossip.count_output(gossip.map(|frame| frame.payload.len()).sum(), now);
+        Some((id, batch))
     }
 
     /// The next thing for the shell to do.

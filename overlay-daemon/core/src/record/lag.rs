@@ -28,7 +28,7 @@ pub struct LagReport {
     pub version: u64,
     /// Its lag.
     pub lag: Lag,
-    /// The bytes a second that it gets from its peers, or that they confirm to it, whichever is more.
+    /// The bytes a second that it gets from its peers or sends to them, whichever is more.
     pub speed: u32,
 }
 

@@ -9,6 +9,7 @@
 //! A daemon's own peers can't decide that: in a ring, a lagging half of the mesh looks like one slow peer.
 
 mod backlog;
+mod meter;
 mod reports;
 
 use std::collections::BTreeMap;
@@ -17,12 +18,12 @@ use super::confirmations::Confirmations;
 use super::context::Context;
 use super::links::LinkId;
 use super::message::saturating_u32;
-use super::meter::Meter;
 use super::outboxes::LinkOutboxes;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{Item, Lag, LagReport, MAX_LAG_REPORTS, Record, Table};
 use crate::time::{Deadline, Millis};
 use backlog::{Backlog, Tolerance};
+use meter::Meter;
 use reports::{News, Reports};
 
 /// How often the lag is reviewed and reports are passed on, while this daemon lacks anything or any daemon lags.
@@ -46,13 +47,18 @@ struct TenantState {
 pub(super) struct Congestion {
     tenants: BTreeMap<TenantId, TenantState>,
     next_review: Deadline,
-    /// What the peers send, of all tenants.
+    /// The gossip from and to all peers, of all tenants.
     intake: Meter,
+    output: Meter,
 }
 
 impl Congestion {
     pub(super) fn count_intake(&mut self, bytes: usize, now: Millis) {
         self.intake.add(bytes as u64, now);
+    }
+
+    pub(super) fn count_output(&mut self, bytes: usize, now: Millis) {
+        self.output.add(bytes as u64, now);
     }
 
     /// Notes the origins of which a peer has heard more than this daemon has.
@@ -101,8 +107,9 @@ impl Congestion {
             return;
         }
         let tolerance = tolerance(cx, now);
-        let speed = saturating_u32(self.intake.rate(now).max(confirmations.rate(now)));
-        let own_speed = confirmations.max_rate(now).map(|output| output.max(self.intake.peak_rate(now)));
+        let speed = saturating_u32(self.intake.rate(now).max(self.output.rate(now)));
+        let peak_speed = self.intake.peak_rate(now).max(self.output.peak_rate(now));
+        let own_speed = confirmations.are_links_full(now).then_some(peak_speed);
         for (&tenant, state) in &mut self.tenants {
             let Some(ledger) = cx.ledger(tenant) else { continue };
             let own_lag = state.backlog.review(ledger, tolerance, now);

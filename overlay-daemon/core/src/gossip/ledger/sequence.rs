@@ -76,6 +76,8 @@ pub(in crate::gossip) struct Sequence {
     base: u64,
     base_checksum: u32,
     last_evicted: u64,
+    /// The highest number whose message has been in the log and has left it.
+    last_expired: u64,
     skipped: Option<Skipped>,
     slots: VecDeque<SummedSlot>,
     ahead: BTreeMap<u64, Stored>,
@@ -178,6 +180,11 @@ impl Sequence {
     /// Whether the message with this number was evicted here, or was reported as lost.
     pub(in crate::gossip) fn is_gone(&self, number: u64) -> bool {
         number <= self.last_evicted || matches!(self.slot(number), Some(Slot::Gone { .. }))
+    }
+
+    /// Whether the log has evicted the message with this number, or a later one.
+    pub(in crate::gossip) fn has_expired(&self, number: u64) -> bool {
+        number <= self.last_expired
     }
 
     /// Whether the log has had nothing beyond [`Self::logged`].
@@ -349,6 +356,7 @@ impl Sequence {
             return false;
         };
         *slot = Slot::Gone { topic: Some(message.envelope.topic.clone()), published_at: message.published_at };
+        self.last_expired = self.last_expired.max(number);
         self.compact();
         true
     }

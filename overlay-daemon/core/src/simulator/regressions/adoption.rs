@@ -1,6 +1,6 @@
 //! A daemon adopts a message, and its peers hear of the new number but can't ask for it.
 
-use super::{mesh, slow_down, subscribe_with_library};
+use super::{mesh, subscribe_with_library};
 use crate::simulator::directed::{assert_cause, assert_got, started};
 use crate::simulator::ground_truth::{Gaps, RECOVERY_MS};
 use crate::simulator::publisher::SMALL;
@@ -11,7 +11,9 @@ fn a_daemon_that_adopts_a_message_and_hears_no_peer_causes_no_gap() {
     let mut world = started(mesh(3, Gaps::Never));
     let at_origin = subscribe_with_library(&mut world, At::Only(0));
     let at_adopter = subscribe_with_library(&mut world, At::Only(2));
-    slow_down(&mut world, &[0, 1], &[2], 100);
+    // Daemon 2 must not hear that a third daemon has the messages.
+    world.cut_one_way(&[1], &[2]);
+    world.network.shape(2, 100);
     for size in [1_000_000, SMALL] {
         let publisher = world.add_publisher("news", At::Only(0), None);
         world.publish(publisher, 1, size);
@@ -20,7 +22,7 @@ fn a_daemon_that_adopts_a_message_and_hears_no_peer_causes_no_gap() {
         world.application_ref(at_adopter).checker.delivered.contains(&1)
     });
     world.cut_one_way(&[0, 1], &[2]);
-    world.network.slow.clear();
+
     world.run(RECOVERY_MS);
     assert_got(&mut world, [at_adopter], 1);
 

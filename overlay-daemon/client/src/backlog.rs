@@ -107,7 +107,7 @@ impl Backlog {
         // Each topic sends at most one message in each round.
         let queued = state.tickets.min(rounds.saturating_mul(state.topics.len()));
         let turn = (when_throttled == WhenThrottled::Refuse).then(|| state.throttle.turn(queued, timeout, now));
-        (Ticket { backlog: Arc::clone(self), key, turn, room: None }, front)
+        (Ticket { backlog: Arc::clone(self), key, turn, room: None, sent_at: now }, front)
     }
 
     pub(super) fn handle_accepted(&self) {
@@ -145,6 +145,8 @@ pub(super) struct Ticket {
     /// Only with [`WhenThrottled::Refuse`].
     turn: Option<Turn>,
     room: Option<OwnedSemaphorePermit>,
+    /// When the message was last sent.
+    sent_at: Instant,
 }
 
 impl Ticket {
@@ -155,6 +157,14 @@ impl Ticket {
     /// Frees the room that a message of `bytes` doesn't need. Returns false if that needs more than this has.
     pub(super) fn shrink(&mut self, bytes: usize) -> bool {
         self.room.as_mut().and_then(|room| room.split(room.num_permits().checked_sub(kib(bytes))?)).is_some()
+    }
+
+    pub(super) fn handle_sent(&mut self, now: Instant) {
+        self.sent_at = now;
+    }
+
+    pub(super) fn handle_accepted(&self, now: Instant) {
+        self.backlog.state().throttle.measure_answer(now - self.sent_at);
     }
 
     /// Gives the message more time.

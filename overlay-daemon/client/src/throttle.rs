@@ -17,6 +17,8 @@ const RECENT: Duration = Duration::from_secs(2);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// A predicted wait counts this much longer, so that a rate that varies doesn't refuse messages late.
 const CAUTION: f64 = 1.05;
+/// Answers that take this long point to full links between the daemons.
+const SLOW_ANSWER: Duration = Duration::from_millis(400);
 
 /// When a message is expected to be accepted, and when it has to be.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +29,8 @@ pub(super) struct Turn {
     counts_at_start: EventCounts,
     /// A little before its deadline: a message that is in flight at its deadline gets no certain answer.
     pub(super) due: Instant,
+    /// By how much slow answers may bring that time forward.
+    max_margin: Duration,
 }
 
 /// Totals of answers and disconnects. Unlike times, they tell overload from an outage even if this process gets too
@@ -61,6 +65,8 @@ pub(super) struct Throttle {
     episode: Option<Episode>,
     /// The text of the last answer that [`EventCounts::pauses`] counts.
     pause_reason: String,
+    /// How long the daemon has lately needed to accept a message.
+    answer_time: Duration,
 }
 
 impl Throttle {
@@ -68,7 +74,12 @@ impl Throttle {
         self.counts.accepted += 1;
     }
 
+    pub(super) fn measure_answer(&mut self, elapsed: Duration) {
+        self.answer_time = elapsed.max(self.answer_time * 7 / 8);
+    }
+
     pub(super) fn handle_disconnect(&mut self) {
+        self.answer_time = Duration::ZERO;
         self.counts.disconnects += 1;
     }
 
@@ -115,6 +126,7 @@ impl Throttle {
             number: self.counts.accepted + queued as u64,
             counts_at_start: self.counts,
             due: now + timeout - timeout / 10,
+            max_margin: timeout / 2,
         }
     }
 
@@ -128,14 +140,20 @@ impl Throttle {
 
     /// Refuses a message that is past its due time, unless the mesh was away. `last` is the last rejection on its topic.
     pub(super) fn refuse_late(&mut self, turn: Turn, last: Option<&Rejection>, now: Instant) -> Option<Rejection> {
-        if now < turn.due {
+        // Under overload every message waits until it is nearly due. On a full link, none would get its answer in time.
+        if now + self.answer_time.min(turn.max_margin) < turn.due {
             return None;
         }
         if let Some(episode) = self.episode.as_mut().filter(|episode| now < episode.ends_at + RECENT) {
             return Some(episode.refuse(QUIET, now));
         }
         let EventCounts { accepted, disconnects, pauses } = self.counts;
-        let limit = "a session has only overlay.per_peer_inflight (spec.limits.perPeerInflight) of them in flight";
+        let limit = if self.answer_time < SLOW_ANSWER {
+            "a session has only overlay.per_peer_inflight (spec.limits.perPeerInflight) of them in flight"
+        } else {
+            "peers confirm them slowly: raise gossip.burst_frames (spec.gossip.burstFrames) if the links are full, or \
+             else overlay.per_peer_inflight (spec.limits.perPeerInflight)"
+        };
         let cause = if pauses > turn.counts_at_start.pauses { &self.pause_reason } else { limit };
         let reason = last.map_or(cause, |rejection| &rejection.message);
         (accepted > turn.counts_at_start.accepted && disconnects == turn.counts_at_start.disconnects)
@@ -206,6 +224,19 @@ mod tests {
         let turn = throttle.turn(1, QUIET, now);
         assert_eq!(throttle.refuse_late(turn, None, now), None);
         assert!(throttle.refuse_late(turn, None, now + QUIET.mul_f64(0.95)).unwrap().message.ends_with("the quota"));
+    }
+
+    #[test]
+    fn a_message_is_refused_if_its_answer_would_come_too_late() {
+        let mut throttle = Throttle::default();
+        let now = Instant::now();
+        let turn = throttle.turn(9, TIMEOUT, now);
+        throttle.handle_accepted();
+        throttle.measure_answer(Duration::from_secs(4));
+        assert_eq!(throttle.refuse_late(turn, None, now + Duration::from_secs(4)), None);
+        assert!(
+            throttle.refuse_late(turn, None, now + Duration::from_secs(5)).unwrap().message.contains("burstFrames")
+        );
     }
 
     #[test]

@@ -166,7 +166,8 @@ impl TopicQueue {
             Some(_) if !has_room => None,
             Some(stream) => {
                 let id = stream.id;
-                let message = self.queued.pop_front()?;
+                let mut message = self.queued.pop_front()?;
+                message.ticket.handle_sent(now);
                 let number = self.last.map_or(0, |last| last.number) + self.inflight.len() as u64 + 1;
                 let records = message.content.records(number);
                 self.inflight.push_back(message);
@@ -219,6 +220,7 @@ impl TopicQueue {
                 let id = MessageId(id);
                 self.last_rejection = None;
                 self.last = Some(LastMessage { number: self.last.map_or(0, |last| last.number) + 1, id });
+                message.ticket.handle_accepted(now);
                 message.finish(Ok(id));
                 Ok(Load::Accepted)
             }

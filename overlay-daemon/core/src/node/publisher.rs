@@ -66,7 +66,13 @@ impl Publisher {
     /// Creates a publisher. `after` is its last message on an earlier stream, if it resumes.
     pub(super) fn new(id: PublisherId, after: Option<LastMessage>) -> Self {
         let none = LastMessage { number: 0, id: MessageId::NONE };
-        Self { id, last: after.unwrap_or(none), has_published: false, answers: VecDeque::new(), usage: Usage::default() }
+        Self {
+            id,
+            last: after.unwrap_or(none),
+            has_published: false,
+            answers: VecDeque::new(),
+            usage: Usage::default(),
+        }
     }
 
     pub(super) fn pipelining(&self) -> Pipelining {

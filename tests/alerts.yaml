@@ -204,6 +204,20 @@ tests:
       - { expr: *Shedding, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *Shedding, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *Shedding, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayGossipThrottled
+    interval: 1m
+    input_series:
+      - series: overlay_gossip_throttled_total{namespace="shop",overlay_rustyonions_io_name="mesh",bottleneck="mesh"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_gossip_throttled_total{namespace="shop",overlay_rustyonions_io_name="bursts",bottleneck="links"}
+        values: 0+0x4 90+0x4 180+0x4 270+0x4 360+0x4 450+0x4 540+0x4 630+0x4 720+0x4
+    promql_expr_test:
+      - expr: &GossipThrottled count(ALERTS{alertname="OverlayGossipThrottled",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *GossipThrottled, eval_time: 29m, exp_samples: [] } # not for long enough
+      - { expr: *GossipThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *GossipThrottled, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayRequestsThrottled
     interval: 1m
     input_series:

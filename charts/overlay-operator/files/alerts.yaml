@@ -144,7 +144,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} keeps rejecting requests with 429.
-          description: Applications wait or fail. Raise spec.limits or the application's quota, or send less.
+          description: Applications wait or fail. Raise spec.limits or the application's quota, or send less. If OverlayGossipThrottled fires too, begin there.
+      - alert: OverlayGossipThrottled
+        expr: sum by (namespace, overlay_rustyonions_io_name) (rate(overlay_gossip_throttled_total[2m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is offered more messages than its links carry.
+          description: Publishers wait or get 429. Publish less, or raise spec.gossip.burstFrames unless the network or the processor is the limit.
       - alert: OverlayMessagesLost
         expr: |
           sum by (namespace, overlay_rustyonions_io_name) (

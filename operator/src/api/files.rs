@@ -67,8 +67,9 @@ pub struct FileMount {
     /// the field optional of that volume decides instead. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// The HTTP endpoint in the pod that gets a POST after each change of the files. Unless the application answers
-    /// with 2xx, the previous version of the files is put back.
+    /// The HTTP endpoint in the pod that gets a POST after each change of the files. If the application answers with
+    /// an error, the previous version of the files is put back. After 503, the new version stays, and the POST is
+    /// repeated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<Notify>,
     /// A signal that the program gets after each change of the files, as an alternative to the HTTP request of notify.

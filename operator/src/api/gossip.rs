@@ -16,8 +16,8 @@ pub struct Gossip {
     #[schemars(range(min = bounds::FANOUT.min, max = bounds::FANOUT.max))]
     pub fanout: u32,
     /// Frames in each send queue of a session. A session has one queue for each traffic class: control,
-    /// interactive and bulk. Default: 256 with profile Micronode, 1024 with Macronode. Range: 8 to 65536. A
-    /// change applies without a restart.
+    /// small messages, large messages, catching up and values. Default: 256 with profile Micronode, 1024 with
+    /// Macronode. Range: 8 to 65536. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::LANE_DEPTH.min, max = bounds::LANE_DEPTH.max))]
     pub lane_depth_frames: Option<u32>,

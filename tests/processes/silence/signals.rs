@@ -31,13 +31,14 @@ impl Tolerance {
 }
 
 /// Counters that stay 0, each with a label or with none.
-const COUNTERS: [(&str, &str); 9] = [
+const COUNTERS: [(&str, &str); 10] = [
     ("overlay_rejected_total", r#"reason="degraded""#),
     ("overlay_rejected_total", r#"reason="timeout""#),
     ("overlay_rejected_total", r#"reason="overflow""#),
     ("overlay_config_reloads_total", r#"result="failed""#),
     ("overlay_key_reloads_total", r#"result="failed""#),
     ("overlay_gossip_lost_total", ""),
+    ("overlay_gossip_throttled_total", ""),
     ("overlay_values_returned_total", ""),
     ("overlay_value_capacity_refusals_total", ""),
     ("overlay_objects_abandoned_total", ""),

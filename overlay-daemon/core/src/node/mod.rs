@@ -50,7 +50,10 @@
 //! | --- | --- |
 //! | session | An authenticated connection with a client or a peer. Its first request is HELLO. Parameters named `id` identify a session. |
 //! | stream | The frames of a session that share a `corr_id`, from the frame with the flag START to the frame with END. |
-//! | peer | Another daemon that the peers file lists. |
+//! | renewal | A START with a new token and a new `corr_id`, which takes over the state of an open stream. |
+//! | peer | Another daemon that the peers file lists. It is *connected* if it has a session, and *ready* if gossip flows in both directions. |
+//! | link | The gossip session with a peer. |
+//! | application | A client identity that the configuration gives a name. All other clients are *unnamed*. |
 //! | engine | A state machine for one kind of data: messages ([`crate::gossip`]), values ([`crate::values`]) or objects ([`crate::transfer`]). The node owns the first two. The shell runs the object engine on another thread. |
 //! | record | The binary payload of a frame. A field named `records` holds the version of their format. |
 //! | incarnation | A random number that identifies one process of a daemon. |
@@ -59,6 +62,10 @@
 //! | shed | To reject writes, because the daemon is overloaded. Reads are still served. |
 //! | drain | The graceful shutdown: see [`Node::handle_drain`]. |
 //! | confirm | A peer *confirms* a published message when it has a copy. The publisher's answer waits for that. |
+//! | upload | A message of over 64 KiB, which arrives as a `Begin` record followed by chunks. |
+//! | slot | One unit of a limit on requests in flight. |
+//! | pending | A request is *pending* while the value or object engine has yet to answer it. |
+//! | useless | A frame is *useless* if it costs work and carries no data: see [`crate::flood`]. |
 //! | transfer session | A second session with a peer, which carries only objects. |
 //! | tick | The housekeeping that runs once a second. |
 //! | I-6, G-6, F6 | Rows of `tests/REQUIREMENTS.md` and `tests/ATTACKS.md`. |
@@ -167,19 +174,13 @@ struct Observed {
 /// The state machine of a daemon. See the [module's documentation](self) for the order of calls.
 #[derive(Debug)]
 pub struct Node {
-    /// The state that all modules share: the configuration, the sessions, and the engines for messages and values.
     cx: Context,
-    /// Decides which sessions are with peers, and tracks the health of those peers.
     peering: Peering,
     transfers: TransferSessions,
-    /// The subscriptions, downloads and tokens of open streams, and the queue of events for the object engine.
     streams: Streams,
-    /// Takes published messages, and answers their publishers.
     publishing: Publishing,
-    /// Answers to clients' pings. Each is held until the data that its client still lacks is queued.
     held_pongs: HeldPongs,
     observed: Observed,
-    /// When the next tick is due.
     next_tick_at: Millis,
 }
 
@@ -241,12 +242,10 @@ impl Node {
     fn update_other_memory(&mut self) {
         let budget = self.cx.config.overlay.memory_bytes;
 
-        // Stored objects and values shrink the budget. The remainder is the working memory.
         let limit = working_memory(budget, self.streams.objects.stats.memory_bytes, self.cx.values.stored_bytes());
         // The history, which is the gossip engine's recent messages, may take at most half of the working memory.
         self.cx.gossip.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
 
-        // Messages, unfinished writes, queued events and read buffers share the working memory with the sessions.
         let held = self.cx.gossip.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
         self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
     }
@@ -275,7 +274,6 @@ impl Node {
         let hello = Hello { ua: Some(USER_AGENT.into()), daemon, records: None };
         let hello_frame = protocol.handle_connected(&hello, now);
 
-        // The transport's own memory for this connection counts against the memory budget too.
         let transport_bytes = new.transport_bytes();
         let mut state = SessionState::new(protocol, new, &self.cx.config, now);
         state.rejection = rejection;
@@ -427,8 +425,7 @@ impl Node {
     fn handle_gossip_output(&mut self, now: Millis) {
         self.update_other_memory();
 
-        // *News* is a change in the engine's view of the mesh that subscriptions must learn of. A *review* brings each
-        // subscription up to date with that view. The engine requires it before the next delivery.
+        // Subscriptions must learn of a change in the engine's view of the mesh before the next delivery.
         if self.cx.gossip.poll_news() {
             self.cx.values.handle_gossip_news();
             self.streams.subscriptions.review_subscriptions(&mut self.cx, ReviewTrigger::GossipNews, now);
@@ -442,7 +439,6 @@ impl Node {
         while let Some(delivery) = self.cx.gossip.poll_delivery() {
             self.streams.subscriptions.deliver(&mut self.cx, &delivery);
         }
-        // `confirmed` is false if no peer has confirmed the message in time.
         while let Some((message, confirmed)) = self.cx.gossip.poll_confirmation() {
             self.publishing.handle_confirmation(&mut self.cx, &mut self.streams, message, confirmed);
         }

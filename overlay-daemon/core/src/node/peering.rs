@@ -1,16 +1,15 @@
 //! Decides which sessions are with peers.
 //!
 //! Peers come from the peers file alone (I-1 in `tests/REQUIREMENTS.md`), but they connect to the same port as clients.
-//! A session becomes a peer session when its certificate and HELLO match an entry of the file. The gossip engine calls
-//! such a session a *link*. A `PeerIndex` identifies an entry for as long as its name stays in the file.
+//! A session becomes a peer session when its certificate and HELLO match an entry of the file. A `PeerIndex` identifies
+//! an entry for as long as its name stays in the file.
 //!
 //! Daemons don't get a new peers file at the same moment. For example, a new daemon `m-3` may dial `m-0` before `m-0`
 //! has read the file that lists `m-3`. So the session of an unknown daemon stays open, and is matched again when the
 //! file changes. Likewise, the session of a removed peer stays open for a while.
 //!
 //! Three values describe a daemon. Its *identity* comes from its certificate, and all daemons of a mesh may share it.
-//! Its *name*, such as `m-3`, comes from its HELLO, the first exchange of a session. Its *incarnation* is a random
-//! number that changes with every restart.
+//! Its *name*, such as `m-3`, comes from its HELLO. Its incarnation changes with every restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +38,6 @@ const MAX_NAME_BYTES: usize = 63;
 /// until all other daemons have read their new peers files too.
 const MIN_LINGER_MS: u64 = 5_000;
 
-/// The state of this daemon's relations with its peers.
 #[derive(Debug)]
 pub(super) struct Peering {
     /// The name in a peer's HELLO, if it differs from the name in the peers file.
@@ -51,9 +49,7 @@ pub(super) struct Peering {
     removed: BTreeMap<SessionId, Millis>,
     /// The Kubernetes node of each peer.
     placement: Placement,
-    /// Whether messages can be exchanged with each peer, and if not, why.
     pub(super) health: PeerHealthTable,
-    /// Opens and renews this daemon's gossip streams to its peers.
     pub(super) streams: GossipStreams,
 }
 
@@ -99,9 +95,7 @@ impl Peering {
             return dialed.filter(|index| table.get(*index).is_some_and(has_identity));
         }
         let with_identity = || table.iter().filter(|(_, peer)| has_identity(peer));
-        // True if the entry has exactly this identity, and the identity names a pod rather than the whole mesh.
         let is_pod = |peer: &Peer| peer.identity == *identity && identity.without_pod() != *identity;
-        // Try the name in the peers file, then the name from an earlier HELLO, and last the pod's identity.
         let found = with_identity()
             .find(|(_, peer)| peer.name == name)
             .or_else(|| with_identity().find(|(index, _)| self.hello_names.get(index).is_some_and(|own| own == name)))
@@ -111,7 +105,6 @@ impl Peering {
 
     /// Remembers the name in a peer's HELLO, to recognize the peer when it dials. Returns whether the name has changed.
     fn learn_name(&mut self, table: &PeerTable, index: PeerIndex, name: &str) -> bool {
-        // Only a name that differs from the peers file is stored.
         if table.get(index).is_none_or(|peer| peer.name == name) {
             return self.hello_names.remove(&index).is_some();
         }
@@ -120,9 +113,6 @@ impl Peering {
     }
 
     /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write.
-    ///
-    /// A write is acknowledged once a peer has a second copy. Two copies on one node are lost together, so this
-    /// daemon's node is excluded if there are peers on at least two other nodes.
     fn excluded_node(&self, cx: &Context) -> Option<Name> {
         cx.hello.node.as_deref().filter(|node| self.placement.excludes(node)).map(Name::from)
     }
@@ -201,9 +191,6 @@ impl Peering {
         index: PeerIndex,
         time: Time,
     ) {
-        // Describe the peer to the gossip engine. `daemon.records` is the version of the peer's wire format. It also
-        // says whether the peer knows the record `Overdue`, which tells a daemon that it lags too far to be current.
-        // The peer counts as reachable for `fresh_ms` after each ping that it answers.
         let name = daemon.name.as_str().into();
         let version = PeerVersion::of(daemon.records);
         let shares_node = daemon.node.is_some() && daemon.node == cx.hello.node;
@@ -222,8 +209,6 @@ impl Peering {
         let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
         let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };
 
-        // The engine has accepted the link, so the session is a peer session from now on. `burst_frames` limits the
-        // gossip frames a second that are sent on the link.
         cx.sessions.add_link(link, id, cx.config.gossip.burst_frames, time.now);
         self.awaited.remove(&index);
         self.placement.handle_hello(index, daemon.node.as_deref());
@@ -242,7 +227,6 @@ impl Peering {
                 renew_at: None,
             });
         }
-        // The regular pings have changed the session's timers, so its deadline must be updated.
         cx.sessions.schedule(id);
         cx.sessions.output(Output::PeerStatus { peer: index, connected: true });
         self.streams.open_gossip(cx, id);
@@ -319,8 +303,7 @@ impl Peering {
         }
     }
 
-    /// Closes the sessions of removed peers that have had time to *drain*, that is, to shut down gracefully. Called
-    /// once a second.
+    /// Closes the sessions of removed peers that have had time to drain. Called once a second.
     pub(super) fn close_removed_peers(&mut self, cx: &mut Context, now: Millis) {
         // When a mesh grows, a daemon may get new peers in place of old ones. It keeps the old sessions until all new
         // peers have connected.
@@ -372,11 +355,9 @@ impl Peering {
         let added = cx.peers.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         self.awaited = added.chain(self.awaited.iter().copied().filter(|index| is_same(*index))).collect();
         cx.gossip.handle_peers(self.names(&cx.peers), time.now);
-        // The file marks daemons that are joining as newcomers. Their absence does not mean that messages are missing.
         cx.gossip.handle_newcomers(&cx.peers.newcomers, time.now);
         self.update_placement(cx, time.now);
 
-        // Match the open sessions against the new file.
         self.detach_changed_peers(cx, &old, time.now);
         self.restore_removed_peers(cx);
         self.recognize_daemons(cx, time);

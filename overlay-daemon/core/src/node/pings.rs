@@ -8,10 +8,6 @@
 //!
 //! A pong for a peer is not held. It is queued behind all gossip announcements, which tell the peer what it still
 //! lacks.
-//!
-//! The *log* is the daemon's sequence of recent messages, which each subscription reads at its own pace. The *outbox*
-//! has the frames that wait to be sent on a session. The session's writer takes them from there in *batches*. A *watch*
-//! is a stream that delivers the updates of values.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +15,7 @@ use bytes::Bytes;
 
 use super::events::{Arrival, SessionId};
 use super::object_queue::stream_id;
-use super::request::Request;
+use super::request::{ENDS_STREAM, NO_PAYLOAD, Request};
 use super::request_kind::RequestKind;
 use super::session_state::{SessionState, StreamKind};
 use super::{Node, admission};
@@ -53,10 +49,9 @@ impl Node {
     /// Answers a ping at once, or holds the pong if it could overtake messages or values.
     pub(super) fn handle_ping(&mut self, id: SessionId, ping: &Frame, arrival: Arrival) {
         let now = arrival.time.now;
-        // 0 is the size of the payload to admit, and `true` sets the flag END on the rejection.
-        let request = match admission::begin_request(&mut self.cx, id, RequestKind::Ping, 0, arrival) {
+        let request = match admission::begin_request(&mut self.cx, id, RequestKind::Ping, NO_PAYLOAD, arrival) {
             Ok(request) => request,
-            Err(rejection) => return self.cx.sessions.reject(id, ping, &rejection, true),
+            Err(rejection) => return self.cx.sessions.reject(id, ping, &rejection, ENDS_STREAM),
         };
         // Pings and pongs deliver no data, so they count against the limit that stops a flood of frames.
         self.cx.sessions.count_useless(id, 1);
@@ -65,12 +60,12 @@ impl Node {
             self.cx.sessions.end_request(id, earlier.request);
         }
         // The pong echoes the ping's payload. It gets a copy, since a slice would keep the whole read buffer alive.
-        let frame = Frame::response(ping, 200, true, Bytes::copy_from_slice(&ping.payload));
+        let frame = Frame::response(ping, 200, ENDS_STREAM, Bytes::copy_from_slice(&ping.payload));
         if !self.cx.sessions.get(id).is_some_and(has_reading_stream) {
             self.cx.sessions.push(id, frame);
             return self.cx.sessions.end_request(id, request);
         }
-        // A ping also asks each subscription to tell the client its *position*, from which the client can resume.
+        // A ping also asks each subscription to tell the client its position.
         self.streams.subscriptions.tell_progress(&mut self.cx, id, now);
         self.held_pongs.0.insert(id, HeldPong { request, frame, log_end: self.cx.gossip.log_end() });
         self.release_pong(id, now);
@@ -128,7 +123,6 @@ impl Node {
     fn owes_data(&self, id: SessionId, log_end: u64) -> bool {
         let Some(state) = self.cx.sessions.get(id) else { return false };
         state.protocol.streams().any(|(corr_id, stream)| match &stream.kind {
-            // `behind_at` is the next position to read in the log, or None if the subscription is not behind.
             StreamKind::Subscribe(cursor) => cursor.behind_at().is_some_and(|next| next < log_end),
             // True if the watcher was told that it has everything, and the last flush had no room to send it more. A
             // watcher that was not told so knows that it is behind, and the pong can't mislead it.

@@ -3,11 +3,8 @@
 //! A client may publish without waiting for answers, and its messages must stay in order. For example, if message 5 is
 //! rejected, then message 6 is rejected too, until the client has repeated 5.
 //!
-//! A message is answered once a peer has *confirmed* that it has a copy. Confirmations can arrive in any order, so
-//! answers wait in a queue until all earlier answers are sent.
-//!
-//! *Version 1* is an older format of the protocol's records. It derives the ids of messages differently, and its
-//! clients expect such an id in the answer.
+//! A message is answered once a peer has confirmed it. Confirmations can arrive in any order, so answers wait in a
+//! queue until all earlier answers are sent.
 
 use std::collections::VecDeque;
 
@@ -22,7 +19,6 @@ use crate::status::{Rejection, Status};
 /// The limit on a stream's queued answers. The limit on a client's requests in flight may be lower.
 const MAX_ANSWERS: usize = 1_024;
 
-/// The answer to a message.
 #[derive(Debug)]
 enum Answer {
     /// No peer has confirmed the message yet.

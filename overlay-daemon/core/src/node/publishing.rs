@@ -1,15 +1,9 @@
 //! Handles the frames of publish streams.
 //!
-//! A message of up to 64 KiB arrives in one frame. A larger message is an *upload*: a `Begin` record with its size and
-//! hash, followed by chunks. The complete message goes to the gossip engine.
-//!
 //! An accepted message must survive the loss of this daemon. So the publisher gets the message's id only after a peer
-//! has *confirmed* that it has a copy. If no peer does so in time, the stream ends with 503.
+//! has confirmed it. If no peer does so in time, the stream ends with 503.
 //!
-//! A *publish stream* carries the messages of one publisher on one topic. In this file, `id` names the session, and
-//! `corr_id` names the stream within it. The stream's `publisher` numbers the messages, and queues the answers so that
-//! they leave in order. Each message is one *request*, which is admitted under the quotas and must be ended on every
-//! path. *Version 1* is the older format of the records, which old clients still use.
+//! Each message is one request, which is admitted under the quotas and must be ended on every path.
 
 use std::collections::BTreeSet;
 
@@ -121,7 +115,7 @@ impl Publishing {
         let is_version1 = cx.sessions.get(id).is_some_and(|state| state.version1().is_some());
         let decode = if is_version1 { version1::decode_publish } else { Publish::decode };
         let Some(record) = decode(frame.payload.clone()) else {
-            // `refuse_malformed` always returns an error. It counts the frame as a request, for the metrics.
+            // `refuse_malformed` counts the frame as a request, for the metrics.
             return uploads::refuse_malformed(cx, id, NO_RECORD, arrival);
         };
         match record {
@@ -158,7 +152,6 @@ impl Publishing {
             // The upload has had its rejection, so its remaining chunks get no answer.
             Some(Upload::Rejected { hash }) if hash == chunk.hash => {
                 uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
-                // A dropped frame counts against the session's flood limit.
                 cx.sessions.count_useless(id, 1);
                 return Ok(());
             }
@@ -191,7 +184,6 @@ impl Publishing {
         upload: OpenUpload,
         time: Time,
     ) -> Result<(), Rejection> {
-        // Release the memory that was reserved for the upload at its `Begin`.
         cx.sessions.finish_upload(id, upload.announcement.size);
         let Some(payload) = upload.verified_payload() else {
             cx.sessions.end_request(id, upload.request);
@@ -212,7 +204,6 @@ impl Publishing {
         published: Result<Published, Rejection>,
     ) -> Result<(), Rejection> {
         let waiting = if let Ok(Published { message, is_confirmed: false, .. }) = published {
-            // While it waits, the request counts against the quotas of requests in flight.
             cx.sessions.take_slot(id, &mut request);
             self.unconfirmed.insert((message.id, id));
             Some(request)
@@ -238,7 +229,6 @@ fn publish(
     payload: Bytes,
     time: Time,
 ) -> Result<Published, Rejection> {
-    // A drain, the graceful shutdown, admits no new message. Only an upload that began before it gets this far.
     if cx.is_draining {
         return Err(STOPPING); // an upload that began before the drain: subscriptions have ended
     }

@@ -2,11 +2,6 @@
 //!
 //! Two of them limit the other end: its [useless frames](crate::flood), and its gossip if it is a peer. The third is
 //! this daemon's own backoff after the peer has rejected a stream.
-//!
-//! A *useless* frame costs work and carries no data, like a ping. A *record* is the payload of one gossip frame.
-//!
-//! A daemon sends its gossip on *streams* that it opens within the session. The peer may reject such a stream, and ask
-//! for a delay. The session is then in `State::Backoff`, and opens no stream until the delay has passed.
 
 use super::throttle::Usage;
 use crate::admission::TokenBucket;
@@ -21,10 +16,8 @@ const RECORDS_PER_SECOND: u32 = 1_000;
 /// A record that contains a list costs one extra token for every this many items.
 const IDS_PER_RECORD: usize = 64;
 
-/// The limits of one session.
 #[derive(Debug)]
 pub(super) struct SessionLimits {
-    /// The rate limit on useless frames.
     flood: FloodGuard,
     /// Useless frames since the last [`Self::check_flood`].
     useless: u32,
@@ -60,8 +53,6 @@ impl SessionLimits {
     /// Charges a gossip record to the rate limit, and returns whether there were enough tokens. `record` is None for a
     /// record about values. On false, the caller still handles the record, but pauses reading from the peer.
     pub(super) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
-        // These records are lists: of messages that the peer has (`IHave`, `Ack`), of ranges of messages that it asks
-        // for (`Want`), and of changes to its message counts (`Table`).
         let cost = match record {
             Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
             Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,

@@ -1,12 +1,7 @@
 //! The node's timers.
 //!
-//! The node is a daemon's state machine, and has no clock. The *shell*, the tokio code that drives it, keeps a single
-//! timer, which it sets to [`Node::poll_timeout`]. Sessions, tokens, subscriptions and the gossip engine have exact
-//! deadlines. Checks that need no precision, such as for stalled uploads, run in the *tick*, once a second.
-//!
-//! Three *engines*, also state machines, do the node's work: one for gossip, one for values and one for objects. The
-//! first two are in `cx`, the state that the node's parts share. The object engine runs on another thread, and gets the
-//! events that are pushed to `streams.objects`.
+//! The shell keeps a single timer, which it sets to [`Node::poll_timeout`]. Sessions, tokens, subscriptions and the
+//! gossip engine have exact deadlines. Checks that need no precision, such as for stalled uploads, run in the tick.
 
 use super::events::SessionId;
 use super::subscriptions::ReviewTrigger;
@@ -31,9 +26,7 @@ impl Node {
         if is_tick || !self.cx.values.has_ticked() {
             self.tick_values(time);
         }
-        // Objects travel between peers on separate sessions. If a check is due, open or close those as needed.
         self.transfers.maintain_transfers(&mut self.cx, self.peering.streams.token());
-        // A stream ends when the token with which it was opened or last renewed expires.
         while let Some(stream) = self.streams.tokens.pop_expired(time) {
             self.revoke(stream, &EXPIRED);
         }
@@ -42,15 +35,11 @@ impl Node {
 
         // Subscriptions come last, so that they see the latest state of the gossip engine.
         if is_tick {
-            // Find the subscribers that need an update, for example because the daemon is no longer current.
             self.streams.subscriptions.review_subscriptions(&mut self.cx, ReviewTrigger::Tick, now);
-            // The answer to a client's ping is held until the data before it is queued. A sent batch normally
-            // releases it, but a session that waits for memory sends none.
             self.release_pongs(now);
             self.publishing.ping_waiting_clients(&mut self.cx, now);
         }
-        // Let sessions that are *behind* catch up: their subscriptions have messages that are not queued yet. A held
-        // pong waits for that, and so does the end of their subscriptions when the daemon is stopping.
+        // A held pong waits for its session to catch up, and so does the end of its subscriptions during the drain.
         for id in self.streams.subscriptions.resume_subscriptions(&mut self.cx, now) {
             self.release_pong(id, now);
             self.streams.finish_subscriptions(&mut self.cx, id);
@@ -59,25 +48,18 @@ impl Node {
 
     /// Runs the periodic checks of requests, clients and peers.
     fn tick_sessions(&mut self, now: Millis) {
-        // Age the pending requests. An object's write waits for a peer's copy, and does not count as stalled while
-        // `sent_bytes` grows.
         self.cx.sessions.handle_tick(self.streams.objects.stats.sent_bytes);
         uploads::reject_stalled_uploads(&mut self.cx, now);
-        // While the daemon is overloaded, it opens no streams to its peers.
         self.peering.streams.back_off_under_pressure(&mut self.cx, now);
-        // While memory is short, idle QUIC clients are evicted.
         admission::close_idle_under_pressure(&mut self.cx, now);
         self.peering.close_removed_peers(&mut self.cx, now);
-        // A *renewal* gives an open gossip stream a new token. Retry those that a peer has rejected.
         self.peering.streams.retry_renewals(&mut self.cx, now);
-        // Make `maintain_transfers` check the sessions for objects, if objects are in use.
         self.transfers.check_soon();
     }
 
     /// Ticks the value engine, and brings the object engine up to date on values and peers.
     fn tick_values(&mut self, time: Time) {
         self.cx.values.tick(time);
-        // A large value is stored as an object, so the object engine must know which objects are in use.
         self.pass_on_large_values();
         // This happens once, when the daemon first has the mesh's values, and so knows which objects they use.
         if let Some(loaded) = self.cx.values.poll_loaded() {
@@ -90,7 +72,6 @@ impl Node {
     fn handle_session_timeout(&mut self, id: SessionId, now: Millis) {
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
         match state.protocol.handle_timeout(now) {
-            // The other side has been silent for too long.
             Err(reason) => return self.peering.health.close_silent(&mut self.cx, id, reason),
             Ok(TimerAction::Ping(frame)) => self.cx.sessions.push(id, frame),
             Ok(TimerAction::Resume) => {
@@ -102,7 +83,6 @@ impl Node {
             Ok(TimerAction::OutOfStreamIds) => return self.cx.sessions.close_when_sent(id),
             Ok(TimerAction::Nothing) => {}
         }
-        // Send what the session has queued, which a rate limit may have delayed. Then set the session's next deadline.
         self.cx.sessions.resume_sending(id);
         self.cx.sessions.schedule(id);
     }

@@ -10,11 +10,7 @@
 //! | `requests` | quotas, and the requests that wait for an answer |
 //! | `memory` | the memory budget |
 //!
-//! A *link* is the gossip engine's term for a session with a peer. An *upload* is a large message that a publisher
-//! sends in chunks. An *engine* is the state machine for gossip, values or objects.
-//!
-//! The table does no I/O. It queues an `Output` for the *shell*, the tokio code that owns the sockets. So a session
-//! ends in three steps:
+//! The table does no I/O. It queues an `Output` for the shell. So a session ends in three steps:
 //!
 //! 1. The table marks the session as closing, and queues `Output::Close`, at once or when the outbox is sent.
 //! 2. The shell closes the connection, and tells the node.
@@ -161,8 +157,8 @@ impl SessionTable {
         self.max_sessions = overlay.max_sessions;
         for entry in self.entries.values_mut() {
             let state = &mut entry.state;
-            // A *share* is the part of the daemon's quota that one application has. The shares were just rebuilt, with
-            // new indexes and no requests in flight. So each session gets its share again, and adds its own requests.
+            // The shares were just rebuilt, with new indexes and no requests in flight. So each session gets its share
+            // again, and adds its own requests.
             state.share = self.quota.assign(&state.principal, state.quota.inflight());
             state.quota.resize(Scope::session(overlay), overlay.per_peer_rps, overlay.per_peer_inflight, now);
             state.protocol.set_idle_timeout(config.idle_timeout_ms(state.transport));
@@ -184,7 +180,7 @@ impl SessionTable {
     // The sessions themselves.
 
     /// Adds a session whose transport holds up to `transport_bytes` in this process. `lane_depth` is the capacity in
-    /// frames of a *lane*, one of the outbox's three queues.
+    /// frames of each lane of the outbox.
     ///
     /// A session that was not admitted has `state.rejection` set, and stays only until its HELLO is answered with that.
     pub(super) fn insert(&mut self, id: SessionId, mut state: SessionState, lane_depth: u32, transport_bytes: u64) {
@@ -233,7 +229,6 @@ impl SessionTable {
         self.entries.get_mut(&id).map(|entry| &mut entry.state)
     }
 
-    /// An open stream of a session. `corr_id` is the id that all frames of that stream carry.
     pub(super) fn stream(&self, id: SessionId, corr_id: u64) -> Option<&Stream<StreamKind>> {
         self.get(id)?.protocol.stream(corr_id)
     }
@@ -265,12 +260,10 @@ impl SessionTable {
         self.entries.is_empty()
     }
 
-    /// The number of sessions that were admitted.
     pub(super) fn admitted(&self) -> usize {
         self.entries.len() - self.rejected
     }
 
-    /// Sessions that are only kept open until their rejection is sent.
     pub(super) fn rejected(&self) -> usize {
         self.rejected
     }
@@ -390,7 +383,6 @@ impl SessionTable {
         Some(id)
     }
 
-    /// The earliest deadline of any session.
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
         self.deadlines.first().map(|(at, _)| *at)
     }

@@ -20,13 +20,8 @@
 //! 3. When the batch is written, the node calls `handle_sent`, lets subscriptions refill the outbox, and calls
 //!    `resume_sending`.
 //!
-//! Queued frames and batches also take *working memory*: the part of the memory budget that stored objects and values
-//! leave. While it is used up, batches are small, and no further messages or updates of values are queued.
-//!
-//! A *link* is a gossip session with a peer. A *watcher* is a client's stream that receives updates of values.
-//! The *log* is the gossip engine's store of recent messages. A `corr_id` identifies a stream within its session, and
-//! START is the frame that opens a stream. An *event* is a frame for a subscriber. A *closing* session takes no more
-//! messages, and closes at the latest when its outbox is empty.
+//! Queued frames and batches also take working memory. While it is used up, batches are small, and no further messages
+//! or updates of values are queued.
 
 use std::collections::VecDeque;
 
@@ -38,6 +33,7 @@ use crate::gossip::{Cursor, LinkId, LinkOutboxes, Step};
 use crate::grant::Principal;
 use crate::identity::TenantId;
 use crate::memory::{FRAME_BYTES, SESSION_BYTES, WRITE_BYTES};
+use crate::node::request::KEEPS_STREAM;
 use crate::node::session_state::StreamKind;
 use crate::node::{Output, SessionId};
 use crate::outbox::{Source, TrafficClass};
@@ -106,22 +102,17 @@ impl SessionTable {
     /// equal part of that memory, as if `max_sessions` were open, and at least [`MIN_UNREAD_BYTES`].
     fn may_leave_unread(&self, id: SessionId, more: u64) -> bool {
         let Some(entry) = self.entries.get(&id) else { return false };
-        // This is the session's part of the memory. It is unrelated to an application's share of the quota.
         let share = || {
             let share = self.memory.limit() / u64::from(self.max_sessions);
             share.saturating_sub(SESSION_BYTES).max(MIN_UNREAD_BYTES)
         };
-        // `Local` is a process on the Unix socket. 100 is the percentage of the working memory that may be used.
         entry.state.principal == Principal::Local
             || !entry.state.is_client()
             || entry.outbox.unread_bytes() + more <= share()
-            || self.has_memory_for(more, 100)
+            || self.fits_in_memory(more)
     }
 
     /// Counts useless frames against a session's limit: see [`crate::flood`].
-    ///
-    /// A received frame is *useless* if it is rejected or dropped, or costs an answer and delivers no data. A session
-    /// that sends too many is paused, and finally closed.
     pub(in crate::node) fn count_useless(&mut self, id: SessionId, frames: u32) {
         if let Some(state) = self.get_mut(id) {
             state.limits.count_useless(frames);
@@ -138,8 +129,8 @@ impl SessionTable {
     /// `next` gets the subscription's cursor and the number of frames that fit into the outbox. It is a callback so
     /// that the session is looked up only once: this is the daemon's hottest path.
     ///
-    /// The *cursor* is the subscription's position in the log. If the session is gone or closing, or the stream is no
-    /// subscription, the step is `Done`, so that the caller stops reading.
+    /// If the session is gone or closing, or the stream is no subscription, the step is `Done`, so that the caller
+    /// stops reading.
     pub(in crate::node) fn serve(
         &mut self,
         (id, corr_id): (SessionId, u64),
@@ -166,9 +157,6 @@ impl SessionTable {
     }
 
     /// Queues a frame of a message or of gossip. False if there is no capacity.
-    ///
-    /// `class` selects the lane. `source` says whether the message was published here or forwarded. Each source may
-    /// fill only a part of the lane, so that the other still finds room.
     fn push_message(&mut self, id: SessionId, class: TrafficClass, source: Source, frame: Frame) -> bool {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return false };
         let queued = entry.outbox.push_for(class, frame, source).is_ok();
@@ -209,7 +197,7 @@ impl SessionTable {
     /// Queues the START of a renewal ahead of other frames, and moves the queued frames of stream `from` to the new
     /// stream.
     ///
-    /// A *renewal* continues a stream with a new token and `corr_id`. The peer must see its START before those frames.
+    /// The peer must see the START before those frames.
     pub(in crate::node) fn push_renewal(&mut self, id: SessionId, from: u64, start: Frame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.outbox.move_stream(from, start.corr_id);
@@ -337,7 +325,6 @@ impl Entry {
         // This is the larger of the two and not their sum, because they are mostly the same bytes: the writer drops a
         // payload once it has copied it into its buffer, and sends a large payload without copying it.
         self.usage.writing = encoded.max(payloads) + encrypted + batch.len() as u64 * FRAME_BYTES;
-        // `delivering` keeps a client from being evicted as idle while it still receives events.
         self.writer = Writer::Busy { delivering: batch.iter().any(|frame| frame.flags.has(Flags::EVENT)) };
     }
 }
@@ -393,7 +380,7 @@ impl LinkOutboxes for SessionTable {
     }
 
     fn has_memory(&self, bytes: u64) -> bool {
-        self.has_memory_for(bytes, 100)
+        self.fits_in_memory(bytes)
     }
 }
 
@@ -416,7 +403,7 @@ impl values::Outboxes for SessionTable {
         let Some(stream) = self.stream(SessionId(session), corr_id) else { return };
         // This frame is never sent. It only gives the response its protocol, tenant and `corr_id`.
         let request = Frame::new(Flags::REQ, AppProto::VALUES, stream.tenant, corr_id, Bytes::new());
-        self.push_last(SessionId(session), Frame::response(&request, PARTIAL, false, payload));
+        self.push_last(SessionId(session), Frame::response(&request, PARTIAL, KEEPS_STREAM, payload));
         // An update is also the answer to the request that opened the stream, or that added keys to it.
         self.end_pending(SessionId(session), corr_id);
     }

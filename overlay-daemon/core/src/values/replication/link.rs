@@ -1,17 +1,8 @@
 //! The exchange of values with one peer for one tenant: the greeting, what the peer has said about itself, and which
 //! record goes into which *lane*, one of the queues of the session's outbox.
 //!
-//! Each daemon sends on a stream of its own, and both do the same:
-//!
-//! - When its stream opens, a daemon greets with a *Hello*.
-//! - After both Hellos, it sends a *comparison* with the digests of its table.
-//! - It answers the peer's comparison with the entries that differ, and then with every change. Whenever it has sent
-//!   them all, it adds its status, called a *progress*. Daemons from version 0.4 on also add an *extension*, with their
-//!   part in the early removal of tombstones.
-//! - It acknowledges the peer's entries. If a record may be lost, it sends a new comparison.
-//!
-//! A *countdown* tells the whole mesh that a condition holds somewhere. It is `HERE` at the daemon that sees the
-//! condition, and falls by one with each hop, down to `OFF`.
+//! Each daemon sends on a stream of its own. When that opens, it greets with a `Hello`, and after both Hellos it sends
+//! its comparison.
 //!
 //! `Peers::flush` calls the `send_*` functions, and decides when a link may send its first comparison.
 
@@ -77,7 +68,6 @@ enum OwnStream {
     Greeted,
 }
 
-/// The state of the exchange with one peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerLink {
     stream: OwnStream,
@@ -89,9 +79,7 @@ pub(crate) struct PeerLink {
     pub(crate) availability: Availability,
     /// What the timestamps in the peer's records show about its clock.
     pub(crate) clock: PeerClock,
-    /// The receiving half: this daemon's comparisons, and the peer's answers to them.
     pub(crate) inbound: Inbound,
-    /// The sending half: the peer's comparison, and this daemon's answer to it.
     pub(crate) outbound: Outbound,
 }
 
@@ -208,11 +196,9 @@ impl PeerLink {
         if !self.inbound.has_compared() {
             return;
         }
-        // A peer that catches up after a start or a partition begins a new *round*. The echo of its number proves to
-        // the peer that this progress was sent after that round began.
+        // The echo proves to the peer that this progress was sent after its round of catching up began.
         outgoing.status.progress.echo = self.inbound.progress().map_or(0, |progress| progress.round);
         if !self.knows_extension() {
-            // A peer of version 0.3 does not know the extension.
             outgoing.status.extension = None;
         }
         lanes.send_entries(|| self.outbound.poll(outgoing));

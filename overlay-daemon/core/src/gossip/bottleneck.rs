@@ -3,10 +3,10 @@
 use super::confirmations::{CONFIRM_MS, Confirmations};
 use super::congestion::Congestion;
 use super::context::Context;
+use super::receive::choose_lane;
 use super::window::Pipelining;
 use crate::identity::TenantId;
 use crate::message::Envelope;
-use crate::outbox::TrafficClass;
 
 /// What keeps the mesh from carrying more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,8 +40,7 @@ pub(super) fn find(
     envelope: &Envelope,
     pipelining: Pipelining,
 ) -> Option<Bottleneck> {
-    let class = if envelope.chunk_count() == 0 { TrafficClass::Interactive } else { TrafficClass::Bulk };
-    let window = confirmations.window(class);
+    let window = confirmations.window(choose_lane(cx, envelope));
 
     // These two bounds hold before any link is measured. If all daemons get a burst at once, it fills half a log.
     let max_frames = u64::from(cx.config.burst_frames) * CONFIRM_MS / 1_000;

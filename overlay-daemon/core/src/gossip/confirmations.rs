@@ -93,7 +93,7 @@ impl Confirmations {
             return;
         }
         let message = cx.log.get(&id).and_then(log::Entry::message);
-        let share = message.map(|message| self.window_mut(message.class()).enter(message));
+        let share = message.map(|message| self.window_mut(message.lane).enter(message));
         self.awaited.insert(id, Awaited { since: now, share, has_ack_from_own_node: false });
         self.by_age.push_back((now, id));
     }

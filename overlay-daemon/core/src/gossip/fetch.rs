@@ -264,8 +264,12 @@ fn choose_offer<'a>(
         offers.retain(|offer| wants.contains_key(&offer.peer.id));
     }
     offers.into_iter().min_by_key(|offer| {
-        let needs_another_request = !wants.contains_key(&offer.peer.id);
-        (offer.peer.exchange.failures(), offer.peer.link.next_turn, needs_another_request)
+        let planned = wants.get(&offer.peer.id).map_or(0, Vec::len);
+        let next_turn = offer.peer.link.next_turn;
+        // One request to a fast peer is enough, but slow peers share the work.
+        let slow_load = if now < next_turn { planned } else { 0 };
+        let needs_another_request = planned == 0;
+        (offer.peer.exchange.failures(), slow_load, next_turn, needs_another_request)
     })
 }
 

@@ -35,6 +35,8 @@ pub struct Message {
     pub published_at: Millis,
     /// The payloads of its frames: a Numbered record, and then every Chunk.
     pub frames: Vec<Bytes>,
+    /// The lane in which it is pushed.
+    pub lane: TrafficClass,
 }
 
 impl Message {
@@ -69,11 +71,6 @@ impl Message {
     pub(super) fn unnumbered_frames(&self) -> impl Iterator<Item = Bytes> {
         let is_numbered = false;
         self.frames(is_numbered)
-    }
-
-    /// Its traffic class. A message with chunks gives way to small ones.
-    pub(super) fn class(&self) -> TrafficClass {
-        if self.frames.len() > 1 { TrafficClass::Bulk } else { TrafficClass::Interactive }
     }
 }
 

@@ -55,7 +55,7 @@ impl Pusher {
                 continue;
             }
             // The heaviest sender leaves room for the others. Peers fetch the rest of its messages at their own pace.
-            let must_yield = is_from_heaviest && out.is_busy(link, message.tenant, message.class());
+            let must_yield = is_from_heaviest && out.is_busy(link, message.tenant, message.lane);
             let is_pushed = if must_yield { false } else { push(cx, link, message, out) };
             if !is_pushed {
                 cx.announcements.handle_disturbance(now);
@@ -112,6 +112,9 @@ fn is_behind(cx: &Context, id: LinkId, message: &Message, now: Millis) -> bool {
     let Some(link) = cx.links.get(id) else { return false };
     let Some(exchange) = link.exchanges.get(&message.tenant) else { return false };
     let Some(sequence) = cx.ledger(message.tenant).and_then(|ledger| ledger.sequence(origin)) else { return false };
+    if exchange.lacks_withdrawn(message.label.serial) {
+        return true;
+    }
     let have = exchange.claim(origin).map_or(0, |count| count.have);
     let Some((_, Slot::Message(first_lacking))) = sequence.slots_after(have).next() else { return false };
     now.since(first_lacking.message.published_at) >= BEHIND_MS + 2 * link.round_trip.min_ms()
@@ -129,7 +132,7 @@ pub(super) fn push(cx: &mut Context, link: LinkId, message: &Message, out: &mut 
     if cx.links.exchange(link, message.tenant).is_some_and(|exchange| exchange.in_flight_up_to(serial).is_some()) {
         return true;
     }
-    let class = message.class();
+    let class = message.lane;
     if out.capacity(link, message.tenant, class, message.source) < message.frames.len() {
         return false;
     }

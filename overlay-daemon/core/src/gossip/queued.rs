@@ -24,7 +24,8 @@ pub(super) fn withdraw_all_old(cx: &mut Context, now: Millis, out: &mut impl Lin
     }
 }
 
-/// Withdraws the old pushes of which no frame has left yet. Returns the numbers of the other such pushes.
+/// Withdraws the old pushes of which no frame has left yet, and the later ones of their origins. Returns the numbers of
+/// the pushes that stay.
 pub(super) fn withdraw_old(
     cx: &mut Context,
     link: LinkId,
@@ -35,10 +36,8 @@ pub(super) fn withdraw_old(
     let mut kept = BTreeSet::new();
     let Some(ledger) = cx.ledgers.get(&tenant) else { return kept };
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return kept };
-    let is_withdrawn = |message: &Message| {
-        let needs_ack =
-            message.source == Source::Local && cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed);
-        message.is_old(now) && !needs_ack
+    let needs_ack = |message: &Message| {
+        message.source == Source::Local && cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed)
     };
     for class in [TrafficClass::Interactive, TrafficClass::Bulk] {
         // Chunks share the fate of the Begin before them.
@@ -46,11 +45,12 @@ pub(super) fn withdraw_old(
         out.retain(link, tenant, class, |payload| {
             if let Some(Record::Numbered(label, _)) = Record::decode(payload.clone()) {
                 // A message that is evicted or ahead of a hole stays, because the peer could not fetch it.
-                keeps = !counted_message(ledger, label.serial).is_some_and(is_withdrawn);
+                let message = counted_message(ledger, label.serial).filter(|message| !needs_ack(message));
+                keeps = message.is_none_or(|message| !message.is_old(now) && !exchange.lacks_withdrawn(label.serial));
                 if keeps {
                     kept.insert(label.serial);
                 } else {
-                    exchange.in_flight.remove(label.serial);
+                    exchange.handle_withdrawn(label.serial);
                 }
             }
             keeps

@@ -25,7 +25,8 @@ use super::outboxes::LinkOutboxes;
 use super::push::Pusher;
 use super::waiting::must_wait;
 use crate::identity::TenantId;
-use crate::outbox::Source;
+use crate::message::Envelope;
+use crate::outbox::{Source, TrafficClass};
 use crate::record::{Chunk, Label, Record};
 use crate::status::Reason;
 use crate::time::Millis;
@@ -280,7 +281,8 @@ impl Pipeline {
             *first = Record::Numbered(label, first.slice(start..)).encode();
         }
         let source = if from.is_some() { Source::Forwarded } else { Source::Local };
-        Some(Message { id, tenant, origin, label, source, envelope, published_at, frames })
+        let lane = choose_lane(cx, &envelope);
+        Some(Message { id, tenant, origin, label, source, envelope, published_at, frames, lane })
     }
 
     /// The label under which this daemon counts a message itself.
@@ -290,6 +292,14 @@ impl Pipeline {
         let continues = arrival.route == Route::OlderLog || previous_origin == Some(cx.daemon);
         Some(Label { serial, continues })
     }
+}
+
+/// A message with chunks gives way to small ones, but not to those of its own flow. They would only fill the peer's
+/// buffer while they wait for it.
+pub(super) fn choose_lane(cx: &Context, envelope: &Envelope) -> TrafficClass {
+    let previous = cx.log.get(&envelope.previous).and_then(Entry::message);
+    let follows_bulk = previous.is_some_and(|previous| previous.lane == TrafficClass::Bulk && previous.is_queued());
+    if envelope.chunk_count() > 0 || follows_bulk { TrafficClass::Bulk } else { TrafficClass::Interactive }
 }
 
 /// Begins to track the origin in a message's label, and returns the label if its number is still free.

@@ -44,7 +44,7 @@ impl Window {
         self.bytes += bytes;
         self.frames += frames;
         self.messages += 1;
-        Share { class: message.class(), bytes, frames, queued_bytes: self.bytes }
+        Share { class: message.lane, bytes, frames, queued_bytes: self.bytes }
     }
 
     pub(super) fn leave(&mut self, share: Share) {

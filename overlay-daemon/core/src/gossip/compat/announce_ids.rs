@@ -212,14 +212,14 @@ pub(super) fn handle_graft(
         let all_chunks = message.unnumbered_frames().skip(1).enumerate();
         all_chunks.filter(|(index, _)| (chunks >> index) & 1 == 1).map(|(_, frame)| frame).collect()
     };
-    if out.capacity(link, tenant, message.class(), message.source) < frames.len() {
+    if out.capacity(link, tenant, message.lane, message.source) < frames.len() {
         return;
     }
     let has_quota = cx.check_quota(link, now);
     if has_quota {
         cx.spend_quota(link, message.bytes());
         for frame in frames {
-            cx.send(link, tenant, message.class(), message.source, frame, out);
+            cx.send(link, tenant, message.lane, message.source, frame, out);
         }
     }
 }

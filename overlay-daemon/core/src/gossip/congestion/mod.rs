@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use super::confirmations::Confirmations;
 use super::context::Context;
+use super::ledger::Ledger;
 use super::links::LinkId;
 use super::message::saturating_u32;
 use super::outboxes::LinkOutboxes;
@@ -116,7 +117,10 @@ impl Congestion {
             state.reports.purge(ledger);
             state.reports.update_own(cx.daemon, own_lag, speed, ledger, now);
 
-            let lagging = state.reports.lagging(ledger, now);
+            let mut lagging = state.reports.lagging(ledger, now);
+            for report in &mut lagging {
+                report.speed = comparable_speed(report, cx.daemon, ledger);
+            }
             state.lagging = lagging.len();
             state.is_congested = is_congested(cx.daemon, own_speed, &lagging, ledger.membership().reachable());
             if !lagging.is_empty() || !state.backlog.is_empty() {
@@ -144,6 +148,14 @@ fn tolerance(cx: &Context, now: Millis) -> Tolerance {
     let turnover_ms =
         if cx.log.len() as u64 > messages { cx.log.lag_ms(cx.log.end() - messages - 1, now) } else { age_ms };
     Tolerance { age_ms, heard_since: now.before(age_ms.min(turnover_ms)), messages }
+}
+
+/// A daemon with fewer sessions than this one moves fewer bytes without being slower. That can double its speed at most,
+/// because a slow daemon loses sessions too.
+fn comparable_speed(report: &LagReport, own: Incarnation, ledger: &Ledger) -> u32 {
+    let sessions = ledger.membership().live_sessions(report.author).max(1);
+    let own_sessions = ledger.membership().live_sessions(own).clamp(sessions, 2 * sessions);
+    saturating_u32(u64::from(report.speed) * own_sessions as u64 / sessions as u64)
 }
 
 /// `own_speed` is in bytes a second, and None unless this daemon's links are full.

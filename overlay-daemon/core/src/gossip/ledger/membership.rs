@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::reachability::{Reachability, Rows};
 use crate::identity::Incarnation;
-use crate::record::{Name, Row, Stage};
+use crate::record::{Contact, Name, Row, Stage};
 
 /// The bytes that all rows may take. A peer's row that does not fit is ignored.
 const MAX_ROW_BYTES: u64 = 4 << 20;
@@ -134,6 +134,12 @@ impl Membership {
             self.reachability = Reachability::new(&self.rows, self.own, has_retirement);
             self.is_reachability_stale = false;
         }
+    }
+
+    /// How many live sessions an origin has, by its row.
+    pub(in crate::gossip) fn live_sessions(&self, origin: Incarnation) -> usize {
+        let peers = self.row(origin).into_iter().flat_map(|row| &row.peers);
+        peers.filter(|(_, contact)| matches!(contact, Contact::Live(_))).count()
     }
 
     /// How many daemons are within reach, this one included.

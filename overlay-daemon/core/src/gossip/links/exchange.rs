@@ -53,6 +53,8 @@ struct Comparison {
 struct Claim {
     count: Count,
     last_comparison: Option<Comparison>,
+    /// The highest number whose push was withdrawn.
+    withdrawn: u64,
 }
 
 impl Claim {
@@ -259,6 +261,21 @@ impl Exchange {
     /// If a message is on its way to the peer, returns a number up to which the following ones are too.
     pub(in crate::gossip) fn in_flight_up_to(&self, serial: Serial) -> Option<u64> {
         if self.has(serial) { None } else { self.in_flight.end_of_run(serial) }
+    }
+
+    /// A push was taken out of the outbox again.
+    pub(in crate::gossip) fn handle_withdrawn(&mut self, serial: Serial) {
+        self.in_flight.remove(serial);
+        if let Some(claim) = self.claims.get_mut(&serial.origin) {
+            claim.withdrawn = claim.withdrawn.max(serial.number);
+        }
+    }
+
+    /// Whether the peer has yet to ask for a withdrawn message before this one.
+    pub(in crate::gossip) fn lacks_withdrawn(&self, Serial { origin, number }: Serial) -> bool {
+        let Some(claim) = self.claims.get(&origin) else { return false };
+        let is_hole = claim.count.have < claim.withdrawn && claim.withdrawn < number;
+        is_hole && self.in_flight.end_of_run(Serial { origin, number: claim.withdrawn }).is_none()
     }
 
     /// Keeps the peer's Want until it can be answered. It replaces an earlier one.

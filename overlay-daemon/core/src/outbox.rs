@@ -31,6 +31,7 @@ use crate::admission::TokenBucket;
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
 use crate::memory::FRAME_BYTES;
 use crate::percent::utilization;
+use crate::record;
 use crate::time::Millis;
 
 /// The lane that a frame waits in.
@@ -492,8 +493,8 @@ fn three_quarters(total: usize) -> usize {
 /// Bytes that a queued frame takes of the memory budget. All queues share a message's payload, so that is
 /// counted in the log. Pages are copies.
 fn cost(class: TrafficClass, frame: &Frame) -> u64 {
-    let own = if matches!(class, TrafficClass::Control | TrafficClass::Repair)
-        || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES)
+    let is_page = class == TrafficClass::Repair && record::is_page(&frame.payload);
+    let own = if class == TrafficClass::Control || is_page || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES)
     {
         frame.payload.len() + frame.cap.len()
     } else {

@@ -475,6 +475,11 @@ impl Publish {
     }
 }
 
+/// Whether an encoded record is a [`Page`].
+pub(crate) fn is_page(payload: &[u8]) -> bool {
+    payload.first() == Some(&PAGE)
+}
+
 /// `payload` in chunks that share its memory.
 pub fn split_chunks(payload: &Bytes, hash: Digest) -> impl Iterator<Item = Chunk> {
     let payload = payload.clone();

@@ -38,9 +38,7 @@ pub(super) fn add_alias(cx: &mut Context, tenant: TenantId, id: MessageId, label
 /// count of A can ever cover A8. Under this daemon's number, A8 still reaches the mesh.
 pub(super) fn adopt(cx: &mut Context, tenant: TenantId, origin: Incarnation, now: Millis) {
     let Some(sequence) = cx.ledger(tenant).and_then(|ledger| ledger.sequence(origin)) else { return };
-    // Another daemon's count spreads the rest. A second number would only cause gaps if this daemon is too slow to serve it.
-    let uncovered = sequence.ahead().filter(|(number, _)| *number > sequence.relayed());
-    let ahead: Vec<MessageId> = uncovered.map(|(_, stored)| stored.message.id).collect();
+    let ahead: Vec<MessageId> = sequence.ahead().map(|(_, stored)| stored.message.id).collect();
     for id in ahead {
         let Some(entry) = cx.log.get(&id) else { continue };
         if entry.serials().any(|serial| serial.origin == cx.daemon) {

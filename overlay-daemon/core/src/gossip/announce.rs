@@ -143,9 +143,6 @@ pub(super) fn handle_table(
             Item::Row(row) => ledger.merge_row(row),
             Item::Count(count) => {
                 ledger.merge_count(&count);
-                if count.origin != link.remote.daemon {
-                    ledger.handle_relayed(Serial { origin: count.origin, number: count.have });
-                }
                 let Some(own) = ledger.sequence(count.origin) else { continue };
                 exchange.handle_count(count, own);
                 if exchange.is_live() && is_missing(ledger, &count) {
@@ -159,6 +156,7 @@ pub(super) fn handle_table(
     if let Some(sent_at) = sync_sent_at {
         // The link has just become live, so the peer can now be asked for all that it has announced.
         link.round_trip.update(now.since(sent_at));
+        link.round_trip.update_min(now.since(sent_at));
         for count in exchange.claims() {
             if is_missing(ledger, count) {
                 fetcher.add_missing(tenant, Serial { origin: count.origin, number: count.have }, now);

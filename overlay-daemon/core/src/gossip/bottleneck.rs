@@ -13,7 +13,7 @@ use crate::message::Envelope;
 pub enum Bottleneck {
     /// No link of this daemon confirms its messages fast enough.
     Links,
-    /// More than a third of the daemons lag.
+    /// Too many daemons lag.
     Mesh,
 }
 

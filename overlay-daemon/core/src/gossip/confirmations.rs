@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | another node | at once |
 //! | this node, if the placement excludes that | never by this Ack |
-//! | this node, while a running peer on another node is connected | after [`CONFIRM_MS`], unless that peer is faster |
+//! | this node, while a running peer on another node is connected | after [`CONFIRM_MS`] and all earlier messages, unless that peer is faster |
 //! | this node, otherwise | at once |
 
 use std::collections::{BTreeMap, VecDeque};

@@ -77,6 +77,7 @@ pub(super) fn handle_pong(cx: &mut Context, fetcher: &mut Fetcher, id: LinkId, a
     overdue::handle_pong(cx, id);
     let Some(link) = cx.links.get_mut(id) else { return };
     link.ping_ms = now.since(asked_at);
+    link.round_trip.update_min(link.ping_ms);
     link.freshness.handle_answer(asked_at, now);
     handle_activity(cx, fetcher, id, now);
 }

@@ -27,8 +27,9 @@
 //! | `message`, `summary`, `ledger` | What does this daemon have of each origin, and is it current? |
 //! | `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
 //! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
-//! | `tree`, `senders`, `push`, `queued` | To whom is a message pushed? |
+//! | `tree`, `senders`, `push` | To whom is a message pushed? |
 //! | `window`, `confirmations`, `acks` | When does a message have a second holder? |
+//! | `queued` | Which pushes leave a full outbox again? |
 //! | `order`, `version1_order`, `waiting`, `deliver` | When does a message enter the log? |
 //! | `aliases`, `receive` | What happens to a message that arrives? |
 //! | `fetch`, `pages`, `answer`, `overdue`, `announce` | What does a daemon lack, how does it get that, and by when? |
@@ -54,10 +55,10 @@ mod context;
 mod tree;
 mod senders;
 mod push;
-mod queued;
 mod window;
 mod confirmations;
 mod acks;
+mod queued;
 mod order;
 mod version1_order;
 mod waiting;

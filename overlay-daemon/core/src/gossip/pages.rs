@@ -60,13 +60,13 @@ pub(super) fn handle_page(
         pipeline.sequencer.log_losses(cx, tenant, now);
     }
 
-    if has_progress && let Some(exchange) = cx.links.exchange_mut(link, tenant) {
-        exchange.handle_progress(now);
-    }
     if let Some(link) = cx.links.get_mut(link)
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
     {
         exchange.handle_page(&mut link.round_trip, now);
+        if has_progress {
+            exchange.handle_progress(now);
+        }
         link.handle_delivery(now);
     }
     if page.is_last {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::confirmations::CONFIRM_MS;
 use super::context::Context;
 use super::ledger::{Ledger, Slot};
 use super::links::LinkId;
@@ -35,9 +36,13 @@ pub(super) fn withdraw_old(
 ) -> BTreeSet<Serial> {
     let mut kept = BTreeSet::new();
     let Some(ledger) = cx.ledgers.get(&tenant) else { return kept };
+    let has_peer_on_node = cx.links.values().any(|link| link.remote.shares_node);
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return kept };
     let needs_ack = |message: &Message| {
-        message.source == Source::Local && cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed)
+        let is_unconfirmed = cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed);
+        // After the Ack of a peer on this node, the publisher still waits for another node.
+        let may_await_other_node = has_peer_on_node && now.since(message.published_at) < CONFIRM_MS;
+        message.source == Source::Local && (is_unconfirmed || may_await_other_node)
     };
     for class in [TrafficClass::Interactive, TrafficClass::Bulk] {
         // Chunks share the fate of the Begin before them.

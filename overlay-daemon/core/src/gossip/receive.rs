@@ -206,13 +206,18 @@ impl Pipeline {
             // A daemon without peers needs no second holder.
             None => cx.peers.is_empty(),
         };
+        let serial = message.label.serial;
+        let is_ahead =
+            |cx: &Context| cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
+        // This daemon would have to adopt such a message, and may be too slow to serve the new number.
+        if route == Route::Pushed && sending_link.is_some_and(|link| link.is_silent) && is_ahead(cx) {
+            return Ok(());
+        }
         let held = Held { message: Arc::clone(&message), sender, route, since: now };
 
         let mut waits = !is_duplicate && must_wait(cx, self.sequencer.buffer(), &held, now);
         if waits && !self.sequencer.buffer().has_capacity(&held, cx.config.store_bytes / 4) {
-            let serial = message.label.serial;
-            let is_ahead = cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
-            if route == Route::Pushed || is_ahead {
+            if route == Route::Pushed || is_ahead(cx) {
                 cx.handle_dropped(from, key, message.published_at, now);
                 return Err(Reason::Overflow);
             }

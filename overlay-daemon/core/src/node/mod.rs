@@ -335,7 +335,9 @@ impl Node {
             self.cx.gossip.leave(now, &mut self.cx.sessions);
         }
         let (id, batch) = self.cx.sessions.poll_transmit(now)?;
-        let gossip = batch.iter().filter(|frame| frame.app == AppProto::GOSSIP);
+        let gossip = batch.iter().filter(|frame| {
+            frame.app == AppProto::GOSSIP && frame.payload.first() != Some(&crate::values::RECORD_KIND)
+        });
         self.cx.gossip.count_output(gossip.map(|frame| frame.payload.len()).sum(), now);
         Some((id, batch))
     }

@@ -15,12 +15,12 @@ const MIN_RESERVE: u64 = 24;
 const MAX_RESERVE: u64 = 96;
 /// The reserves of all daemons together, within those bounds.
 const MESH_RESERVE: u64 = 768;
-/// The bytes that a congested mesh still accepts each second beyond its reserves, so that no size is locked out.
+/// The bytes that a congested mesh still accepts each second beyond its reserves, in each class of sizes.
 const MIN_MESH_RATE: u64 = 64 << 10;
 
 const LINKS_FULL: &str = "the links to this daemon's peers are full: raise gossip.burst_frames \
                           (spec.gossip.burstFrames), unless the network or the processor is the limit";
-const MESH_LAGS: &str = "more than a third of the daemons can't keep up: raise gossip.burst_frames \
+const MESH_LAGS: &str = "daemons of the mesh can't keep up with its publishers: raise gossip.burst_frames \
                          (spec.gossip.burstFrames), unless the network or the processor is the limit";
 
 /// The cost of recent messages. It fades by an eighth each second.
@@ -68,8 +68,9 @@ impl Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     reserve: Usage,
-    /// When a message last passed without the reserve.
-    passed_at: Millis,
+    /// When a message last passed without the reserve. Each class of sizes is eight times as large as the one before,
+    /// and has its own time, so that smaller messages lock no size out.
+    passed_at: [Millis; 4],
 }
 
 impl Throttle {
@@ -85,9 +86,10 @@ impl Throttle {
         let cost = u64::from(attempt.size).max(MIN_COST_BYTES);
         publisher.fade(now);
         let pause_ms = (1_000 * cost * attempt.daemons as u64 / MIN_MESH_RATE).max(TICK_MS);
+        let class = ((cost / MIN_COST_BYTES).ilog(8) as usize).min(self.passed_at.len() - 1);
         match attempt.bottleneck {
-            None => self.passed_at = now,
-            Some(Bottleneck::Mesh) if now.since(self.passed_at) >= pause_ms => self.passed_at = now,
+            None => self.passed_at.fill(now),
+            Some(Bottleneck::Mesh) if now.since(self.passed_at[class]) >= pause_ms => self.passed_at[class] = now,
             Some(bottleneck) => {
                 self.reserve.fade(now);
                 session.fade(now);
@@ -151,6 +153,8 @@ mod tests {
         let [mut publisher, mut session] = [Usage::default(); 2];
         let mut passed_at = Vec::new();
         for second in 0..100 {
+            let small = Attempt { size: 100, ..large };
+            throttle.admit(small, &mut Usage::default(), &mut session, Millis(1_000 * second)).unwrap();
             if throttle.admit(large, &mut publisher, &mut session, Millis(1_000 * second)).is_ok() {
                 passed_at.push(second);
             }

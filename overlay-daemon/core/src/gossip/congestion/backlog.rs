@@ -12,6 +12,8 @@ use crate::record::Lag;
 use crate::time::Millis;
 
 const MAX_CATCH_UP_MS: u64 = 30_000;
+/// A count that is neither reached nor raised for this long is ignored. It may be false, and would count for ever.
+const MAX_UNREACHED_MS: u64 = 30_000;
 
 /// What a daemon may lack without lagging.
 #[derive(Clone, Copy, Debug)]
@@ -96,8 +98,7 @@ impl Backlog {
     pub(super) fn review(&mut self, ledger: &Ledger, tolerance: Tolerance, now: Millis) -> Lag {
         self.0.retain(|origin, _| ledger.sequence(*origin).is_some_and(|sequence| sequence.have() < sequence.heard()));
         let mut by_age = Lag::None;
-        let mut by_amount = Lag::None;
-        let mut messages = 0_u64;
+        let mut amounts = Vec::new();
         for (&origin, arrears) in &mut self.0 {
             let Some(sequence) = ledger.sequence(origin) else { continue };
             let is_too_old = arrears.review_samples(sequence.have(), tolerance.heard_since);
@@ -107,17 +108,24 @@ impl Backlog {
                 arrears.samples.push_back(Sample { number: sequence.heard(), at: now });
             }
             arrears.review_catch_up(lacking, tolerance.age_ms, now);
-            if lacking == 0 || arrears.catch_up.is_some() || !ledger.membership().reaches(origin) {
+            let is_unreached = arrears.samples.back().is_some_and(|sample| now.since(sample.at) >= MAX_UNREACHED_MS);
+            if lacking == 0 || is_unreached || arrears.catch_up.is_some() || !ledger.membership().reaches(origin) {
                 continue;
             }
 
-            messages = messages.saturating_add(lacking);
-            by_amount = including(by_amount, origin);
+            amounts.push((origin, lacking));
             if is_too_old {
                 by_age = including(by_age, origin);
             }
         }
-        if messages > tolerance.messages { by_amount } else { by_age }
+
+        let total = amounts.iter().map(|(_, lacking)| *lacking).fold(0, u64::saturating_add);
+        if total <= tolerance.messages || by_age == Lag::Several {
+            return by_age;
+        }
+        // A few late messages of other origins don't put the blame on them.
+        let main_origin = amounts.iter().find(|(_, lacking)| *lacking >= total - total / 8);
+        main_origin.map_or(Lag::Several, |(origin, _)| Lag::One(*origin))
     }
 }
 

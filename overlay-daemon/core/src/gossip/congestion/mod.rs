@@ -4,7 +4,7 @@
 //!
 //! Fewer slow nobody down, with one exception. If all links are equal and full, the daemon that publishes least has to
 //! receive most, and lags alone. So an origin whose own links are full also waits for any daemon that is about as fast
-//! as it is itself.
+//! as it is itself, and counts unreachable daemons with the lagging ones.
 //!
 //! A daemon's own peers can't decide that: in a ring, a lagging half of the mesh looks like one slow peer.
 
@@ -122,7 +122,8 @@ impl Congestion {
                 report.speed = comparable_speed(report, cx.daemon, ledger);
             }
             state.lagging = lagging.len();
-            state.is_congested = is_congested(cx.daemon, own_speed, &lagging, ledger.membership().reachable());
+            let size = MeshSize { reachable: ledger.membership().reachable(), all: ledger.membership().daemons() };
+            state.is_congested = is_congested(cx.daemon, own_speed, &lagging, size);
             if !lagging.is_empty() || !state.backlog.is_empty() {
                 self.next_review.by(now.after(REVIEW_MS));
             }
@@ -158,13 +159,23 @@ fn comparable_speed(report: &LagReport, own: Incarnation, ledger: &Ledger) -> u3
     saturating_u32(u64::from(report.speed) * own_sessions as u64 / sessions as u64)
 }
 
+/// A number of daemons, without and with those that are out of reach.
+#[derive(Clone, Copy)]
+struct MeshSize {
+    reachable: usize,
+    all: usize,
+}
+
 /// `own_speed` is in bytes a second, and None unless this daemon's links are full.
-fn is_congested(own: Incarnation, own_speed: Option<u64>, lagging: &[LagReport], daemons: usize) -> bool {
+fn is_congested(own: Incarnation, own_speed: Option<u64>, lagging: &[LagReport], size: MeshSize) -> bool {
     // A daemon that lags behind one other origin alone does not count, since that origin may just have a bad link.
     let mut behind = lagging.iter().filter(|report| report.lag == Lag::Several || report.lag == Lag::One(own));
     let count = behind.clone().count();
-    let is_as_fast = |report: &LagReport| own_speed.is_some_and(|speed| u64::from(report.speed) >= speed * 3 / 4);
-    (count >= 2 && 3 * count > daemons) || behind.any(is_as_fast)
+    let are_too_many = |slow: usize, daemons: usize| slow >= 2 && 3 * slow > daemons;
+    let Some(own_speed) = own_speed else { return are_too_many(count, size.reachable) };
+    let unreachable = size.all.saturating_sub(size.reachable);
+    let is_as_fast = |report: &LagReport| u64::from(report.speed) >= own_speed * 3 / 4;
+    (count > 0 && are_too_many(count + unreachable, size.all)) || behind.any(is_as_fast)
 }
 
 fn send_news(cx: &mut Context, tenant: TenantId, news: &[News], out: &mut impl LinkOutboxes) {
@@ -194,15 +205,25 @@ mod tests {
             (Lag::One(other), 8, 9, false),
         ] {
             let reports = vec![LagReport { author: other, version: 1, lag, speed: 0 }; lagging];
-            assert_eq!(is_congested(own, None, &reports, daemons), expected, "{lagging} of {daemons}: {lag:?}");
+            assert_eq!(
+                is_congested(own, None, &reports, MeshSize { reachable: daemons, all: 20 }),
+                expected,
+                "{lagging} of {daemons}: {lag:?}"
+            );
         }
     }
 
     #[test]
-    fn one_daemon_holds_up_only_an_origin_that_is_hardly_faster() {
+    fn one_daemon_holds_up_only_an_origin_whose_links_are_full() {
         let report = LagReport { author: Incarnation(2), version: 1, lag: Lag::Several, speed: 750 };
-        for (own_speed, expected) in [(None, false), (Some(1_000), true), (Some(1_100), false)] {
-            assert_eq!(is_congested(Incarnation(1), own_speed, &[report], 9), expected, "{own_speed:?}");
+        for (own_speed, reachable, expected) in
+            [(None, 6, false), (Some(1_000), 9, true), (Some(1_100), 9, false), (Some(1_100), 6, true)]
+        {
+            assert_eq!(
+                is_congested(Incarnation(1), own_speed, &[report], MeshSize { reachable, all: 9 }),
+                expected,
+                "{own_speed:?}"
+            );
         }
     }
 }

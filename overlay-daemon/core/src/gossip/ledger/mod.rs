@@ -456,11 +456,6 @@ impl Ledger {
         self.table.merge_count(count);
     }
 
-    /// A peer other than the origin has announced this count.
-    pub(super) fn handle_relayed(&mut self, count: Serial) {
-        self.table.sequences.handle_relayed(count);
-    }
-
     /// Merges a row that a peer has announced.
     pub(super) fn merge_row(&mut self, row: Row) {
         self.table.merge_row(row);

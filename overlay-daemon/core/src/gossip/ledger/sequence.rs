@@ -85,8 +85,6 @@ pub(in crate::gossip) struct Sequence {
     retirements: BTreeMap<u64, Serial>,
     logged: u64,
     heard: u64,
-    /// The highest count that a peer other than the origin has announced.
-    relayed: u64,
     /// The first count that this daemon has heard. The messages up to it may be of any age.
     first_count: Option<u64>,
     written: u64,
@@ -123,15 +121,6 @@ impl Sequence {
     pub(super) fn hear_count(&mut self, number: u64) {
         self.first_count.get_or_insert(number);
         self.hear(number);
-    }
-
-    /// Up to this number, the messages don't depend on the origin or on this daemon any more.
-    pub(in crate::gossip) fn relayed(&self) -> u64 {
-        self.relayed
-    }
-
-    pub(super) fn handle_relayed(&mut self, number: u64) {
-        self.relayed = self.relayed.max(number);
     }
 
     /// Whether the log has not reached the first count yet.

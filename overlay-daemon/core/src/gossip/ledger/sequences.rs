@@ -227,12 +227,6 @@ impl Sequences {
         self.replicated = self.have(self.own);
     }
 
-    pub(super) fn handle_relayed(&mut self, Serial { origin, number }: Serial) {
-        if let Some(sequence) = self.by_origin.get_mut(&origin) {
-            sequence.handle_relayed(number);
-        }
-    }
-
     /// Notes that an origin's messages up to this number may have been accepted.
     pub(super) fn hear(&mut self, Serial { origin, number }: Serial) {
         self.change(origin, |sequence| sequence.hear_count(number));

@@ -271,7 +271,7 @@ impl Exchange {
         }
     }
 
-    /// Whether the peer has yet to ask for a withdrawn message before this one.
+    /// Whether the peer has yet to ask for the last withdrawn message, and that comes before this one.
     pub(in crate::gossip) fn lacks_withdrawn(&self, Serial { origin, number }: Serial) -> bool {
         let Some(claim) = self.claims.get(&origin) else { return false };
         let is_hole = claim.count.have < claim.withdrawn && claim.withdrawn < number;

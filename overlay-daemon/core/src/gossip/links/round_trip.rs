@@ -12,24 +12,29 @@ const MIN_PAGE_TIMEOUT_MS: u64 = 500;
 pub(in crate::gossip) struct RoundTrip {
     smoothed_ms: u64,
     variation_ms: u64,
-    min_ms: u64,
+    min_ms: Option<u64>,
     is_measured: bool,
 }
 
 impl RoundTrip {
     pub(in crate::gossip) fn update(&mut self, sample_ms: u64) {
         if self.is_measured {
-            self.min_ms = self.min_ms.min(sample_ms);
             self.variation_ms = (3 * self.variation_ms + self.smoothed_ms.abs_diff(sample_ms)) / 4;
             self.smoothed_ms = (7 * self.smoothed_ms + sample_ms) / 8;
         } else {
-            *self = Self { smoothed_ms: sample_ms, variation_ms: sample_ms / 2, min_ms: sample_ms, is_measured: true };
+            *self =
+                Self { smoothed_ms: sample_ms, variation_ms: sample_ms / 2, min_ms: self.min_ms, is_measured: true };
         }
+    }
+
+    /// Takes the time of a ping or a Sync. Other answers may belong to an earlier request, and then seem too quick.
+    pub(in crate::gossip) fn update_min(&mut self, sample_ms: u64) {
+        self.min_ms = Some(self.min_ms.map_or(sample_ms, |min_ms| min_ms.min(sample_ms)));
     }
 
     /// The shortest time that an answer has taken. Unlike the timeouts, it does not grow when queues fill.
     pub(in crate::gossip) fn min_ms(&self) -> u64 {
-        self.min_ms.min(MAX_TIMEOUT_MS)
+        self.min_ms.unwrap_or(0).min(MAX_TIMEOUT_MS)
     }
 
     /// The milliseconds after which a request counts as unanswered.

@@ -139,6 +139,14 @@ fn many_small_publishers_are_slowed_down() {
     scene.judge(Bounds { stall_ms: u64::MAX, ..Bounds::OVERLOAD });
 }
 
+/// The third daemon lags alone, although its link is as good as the others'.
+#[test]
+fn two_publishers_among_three_equal_daemons_wait_for_the_third() {
+    let mut scene = directed(Mesh { link: Some(4 * MBIT), log_bytes: Some(8 << 20), ..Mesh::of(3) });
+    scene.add_greedy(0..2, &[34_000]);
+    judge_crowd(scene, 45_000, 0.0);
+}
+
 #[test]
 fn publishers_beside_a_frozen_daemon_are_slowed_down() {
     let mut scene = directed(nine());

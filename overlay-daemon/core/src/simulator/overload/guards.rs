@@ -43,6 +43,16 @@ fn a_third_of_the_daemons_behind_thin_links_slow_nobody() {
 }
 
 #[test]
+fn a_daemon_behind_a_thin_link_does_not_slow_a_publisher_that_fills_the_cap() {
+    let mut scene = directed(Mesh::of(3).with_cap(32));
+    scene.add_greedy([0], &[8_000]);
+    scene.run(9_000);
+    scene.impair(2, THIN);
+    scene.measure(39_000);
+    scene.judge(Bounds { useful_percent: 85.0, ..Bounds::OVERLOAD });
+}
+
+#[test]
 fn a_subscriber_that_hardly_reads_slows_nobody() {
     keeps_its_rate(Mesh::of(3), |scene| {
         let slow = scene.world.add_library_application(TOPICS, At::Only(1));

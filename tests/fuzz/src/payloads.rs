@@ -61,7 +61,8 @@ fn record(payload: &[u8]) {
         Record::IHave { messages, .. } => assert!(messages.len() <= MAX_IHAVE_IDS),
         Record::Ack(ids) => assert!((1..=MAX_ACK_IDS).contains(&ids.len())),
         Record::Gap { .. } | Record::Graft { .. } | Record::Prune(_) | Record::GraftAll | Record::History(_) => {}
-        Record::ReadLog { .. } | Record::AnnounceNewest | Record::DialTransfers => {}
+        Record::ReadLog { .. } | Record::AnnounceNewest | Record::DialTransfers | Record::Receiving => {}
+        Record::Lag(reports) => assert!(reports.len() <= overlay_core::record::MAX_LAG_REPORTS),
         Record::LogPage(page) => assert!(page.frames.iter().all(|frame| !frame.record.is_empty())),
         Record::Numbered(label, _) => assert!(label.serial.number > 0),
         Record::Overdue(overdue) => assert!(overdue.serials.len() <= MAX_OVERDUE_SERIALS),

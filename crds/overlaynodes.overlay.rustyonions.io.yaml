@@ -713,7 +713,7 @@ spec:
                     minimum: 1
                     type: integer
                   laneDepthFrames:
-                    description: "Frames in each send queue of a session. A session has one queue for each traffic class: control, interactive and bulk. Default: 256 with profile Micronode, 1024 with Macronode. Range: 8 to 65536. A change applies without a restart."
+                    description: "Frames in each send queue of a session. A session has one queue for each traffic class: control, small messages, large messages, catching up and values. Default: 256 with profile Micronode, 1024 with Macronode. Range: 8 to 65536. A change applies without a restart."
                     format: int32
                     maximum: 65536
                     minimum: 8
@@ -4353,8 +4353,8 @@ spec:
                               notify:
                                 description: >-
                                   The HTTP endpoint in the pod that gets a POST after each change of the files.
-                                  Unless the application answers with 2xx, the previous version of the files is put
-                                  back.
+                                  If the application answers with an error, the previous version of the files is put
+                                  back. After 503, the new version stays, and the POST is repeated.
                                 properties:
                                   path:
                                     description: "The path, such as /-/reload. Default: /. At most 255 characters."

@@ -70,6 +70,7 @@ impl Daemon {
             clock,
             metrics,
             read_bytes,
+            window_memory: context.window_memory.clone(),
             peers,
             inputs,
             idle_writers: waiting_writers,

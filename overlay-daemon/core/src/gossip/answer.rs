@@ -1,10 +1,10 @@
 //! A peer that lacks messages sends a Want with ranges of numbers, perhaps the whole log. The answer must not hold up
 //! new messages, and must leave the peer's log in the order of age. So it has the oldest messages of all ranges first,
 //! packs many of them into a page, and ends after about a second on the link. The peer then asks for the rest.
-//! It leaves out the messages that are in flight, and follows them.
+//! It leaves out the messages that are in flight.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -77,18 +77,30 @@ impl Responder {
         if !has_quota {
             return;
         }
-        // If the answer overtook the pushes that it leaves out, the peer would ask somebody else for them.
         let queued = withdraw_old(cx, link, tenant, now, out);
-        let must_wait = ranges.iter().any(|&Range { origin, after, last }| {
-            let next = queued.range(Serial { origin, number: after + 1 }..).next();
-            next.is_some_and(|serial| serial.origin == origin && serial.number <= last)
-        });
+        let must_wait =
+            cx.links.exchange(link, tenant).is_some_and(|exchange| awaits_pushes(exchange, &ranges, &queued));
         let is_sent = if must_wait { false } else { send_answer(cx, link, tenant, &ranges, Occasion::Want, now, out) };
         if !is_sent && let Some(exchange) = cx.links.exchange_mut(link, tenant) {
             exchange.set_peer_want(ranges);
             self.next_retry.by(now.after(RETRY_MS));
         }
     }
+}
+
+/// Whether all that a peer wants is in flight, and some of it is still `queued`. An empty answer must not overtake that,
+/// or the peer would ask somebody else. Any other answer does not wait, since a full link always has queued pushes.
+fn awaits_pushes(exchange: &Exchange, ranges: &[Range], queued: &BTreeSet<Serial>) -> bool {
+    let mut is_queued = false;
+    for &Range { origin, after, last } in ranges {
+        let mut next = Serial { origin, number: after + 1 };
+        is_queued |= queued.range(next..).next().is_some_and(|serial| serial.origin == origin && serial.number <= last);
+        while next.number <= last {
+            let Some(end) = exchange.in_flight_up_to(next) else { return false };
+            next.number = end + 1;
+        }
+    }
+    is_queued
 }
 
 /// Why pages are sent.
@@ -180,9 +192,9 @@ impl Answer {
     /// Adds the summary of each origin for which the peer asks for evicted numbers.
     fn add_evictions(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
         let mut last_added = None;
-        for &Range { origin, after, .. } in ranges {
+        for &Range { origin, after, last } in ranges {
             let Some(sequence) = ledger.sequence(origin) else { continue };
-            if after >= sequence.base() || last_added == Some(origin) {
+            if after >= last.min(sequence.base()) || last_added == Some(origin) {
                 continue;
             }
             last_added = Some(origin);

@@ -108,6 +108,8 @@ pub(super) struct GroundTruth {
     pub(super) two_down_since: Option<u64>,
     /// When each cut began that was not the first of its disturbance.
     further_cuts: Vec<u64>,
+    /// The most congested links in a row. The promise allows [`CURRENT_MS`] for each.
+    pub(super) congested_hops: u64,
     /// The last time at which no path led from the first daemon to the second.
     pub(super) last_unreachable_at: BTreeMap<(Host, Host), u64>,
 
@@ -136,6 +138,7 @@ impl GroundTruth {
             disturbed_since: None,
             two_down_since: None,
             further_cuts: Vec::new(),
+            congested_hops: 1,
             last_unreachable_at: BTreeMap::new(),
             wire: None,
             gaps,
@@ -230,7 +233,7 @@ impl GroundTruth {
     /// That is normally [`CURRENT_MS`] later. But a further cut can hold back the news of the first, and is itself
     /// noticed only by its silence. With cuts at 0 s and at 8 s, the deadline for time 0 is 18 s.
     pub(super) fn noticed_by(&self, since: u64) -> u64 {
-        let mut deadline = since + CURRENT_MS;
+        let mut deadline = since + self.congested_hops * CURRENT_MS;
         for &cut_at in &self.further_cuts {
             if cut_at <= deadline {
                 deadline = deadline.max(cut_at + CURRENT_MS);

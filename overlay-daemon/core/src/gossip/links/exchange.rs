@@ -158,6 +158,15 @@ impl Exchange {
 
     /// The peer has announced a count. `own` is what this daemon has of the same origin.
     pub(in crate::gossip) fn handle_count(&mut self, count: Count, own: &Sequence) {
+        // A Want that waits must not be answered with what the peer has got meanwhile. Ranges below its earlier count stay,
+        // since it asks for those because of their checksums.
+        let had = self.claim(count.origin).map_or(0, |earlier| earlier.have);
+        for range in self.peer_want.iter_mut().flatten() {
+            if range.origin == count.origin && range.after >= had {
+                range.after = range.after.max(count.have.min(range.last));
+            }
+        }
+
         // This is the last chance to compare the peer's previous count.
         self.compare_checksums(count.origin, own);
         self.claims.entry(count.origin).or_default().count = count;

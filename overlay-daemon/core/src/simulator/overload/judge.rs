@@ -78,6 +78,7 @@ impl Scene {
 
         self.end_impairments();
         self.world.is_overloaded = false;
+        self.world.truth.congested_hops = 1;
         self.world.update_connectivity();
         let coverage = self.world.finish();
         assert_eq!(coverage.exempt, 0);

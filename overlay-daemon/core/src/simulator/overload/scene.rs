@@ -131,6 +131,9 @@ impl Scene {
         }
         world.run(6_000);
         world.is_overloaded = true;
+        if mesh.link.is_some() {
+            world.truth.congested_hops = (mesh.daemons as u64 - 1).div_ceil(mesh.peers());
+        }
         world.update_connectivity();
         Self {
             world,

@@ -11,6 +11,7 @@ fn a_daemon_that_adopts_a_message_and_hears_no_peer_causes_no_gap() {
     let mut world = started(mesh(3, Gaps::Never));
     let at_origin = subscribe_with_library(&mut world, At::Only(0));
     let at_adopter = subscribe_with_library(&mut world, At::Only(2));
+    world.cut_one_way(&[1], &[2]);
     world.network.shape(2, 100);
     for size in [1_000_000, SMALL] {
         let publisher = world.add_publisher("news", At::Only(0), None);

@@ -98,9 +98,14 @@ fn add_confirmers(cx: &Context, message: &Message, eager: &mut LinkSet, now: Mil
     if confirmers.iter().any(|link| eager.contains(link)) {
         return;
     }
-    let are_all_behind = confirmers.iter().all(|link| is_behind(cx, link, message, now));
+    // If all have fallen behind, those that have come furthest get it. A message that stays unconfirmed is repeated to all.
+    let progress = |link| {
+        let offer = cx.links.exchange(link, message.tenant).and_then(|exchange| exchange.offer(cx.daemon));
+        if is_behind(cx, link, message, now) { offer.map(|count| count.have) } else { Some(u64::MAX) }
+    };
+    let furthest = confirmers.iter().filter_map(progress).max();
     for link in confirmers.iter() {
-        if are_all_behind || !is_behind(cx, link, message, now) {
+        if progress(link) == furthest {
             eager.insert(link);
         }
     }

@@ -385,7 +385,8 @@ impl Exchange {
 
     fn back_off(&mut self, round_trip: &RoundTrip, now: Millis) {
         self.failures = self.failures.saturating_add(1);
-        self.backoff_until = now.after(self.with_backoff(round_trip.timeout_ms()));
+        // The plain timeout grows with the queues, and would keep a full link from being asked for half a minute.
+        self.backoff_until = now.after(self.with_backoff(round_trip.push_timeout_ms()));
     }
 
     /// Doubles a time for each failure.

@@ -22,6 +22,9 @@ use super::token::Token;
 
 /// How long to wait before another stream is opened, if the daemon ended the last one and doesn't say how long.
 const REOPEN_AFTER: Duration = Duration::from_millis(100);
+/// Why a message is late although its session works, and the daemon has rejected nothing.
+const NO_ANSWER: &str = "the daemon did not answer. If its links are full, allow more time or raise \
+                         gossip.burst_frames (spec.gossip.burstFrames)";
 
 /// A message that waits to be accepted.
 #[derive(Debug)]
@@ -325,7 +328,7 @@ impl TopicQueue {
         }
         let rejection = self.last_rejection.as_ref().map(ToString::to_string);
         let reason = reason.map(ToOwned::to_owned).or(rejection);
-        let reason = reason.unwrap_or_else(|| "the daemon did not answer".to_owned());
+        let reason = reason.unwrap_or_else(|| NO_ANSWER.to_owned());
         // Messages that a daemon may have keep their number while callers wait for messages behind them.
         let last = self.last_rejection.clone();
         self.fail_unsent(|message| message.is_due(now).then(|| message.ticket.timed_out(&reason, last.as_ref(), now)));

@@ -246,6 +246,25 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_wildcard_of_another_system_is_a_topic_with_a_warning() -> Result<()> {
+    let target = Target::start(Profile::Micronode)?;
+    let token = target.token()?;
+    let headers = [("authorization", token.as_str()), ("accept", "application/x-ndjson")];
+    let plain = target.sidecar.send("GET", "/messages?topic=news", "", &headers)?;
+    ensure!(!plain.headers().contains_key("overlay-warning"), "{plain:?}");
+    let response = target.sidecar.send("GET", "/messages?topic=news&topic=room/%23", "", &headers)?;
+    ensure!(response.headers().get("overlay-warning").context("no warning")?.to_str()?.contains("news.*"));
+    let mut events = BufReader::new(response.into_body().into_reader()).lines();
+    ensure!(target.publish("room/1", "hello", &[])?.status() == 200);
+    for (path, topic) in [("room/%23", "room/#"), ("news", "news")] {
+        ensure!(target.publish(path, "hello", &[])?.status() == 200);
+        let event: Value = serde_json::from_str(&events.next().context("no event")??)?;
+        ensure!(event["overlaytopic"] == topic, "{event}");
+    }
+    Ok(())
+}
+
 /// Exactly, since it is the same daemon.
 fn a_subscriber_resumes_after_its_last_event(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;

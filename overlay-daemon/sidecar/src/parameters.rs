@@ -14,6 +14,10 @@ const MAX_TOPICS: usize = 65_536;
 /// Libraries add these by themselves: `padding` for old browsers, the others against caches. Any other unknown
 /// parameter is refused, since a misspelt `since` or `after` would lose messages silently.
 pub(super) const IGNORED: [&str; 3] = ["padding", "_", "r"];
+/// Such a topic has U+FFFD in it. That is no error, since version 0.1 served the other topics.
+const NOT_UTF8: &str = "a topic is not percent-encoded UTF-8, and gets no messages";
+/// Users of MQTT and NATS mean a wildcard, but Socket.IO has such names.
+const NO_WILDCARD: &str = "'#', '>' and '+' are no wildcards here, and match only themselves: subscribe to news.* for all topics that begin with 'news.'";
 
 /// The parameters of a subscription.
 #[derive(Debug)]
@@ -22,8 +26,8 @@ pub(super) struct Parameters {
     pub(super) start: Start,
     /// Whether to send events that only have a position. The default depends on the format.
     pub(super) positions: Option<bool>,
-    /// If not, a topic has U+FFFD in it. That is no error, since version 0.1 served the other topics.
-    pub(super) is_utf8: bool,
+    /// Why a topic may not get the messages that the client expects.
+    pub(super) warnings: Vec<&'static str>,
 }
 
 impl Parameters {
@@ -38,7 +42,7 @@ impl Parameters {
         for (name, value) in form_urlencoded::parse(form) {
             match &*name {
                 "topic" => {
-                    let topic = TopicFilter::from_input(&value);
+                    let topic = value.parse::<TopicFilter>();
                     let wrong = |error| Problem::bad_request(format!("the topic {:?}: {error}", excerpt(&value)));
                     topics.push(topic.map_err(wrong)?);
                 }
@@ -76,8 +80,14 @@ impl Parameters {
             last_event = position("Last-Event-ID", &String::from_utf8_lossy(id.as_bytes()))?.or(last_event);
         }
         let start = last_event.or(after).map_or(start, Start::After);
-        let is_utf8 = percent_decode(form).decode_utf8().is_ok();
-        Ok(Self { topics: topics.into_iter().collect(), start, positions, is_utf8 })
+        let mut warnings = Vec::new();
+        if percent_decode(form).decode_utf8().is_err() {
+            warnings.push(NOT_UTF8);
+        }
+        if topics.iter().any(|topic| TopicFilter::from_input(topic.as_str()).is_err()) {
+            warnings.push(NO_WILDCARD);
+        }
+        Ok(Self { topics: topics.into_iter().collect(), start, positions, warnings })
     }
 }
 
@@ -120,7 +130,6 @@ mod tests {
         for (query, part) in [
             ("", "?topic=news"),
             ("topics=news", "\"topics\""),
-            ("topic=w/%23", "news.*"),
             ("topic=news&since=10", "500ms"),
             ("topic=news&after=v3.1", "version 3"),
         ] {

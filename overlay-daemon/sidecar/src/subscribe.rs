@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::header::ACCEPT;
-use axum::http::{HeaderMap, HeaderValue, Method};
+use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
@@ -24,9 +24,9 @@ use super::parameters::Parameters;
 use super::problem::Problem;
 use super::readiness::Member;
 use super::subscriptions::may_batch;
+use super::warning;
 
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
-const NOT_UTF8: HeaderValue = HeaderValue::from_static("a topic is not percent-encoded UTF-8, and gets no messages");
 
 pub(super) async fn subscribe(
     State(sidecar): State<Arc<Sidecar>>,
@@ -40,7 +40,7 @@ pub(super) async fn subscribe(
         let body = bodies::read(request, FORM_TOO_LARGE).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
-    let Parameters { topics, start, positions, is_utf8 } = Parameters::parse(&form, &headers)?;
+    let Parameters { topics, start, positions, warnings } = Parameters::parse(&form, &headers)?;
     drop(form);
     let permit = sidecar.subscriptions.admit(topics.len())?;
     let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
@@ -66,8 +66,8 @@ pub(super) async fn subscribe(
     let parts =
         first.chain(stream::unfold(events, Events::next)).map_ok(|parts| stream::iter(parts).map(Ok::<_, io::Error>));
     let mut response = (headers, Body::from_stream(parts.try_flatten())).into_response();
-    if !is_utf8 {
-        response.headers_mut().insert("overlay-warning", NOT_UTF8);
+    for text in warnings {
+        warning::add(&mut response, Some(text));
     }
     Ok(response)
 }

@@ -310,18 +310,26 @@ impl Grant {
             }
             Action::Get if self.claims.objects.get => return Ok(()),
             Action::Put if self.claims.objects.put => return Ok(()),
-            Action::Get => return no("the token does not allow getting objects"),
-            Action::Put => return no("the token does not allow putting and removing objects"),
+            Action::Get => return no("the token does not allow getting objects: add get to objects of its holder"),
+            Action::Put => {
+                return no("the token does not allow putting and removing objects: add put to objects of its holder");
+            }
             Action::Admin if self.claims.admin => return Ok(()),
             Action::Admin => return no("the token does not allow this action"),
         };
-        if patterns.is_empty() {
-            return no("the token does not allow this action");
+        if covers(patterns, topics) {
+            return Ok(());
         }
-        if !covers(patterns, topics) {
-            return no("the token does not allow this topic");
-        }
-        Ok(())
+        no(match (action, patterns.as_slice()) {
+            (Action::Publish(_), []) => "the token does not allow this action: add the topic to publish of its holder",
+            (Action::Publish(_), _) => "the token does not allow this topic: add it to publish of its holder",
+            (Action::Subscribe(_), []) => {
+                "the token does not allow this action: add the topic to subscribe of its holder"
+            }
+            (Action::Subscribe(_), _) => "the token does not allow this topic: add it to subscribe of its holder",
+            (_, []) => "the token does not allow this action",
+            _ => "the token does not allow this topic",
+        })
     }
 }
 

@@ -203,3 +203,20 @@ fn targets_need_a_grant_that_names_them_or_the_local_administrator() {
         }
     }
 }
+
+#[test]
+fn a_refusal_names_the_field_that_would_allow_it() {
+    let topic = "other".parse().unwrap();
+    for claims in [claims(), Claims { publish: Vec::new(), subscribe: Vec::new(), ..claims() }] {
+        let grant = Grant::new(claims, signed_by(), &NODE.parse().unwrap(), &Principal::Local, 150_000).unwrap();
+        for (action, advice) in [
+            (Action::Publish(&topic), "to publish of"),
+            (Action::Subscribe(&topic), "to subscribe of"),
+            (Action::Get, "get to objects of"),
+            (Action::Put, "put to objects of"),
+        ] {
+            let message = grant.permit(action, TenantId(0)).unwrap_err().message;
+            assert!(message.contains(advice), "{message}");
+        }
+    }
+}

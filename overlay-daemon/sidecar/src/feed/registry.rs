@@ -49,7 +49,10 @@ impl Interest {
             if let Some(topic) = allowed.first_uncovered(&topics) {
                 return Err(Problem::new(
                     StatusCode::FORBIDDEN,
-                    format!("the token does not allow the topic {:?}", topic.as_str()),
+                    format!(
+                        "the token does not allow the topic {:?}: add it to subscribe of its holder",
+                        topic.as_str()
+                    ),
                 ));
             }
         }

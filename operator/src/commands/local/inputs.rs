@@ -42,6 +42,17 @@ impl Manifests {
     }
 }
 
+/// `local mesh.yaml pytest` takes the command for a manifest. A missing file without an extension is probably that.
+fn with_command_hint(mut errors: Vec<ManifestError>, paths: &[PathBuf]) -> Vec<ManifestError> {
+    let command = paths.iter().find(|path| path.as_os_str() != "-" && path.extension().is_none() && !path.exists());
+    if let Some(command) = command
+        && let Some(error) = errors.iter_mut().find(|error| error.source == command.to_string_lossy())
+    {
+        error.message += &format!(". If it is a command, write '-- {}'", command.display());
+    }
+    errors
+}
+
 pub(super) struct Inputs {
     paths: Vec<PathBuf>,
     /// The files as they were loaded last, and as they were seen last. None if they can't be read again.
@@ -66,7 +77,7 @@ impl Inputs {
         let loaded = match self.paths.as_slice() {
             [] => manifest::parse(DEFAULT_MESH, "the default mesh")
                 .map(|manifests| Loaded { manifests, ..Loaded::default() }),
-            paths => manifest::load(paths),
+            paths => manifest::load(paths).map_err(|errors| with_command_hint(errors, paths)),
         };
         let loaded = loaded.map_err(Invalid)?;
         let nodes: Vec<_> = loaded.manifests.into_iter().map(|manifest| manifest.node).collect();
@@ -128,5 +139,12 @@ mod tests {
         let error = inputs.load().unwrap_err().to_string();
         assert!(error.starts_with("OverlayNode default/mesh: spec.tls.source: PodCertificate"), "{error}");
         assert!(Inputs::new(vec![file, "-".into()]).stamps.is_none());
+    }
+
+    #[test]
+    fn a_command_among_the_manifests_gets_a_hint() {
+        let error = |path: &str| Inputs::new(vec![path.into()]).load().unwrap_err().to_string();
+        assert!(error("pytest").ends_with("write '-- pytest'"), "{}", error("pytest"));
+        assert!(!error("missing.yaml").contains("command"));
     }
 }

@@ -10,7 +10,7 @@ type Figure = fn(ObjectStats) -> u64;
 
 /// Metrics of objects.
 pub struct ObjectMetrics {
-    gauges: [(IntGauge, Figure); 6],
+    gauges: [(IntGauge, Figure); 7],
     counters: [(IntCounter, Figure); 4],
 }
 
@@ -24,6 +24,8 @@ impl ObjectMetrics {
         let unpaired = registry.gauge("overlay_objects_unpaired", "Kept objects that lack their second keeper.")?;
         let for_values = registry
             .gauge("overlay_objects_kept_for_values", "Objects that are kept only as the content of values.")?;
+        let spare =
+            registry.gauge("overlay_objects_spare", "Kept objects that are only the former content of values.")?;
         let bytes =
             registry.gauges("overlay_object_bytes", "Bytes that objects take, in memory or on disk.", "medium")?;
         let transferred = registry.counters(
@@ -42,6 +44,7 @@ impl ObjectMetrics {
                 (objects.with_label_values(&["kept"]), |stats| stats.kept),
                 (objects.with_label_values(&["cached"]), |stats| stats.cached),
                 (for_values, |stats| stats.kept_for_values),
+                (spare, |stats| stats.spare),
                 (unpaired, |stats| stats.unpaired),
                 (bytes.with_label_values(&["memory"]), |stats| stats.memory_bytes),
                 (bytes.with_label_values(&["disk"]), |stats| stats.disk_bytes),

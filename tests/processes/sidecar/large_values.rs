@@ -139,3 +139,21 @@ fn a_value_whose_object_is_removed_becomes_unknown_without_being_read() -> Resul
     models.expect_loss("prod", &content)?;
     models.expect("other", &other)
 }
+
+/// The operator restarts a single daemon whose objects are all spare.
+#[test]
+fn the_content_of_a_deleted_value_counts_as_spare() -> Result<()> {
+    let target = super::Target::start(Profile::Micronode)?;
+    let token = target.token()?;
+    let send = |method, path, body: &str| target.sidecar.send(method, path, body, &[("authorization", &token)]);
+    for path in ["/values/a", "/values/b", "/values/c"] {
+        ensure!(send("PUT", path, &path.repeat(10_000))?.status() == 200);
+    }
+    ensure!(send("DELETE", "/values/a", "")?.status() == 204);
+    wait::until_true("one of three objects to be spare", || {
+        let metrics = target.daemon.metrics()?;
+        let counts =
+            ["overlay_objects_kept_for_values", "overlay_objects_spare"].map(|name| http::metric_sum(&metrics, name));
+        Ok(counts == [Some(3.0), Some(1.0)])
+    })
+}

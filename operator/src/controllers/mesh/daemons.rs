@@ -45,7 +45,7 @@ pub(crate) struct Report {
     pub sessions: Option<usize>,
     /// The number of peers in its configuration. That includes static peers, which are outside the OverlayNode.
     pub configured_peers: usize,
-    /// The number of objects of which it is a keeper.
+    /// The number of objects of which it is a keeper, without the former content of values.
     pub kept_objects: usize,
     /// How many of those objects have no other keeper, and would not be written again by the operator.
     pub only_copies: usize,
@@ -69,7 +69,8 @@ impl Report {
             !config_maps(node).is_empty() && node.spec.values.iter().all(|values| values.sources.is_empty());
         let has_other_values = report.values.is_none_or(|values| values.has_values_without_source());
         if report.configured_peers == 0 && is_operator_only_source && !has_other_values {
-            let restorable_objects = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
+            let kept_for_values = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
+            let restorable_objects = kept_for_values.saturating_sub(spare_objects(metrics));
             report.only_copies = report.only_copies.saturating_sub(usize::try_from(restorable_objects).unwrap_or(0));
         }
         report
@@ -80,7 +81,8 @@ impl Report {
         let count = |value: Option<u64>| usize::try_from(value?).ok();
         let sessions = count(metrics.value("overlay_peers_connected"));
         let configured_peers = count(metrics.value("overlay_peers_configured"));
-        let kept_objects = count(metrics.value_with("overlay_objects", r#"role="kept""#)).unwrap_or(0);
+        let all_kept = metrics.value_with("overlay_objects", r#"role="kept""#).unwrap_or(0);
+        let kept_objects = usize::try_from(all_kept.saturating_sub(spare_objects(metrics))).unwrap_or(usize::MAX);
         let unpaired_objects = usize::try_from(metrics.unpaired_objects()).unwrap_or(usize::MAX);
         // An object is *unpaired* if it lacks its second keeper. Only a daemon that has peers counts such objects.
         let is_alone = configured_peers == Some(0);
@@ -92,6 +94,11 @@ impl Report {
             values: ValueReport::parse(metrics),
         }
     }
+}
+
+/// How many kept objects are only the content of replaced or deleted values. Daemons before version 0.7 don't report it.
+fn spare_objects(metrics: DaemonMetrics<'_>) -> u64 {
+    metrics.value("overlay_objects_spare").unwrap_or(0)
 }
 
 /// The result of a query, by pod name. A pod has None if its daemon gave no usable response. A pod whose daemon has not
@@ -195,10 +202,13 @@ overlay_peers_connected{amnesia="on"} PEERS"#;
     }
 
     /// Whether a single daemon has values at risk, and how many objects. It has two targets and two large contents.
+    /// Besides the `kept` objects, it has the contents of three deleted values.
     fn at_risk(node: &OverlayNode, without_source: u32, kept: u32) -> (bool, usize) {
+        let kept = kept + 3;
         let text = format!(
             r#"overlay_objects{{role="kept"}} {kept}
-overlay_objects_kept_for_values 2
+overlay_objects_kept_for_values 5
+overlay_objects_spare 3
 overlay_peers_configured 0
 overlay_values 9
 overlay_values_without_source {without_source}

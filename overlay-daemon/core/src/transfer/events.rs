@@ -139,6 +139,9 @@ pub struct ObjectStats {
     /// Kept objects that are or were the content of a value, and have no lifetime from `put` or `extend`.
     #[serde(default)]
     pub kept_for_values: u64,
+    /// Those of them that no value needs any more. Losing them loses no data.
+    #[serde(skip)]
+    pub spare: u64,
     /// Kept objects that were accepted, but are not whole at two keepers. Those kept only for a former value don't
     /// count.
     pub unpaired: u64,

@@ -22,6 +22,7 @@ pub(super) fn compute(state: &State, clients: &Clients) -> ObjectStats {
         if copy.role.is_keeper() {
             stats.kept += 1;
             stats.kept_for_values += u64::from(copy.description.lease.is_some() && !cx.is_promised(&copy.description));
+            stats.spare += u64::from(cx.is_spare(key, &copy.description));
         } else {
             stats.cached += 1;
         }

@@ -16,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::hub::Heartbeat;
 use crate::metrics::{AdminRoute, Metrics, TEXT_FORMAT};
 use crate::reload::RunningConfig;
 use overlay_transport::clock::Clock;
@@ -32,6 +33,10 @@ pub struct Admin {
     pub metrics: Arc<Metrics>,
     /// Finds out whether the daemon is ready, and updates the metric that says so.
     pub check_readiness: Box<dyn Fn() -> ReadinessReport + Send + Sync>,
+    /// The hub's last heartbeat, for `/healthz`.
+    pub heartbeat: watch::Receiver<Heartbeat>,
+    /// Whether the daemon is draining.
+    pub draining: watch::Receiver<bool>,
     /// The hashes of the running configuration, for `/readyz`.
     pub running: watch::Receiver<RunningConfig>,
     /// Measures the latency of responses.
@@ -99,9 +104,14 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
     }
 }
 
-/// The process is alive if it answers at all.
-async fn healthz() -> &'static str {
-    "ok\n"
+/// Fails if the hub hangs, which only a restart mends. A drain ends by itself, and a restart would cut it short.
+async fn healthz(State(admin): State<Arc<Admin>>) -> (StatusCode, &'static str) {
+    let is_stalled = admin.heartbeat.borrow().is_stalled(admin.clock.now());
+    if is_stalled && !*admin.draining.borrow() {
+        (StatusCode::SERVICE_UNAVAILABLE, "the daemon has stopped making progress: restart it\n")
+    } else {
+        (StatusCode::OK, "ok\n")
+    }
 }
 
 /// With the query `joined`, a daemon that has just started also needs a session with each running peer. Earlier versions

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_core::readiness::Condition;
+use overlay_core::time::Millis;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -27,6 +28,8 @@ async fn start() -> Server {
     let admin = Admin {
         metrics: Arc::clone(&metrics),
         check_readiness: Box::new(move || receiver.borrow().clone()),
+        heartbeat: watch::channel(Heartbeat::default()).1,
+        draining: watch::channel(false).1,
         running: watch::channel(RunningConfig { config: "0123456789abcdef".into(), peers: "fedcba98".into() }).1,
         clock: Clock::start(),
     };
@@ -151,4 +154,28 @@ async fn cancelling_stops_the_server() {
     let _open = TcpStream::connect(server.address).await.unwrap();
     server.cancel.cancel();
     server.tasks.join_next().await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn healthz_fails_only_if_a_running_hub_hangs() {
+    let running = Heartbeat { at: Millis(1), ..Heartbeat::default() };
+    for (case, heartbeat, is_draining, seconds, status) in [
+        ("slow", running, false, 119, 200),
+        ("hanging", running, false, 122, 503),
+        ("overloaded", Heartbeat { at: Millis(590_000), queue_utilization: 100, ..running }, false, 600, 200),
+        ("before its first turn", Heartbeat::default(), false, 600, 200),
+        ("starting", Heartbeat { is_starting: true, ..running }, false, 600, 200),
+        ("draining", running, true, 600, 200),
+    ] {
+        let admin = Admin {
+            metrics: Arc::new(Metrics::new(true, "0").unwrap()),
+            check_readiness: Box::new(ReadinessReport::default),
+            heartbeat: watch::channel(heartbeat).1,
+            draining: watch::channel(is_draining).1,
+            running: watch::channel(RunningConfig { config: "0".into(), peers: "0".into() }).1,
+            clock: Clock::start(),
+        };
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        assert_eq!(healthz(State(Arc::new(admin))).await.0, status, "{case}");
+    }
 }

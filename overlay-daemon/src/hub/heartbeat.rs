@@ -4,6 +4,8 @@ use overlay_core::time::Millis;
 
 /// Milliseconds between two heartbeats while something happens.
 const INTERVAL_MS: u64 = 200;
+/// A hub that is silent for this long hangs. An overloaded one still publishes heartbeats between its turns.
+const STALL_MS: u64 = 120_000;
 
 /// The hub's state.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,5 +41,12 @@ impl Heartbeat {
     #[must_use]
     pub fn silence_ms(&self, now: Millis) -> u64 {
         now.since(Self::due_after(self.at, false))
+    }
+
+    /// Whether the hub has finished its start, and has then stopped making progress.
+    #[must_use]
+    pub fn is_stalled(&self, now: Millis) -> bool {
+        let has_started = self.at != Millis::default() && !self.is_starting;
+        has_started && self.silence_ms(now) >= STALL_MS
     }
 }

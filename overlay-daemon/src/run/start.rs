@@ -79,7 +79,14 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
     let monitor = Arc::new(ReadinessMonitor::new(sources, readiness, Arc::clone(&metrics)));
     starter.tasks.helpers.spawn(Arc::clone(&monitor).run());
     let check_readiness = Box::new(move || monitor.check());
-    let admin = Admin { metrics: Arc::clone(&metrics), check_readiness, running: live.running, clock };
+    let admin = Admin {
+        metrics: Arc::clone(&metrics),
+        check_readiness,
+        heartbeat: heartbeat.clone(),
+        draining: draining.subscribe(),
+        running: live.running,
+        clock,
+    };
     starter.start_servers(listeners, admin, runtimes);
     let drain = config.drain.clone();
     starter.start_reloads(hangups, ConfigReloader { files, config, peers, dialers, subscribers, keys, metrics, clock });

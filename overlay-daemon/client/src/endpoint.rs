@@ -3,20 +3,21 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 
-use futures::FutureExt;
-use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use overlay_core::compress::MAX_RATIO;
 use overlay_core::config::Tls;
 use overlay_core::identity::{Incarnation, SpiffeId};
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{ClientKeys, KmsError};
-use overlay_transport::{DialError, QuicEndpoints, TransportConfig, dial, dial_quic, first_success, resolve};
+use overlay_transport::{DialError, QuicEndpoints, TransportConfig, dial, dial_quic, first_success, resolve_or_stale};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::attempts::{Attempts, FailedAttempt};
 use super::error::SessionError;
@@ -193,7 +194,7 @@ impl Connector {
                 Ok(Box::new(connection.map_err(|source| ConnectError::Socket { path: path.clone(), source })?))
             }
             Route::Sidecar(tunnel) => {
-                let connection = timeout(timeouts::HELLO, tunnel.open()).await.unwrap_or_else(|_| Err(late()));
+                let connection = tunnel.open().await;
                 Ok(Box::new(connection.map_err(|source| ConnectError::Lookup { address: tunnel.url.clone(), source })?))
             }
             Route::Direct(Endpoint::Mesh(mesh)) => {
@@ -319,13 +320,23 @@ fn no_address(mesh: &MeshEndpoint) -> ConnectError {
     ConnectError::Lookup { address: mesh.addresses.join(", "), source }
 }
 
-/// The addresses of all names. Fails only if no name has one.
+/// The addresses of all names. Fails only if no name has one. A slow name delays the others by [`timeouts::HELLO`] at most.
 async fn lookup(names: &[String]) -> Result<Vec<SocketAddr>, ConnectError> {
     let mut addresses = Vec::new();
     let mut error = None;
-    let answers = join_all(names.iter().map(|name| timeout(timeouts::HELLO, resolve(name)))).await;
-    for (name, found) in names.iter().zip(answers) {
-        match found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+    let mut lookups = FuturesUnordered::new();
+    for name in names {
+        lookups.push(async move { (name, resolve_or_stale(name).await) });
+    }
+    let mut late = pin!(sleep(timeouts::HELLO));
+    loop {
+        let answer = tokio::select! {
+            biased;
+            answer = lookups.next() => answer,
+            () = &mut late, if !addresses.is_empty() => None,
+        };
+        let Some((name, found)) = answer else { break };
+        match found {
             Ok(found) => addresses.extend(found),
             Err(source) => error = Some(ConnectError::Lookup { address: name.clone(), source }),
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_core::freshness::{EARLY_PING_MS, PING_MS};
 
-/// From HELLO to its answer. TLS has the same time before that.
+/// From HELLO to its answer. Connecting and TLS each have the same time before that.
 pub(crate) const HELLO: Duration = Duration::from_secs(5);
 /// From any other request to its answer.
 pub(crate) const ANSWER: Duration = Duration::from_secs(10);

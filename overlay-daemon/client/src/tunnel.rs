@@ -1,11 +1,14 @@
 //! Reaches a daemon through a sidecar, which has the certificate for it: `GET /session`, and then the bytes of a session.
 
 use std::io;
+use std::net::SocketAddr;
 
 use overlay_transport::resolve;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
+use super::timeouts;
 use super::token::Token;
 
 /// The protocol in the header `Upgrade`.
@@ -27,9 +30,13 @@ impl Tunnel {
             |text: &&str| text.contains(':') && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
         let address =
             address.filter(is_address).ok_or_else(|| io::Error::other("a sidecar's URL is http://HOST:PORT"))?;
-        let token = self.token.read().map_err(io::Error::other)?;
         let addresses = resolve(address).await?;
-        let mut stream = TcpStream::connect(addresses.as_slice()).await?;
+        timeout(timeouts::HELLO, self.upgrade(address, &addresses)).await?
+    }
+
+    async fn upgrade(&self, address: &str, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+        let token = self.token.read().map_err(io::Error::other)?;
+        let mut stream = TcpStream::connect(addresses).await?;
         stream.set_nodelay(true)?;
         let head = format!(
             "GET /session HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\nupgrade: {TUNNEL_PROTOCOL}\r\n"

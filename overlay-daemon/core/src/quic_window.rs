@@ -23,17 +23,32 @@ const RECEIVE_HOLD_MS: u64 = 10_000;
 const SEND_HOLD_MS: u64 = 1_000;
 /// A window may borrow one part in this many of what the other windows leave, so that later ones can grow too.
 const POOL_PARTS: u64 = 4;
+/// All clients together may borrow one part in this many of the spare memory.
+const CLIENT_PARTS: u64 = 3;
 
-/// The spare memory that windows borrow. When it is used up, they stop growing.
-#[derive(Debug, Default)]
-pub struct WindowPool {
-    limit: u64,
-    lent: u64,
+/// Who is at the other end of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Borrower {
+    /// A daemon.
+    Peer,
+    /// A client.
+    Client,
 }
 
-impl WindowPool {
-    /// A pool that lets every window reach [`MAX_WINDOW_BYTES`], for a client.
-    pub const UNLIMITED: Self = Self { limit: u64::MAX, lent: 0 };
+/// Divides the spare memory between peers and clients.
+///
+/// A client that turns idle keeps its loan, because QUIC can't take credit back. Clients are many, so they only get a
+/// share. Peers may borrow all that clients have not.
+#[derive(Debug, Default)]
+pub struct WindowPools {
+    limit: u64,
+    peers: WindowPool,
+    clients: WindowPool,
+}
+
+impl WindowPools {
+    /// Pools that let every window reach [`MAX_WINDOW_BYTES`], for a client's own end.
+    pub const UNLIMITED: Self = Self { limit: u64::MAX, peers: WindowPool::UNLIMITED, clients: WindowPool::UNLIMITED };
 
     /// Changes the limit. Windows follow a lower one as they are used.
     pub fn resize(&mut self, limit: u64) {
@@ -43,6 +58,40 @@ impl WindowPool {
     /// The bytes that all windows have borrowed.
     #[must_use]
     pub fn lent(&self) -> u64 {
+        self.peers.lent() + self.clients.lent()
+    }
+
+    /// The pool for the next update of a window.
+    pub fn of(&mut self, borrower: Borrower) -> &mut WindowPool {
+        match borrower {
+            Borrower::Peer => {
+                self.peers.resize(self.limit.saturating_sub(self.clients.lent()));
+                &mut self.peers
+            }
+            Borrower::Client => {
+                let left_by_peers = self.limit.saturating_sub(self.peers.lent());
+                self.clients.resize(left_by_peers.min(self.limit / CLIENT_PARTS));
+                &mut self.clients
+            }
+        }
+    }
+}
+
+/// The spare memory that windows borrow. When it is used up, they stop growing.
+#[derive(Debug, Default)]
+pub struct WindowPool {
+    limit: u64,
+    lent: u64,
+}
+
+impl WindowPool {
+    const UNLIMITED: Self = Self { limit: u64::MAX, lent: 0 };
+
+    fn resize(&mut self, limit: u64) {
+        self.limit = limit;
+    }
+
+    fn lent(&self) -> u64 {
         self.lent
     }
 
@@ -230,5 +279,23 @@ mod tests {
         window.handle_written(&mut pool, Millis(5_000));
         window.handle_written(&mut pool, Millis(10_000));
         assert_eq!((window.size(), pool.lent()), (QUIC_WINDOW_BYTES, 0));
+    }
+
+    #[test]
+    fn idle_clients_leave_most_of_the_memory_to_peers() {
+        const LIMIT: u64 = 12 << 20;
+        let fill = |borrowers: &[Borrower]| {
+            let mut pools = WindowPools::default();
+            pools.resize(LIMIT);
+            for borrower in borrowers.iter().flat_map(|borrower| [*borrower; 100]) {
+                receive(100_000, 250, pools.of(borrower));
+            }
+            pools
+        };
+        let mut pools = fill(&[Borrower::Client]);
+        assert!(pools.lent() > LIMIT / 4, "the clients have borrowed");
+        assert_eq!(receive(100_000, 250, pools.of(Borrower::Peer)).size(), MAX_WINDOW_BYTES);
+        assert!(fill(&[Borrower::Client, Borrower::Peer]).lent() <= LIMIT);
+        assert!(fill(&[Borrower::Peer, Borrower::Client]).lent() <= LIMIT);
     }
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use overlay_core::config::PeerIndex;
 use overlay_core::grant::Principal;
 use overlay_core::node::{NewSession, SessionId};
+use overlay_core::quic_window::Borrower;
 use overlay_core::transport::Transport;
 use rustls::Side;
 use rustls::pki_types::CertificateDer;
@@ -58,7 +59,8 @@ pub enum Opened {
 ///
 /// `trust_digest` is that of the trust bundle in the handshake.
 pub async fn run(context: &SessionContext, mut connection: Connection, opened: Opened, trust_digest: blake3::Hash) {
-    connection.stream.borrow_from(&context.window_memory);
+    let borrower = if connection.peer.is_client() { Borrower::Client } else { Borrower::Peer };
+    connection.stream.borrow_from(&context.window_memory, borrower);
     let clock = context.clock;
     let dialed = match opened {
         Opened::Accepted => None,

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 /// The timeouts and limits of a transport (I-2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransportConfig {
-    /// From the accept, or from the lookup of a dialed address, until HELLO is answered.
+    /// From the accept until HELLO is answered. A [dialer](crate::dial) has this time for each round trip, except over Tor.
     pub handshake_timeout: Duration,
     /// From the first byte of a frame to its last.
     pub read_timeout: Duration,

@@ -32,7 +32,7 @@ pub struct Connection {
     pub peer_not_after_ms: u64,
     /// The key exchange of the handshake.
     pub group: KeyExchangeGroup,
-    /// When HELLO must be answered: the handshake timeout includes it.
+    /// When HELLO must be answered.
     pub handshake_deadline: Instant,
     /// The file descriptor of an accepted connection, to be held for as long as the connection.
     pub descriptor: Option<DescriptorPermit>,

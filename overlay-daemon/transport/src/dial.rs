@@ -15,7 +15,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::config::TransportConfig;
 use super::connection::Connection;
-use super::error::{DialError, HandshakeError};
+use super::error::{DialError, HandshakeError, timed_out};
 use super::happy_eyeballs;
 use crate::clock::Clock;
 
@@ -26,8 +26,10 @@ pub(super) const SERVER_NAME: &str = "overlay.invalid";
 /// 64 KiB, the end of each large message would take a TLS record, packet and system call of its own.
 pub(super) const TLS_BUFFER_BYTES: usize = WRITE_BYTES + 8 * 1024;
 
-/// Connects to `address` (`HOST:PORT`). The handshake timeout covers lookup, connection, TLS and HELLO.
-/// The caller compares the identity of the other side.
+/// Connects to `address` (`HOST:PORT`). The caller compares the identity of the other side.
+///
+/// Connecting, TLS and HELLO take one round trip each, and each has the whole handshake timeout. So a distant daemon is
+/// reached, and a dead one still costs only one timeout.
 ///
 /// With TLS 1.3 this side completes the handshake first. If the other side then rejects its
 /// certificate, the first read fails.
@@ -40,7 +42,6 @@ pub async fn dial(
     config: &TransportConfig,
     clock: Clock,
 ) -> Result<Connection, DialError> {
-    let deadline = clock.deadline(config.handshake_timeout);
     let connect_error = |source| DialError::Connect { address: address.to_owned(), source };
     // A lookup would reveal the name to DNS resolvers (RFC 7686).
     if is_onion(address) {
@@ -48,8 +49,9 @@ pub async fn dial(
         return Err(connect_error(io::Error::new(io::ErrorKind::InvalidInput, message)));
     }
     let attempt = |address| async move { TcpStream::connect::<SocketAddr>(address).await.map_err(connect_error) };
-    let stream = happy_eyeballs::connect(address, deadline, attempt).await?;
-    handshake(stream, Transport::Tcp, address, tls, deadline).await
+    let stream = happy_eyeballs::connect(address, config.handshake_timeout, timed_out, attempt).await?;
+    let connection = handshake(stream, Transport::Tcp, address, tls, clock.deadline(config.handshake_timeout)).await?;
+    Ok(Connection { handshake_deadline: clock.deadline(config.handshake_timeout), ..connection })
 }
 
 /// Performs the TLS handshake on a connection to `address`.

@@ -7,36 +7,35 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout};
 
-use super::error::{DialError, timed_out};
-use super::resolver::resolve;
+use super::error::DialError;
+use super::resolver::resolve_or_stale;
 
 /// How long to wait for an address before the next one is tried as well, as the RFC recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Resolves `address` (`HOST:PORT`), and returns the result of the first successful attempt.
+/// Resolves `address` (`HOST:PORT`), and returns the result of the first successful attempt. `time_limit` begins after
+/// the lookup.
 ///
 /// # Errors
 /// Every error names the address. If all attempts fail, returns the last error.
 pub(super) async fn connect<T, F>(
     address: &str,
-    deadline: Instant,
+    time_limit: Duration,
+    timed_out: fn() -> io::Error,
     attempt: impl FnMut(SocketAddr) -> F,
 ) -> Result<T, DialError>
 where
     F: Future<Output = Result<T, DialError>>,
 {
     let connect_error = |source| DialError::Connect { address: address.to_owned(), source };
+    let addresses = resolve_or_stale(address).await.map_err(connect_error)?;
     let mut last_error = None;
-    let connected = async {
-        let addresses = resolve(address).await.map_err(connect_error)?;
-        Ok(first_success(addresses.into_iter(), attempt, &mut last_error).await)
-    };
-    let reason = match timeout_at(deadline, connected).await {
-        Ok(Ok(Some(connected))) => return Ok(connected),
-        Ok(Err(error)) => return Err(error),
-        Ok(Ok(None)) => io::Error::new(io::ErrorKind::NotFound, "the name has no address"),
+    let connected = first_success(addresses.into_iter(), attempt, &mut last_error);
+    let reason = match timeout(time_limit, connected).await {
+        Ok(Some(connected)) => return Ok(connected),
+        Ok(None) => io::Error::new(io::ErrorKind::NotFound, "the name has no address"),
         Err(_) => timed_out(),
     };
     Err(last_error.unwrap_or_else(|| connect_error(reason)))
@@ -98,7 +97,7 @@ mod tests {
         }
     }
 
-    /// QUIC sends its first packet when the attempt is created, not when it is polled.
+    /// An attempt may send its first packet when it is created, and not only when it is polled.
     #[tokio::test(start_paused = true)]
     async fn an_attempt_is_not_created_before_its_turn() {
         let mut created = Vec::new();

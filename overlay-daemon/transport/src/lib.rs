@@ -1,5 +1,5 @@
 //! Transports (the seam `ron-transport`): from an address or a listening socket to an authenticated byte
-//! stream, within one timeout.
+//! stream, within a limited time.
 //!
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 //!
@@ -47,7 +47,7 @@ pub use dial::dial;
 pub use error::{AcceptError, DialError, HandshakeError, is_closed};
 pub use happy_eyeballs::first_success;
 pub use quic::{IncomingQuic, QuicEndpoints, QuicListener, dial_quic};
-pub use resolver::resolve;
+pub use resolver::{resolve, resolve_or_stale};
 pub use socks::{CircuitIsolation, Reply, SocksError};
 pub use stream::{QuicStream, Stream, WindowMemory};
 pub use tls_listener::{IncomingTls, TlsListener};

@@ -4,29 +4,105 @@
 //! lookup after a timeout and starts another. In a process with many callers, such as the operator with its clients or a
 //! daemon with its peers, the abandoned lookups would fill tokio's threads, and then its unbounded queue. So a lookup
 //! waits for a slot before it gets a thread, and keeps that slot until the resolver returns.
+//!
+//! While the first name server is silent, each query takes 5 s, and a name with search domains needs several. That is
+//! longer than most callers wait, so a late answer is kept for their next attempt, much as in RFC 8767.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+/// It is longer than the 5 s after which glibc asks the second name server. It is shorter than the 10 s of a request,
+/// whose error can then name DNS.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long to wait for a lookup if there is an earlier answer.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most names whose answers are kept. A further name replaces one of them.
+const MAX_NAMES: usize = 4_096;
 
 /// All callers in a process share these slots.
 static SLOTS: Semaphore = Semaphore::const_new(64);
+/// The addresses of the names whose last lookup has succeeded.
+static LAST_ANSWERS: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
 /// The addresses of `HOST:PORT`.
 ///
 /// Call it before `TcpStream::connect`, which would look a name up without a slot.
 ///
 /// # Errors
-/// The name has no port, or the system's resolver can't resolve it.
+/// The name has no port, or the system's resolver can't resolve it in time.
 pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    timeout(LOOKUP_TIMEOUT, look_up(name, ask_system)).await.map_err(|_| no_answer())?
+}
+
+/// Like [`resolve`], but returns the last answer if the lookup is slow. Somebody else may have such an address by now, so
+/// the caller must authenticate the other side.
+///
+/// # Errors
+/// As [`resolve`].
+pub async fn resolve_or_stale(name: &str) -> io::Result<Vec<SocketAddr>> {
+    or_stale(name, look_up(name, ask_system)).await
+}
+
+async fn or_stale(
+    name: &str,
+    lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
+) -> io::Result<Vec<SocketAddr>> {
+    let limit = if last_answer(name).is_some() { REFRESH_TIMEOUT } else { LOOKUP_TIMEOUT };
+    match timeout(limit, lookup).await {
+        Ok(answer) => answer,
+        Err(_) => last_answer(name).ok_or_else(no_answer),
+    }
+}
+
+/// Runs `ask`, and keeps its answer even if the caller has given up by then.
+async fn look_up(
+    name: &str,
+    ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
+) -> io::Result<Vec<SocketAddr>> {
     // A numeric address needs no resolver, so it works even while all slots are taken.
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
     }
     let name = name.to_owned();
-    in_slot(&SLOTS, move || Ok(name.to_socket_addrs()?.collect())).await
+    let lookup = move || {
+        let answer = ask(&name);
+        keep_answer(name, &answer);
+        answer
+    };
+    in_slot(&SLOTS, lookup).await
+}
+
+fn ask_system(name: &str) -> io::Result<Vec<SocketAddr>> {
+    match name.to_socket_addrs() {
+        Ok(addresses) => Ok(addresses.collect()),
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Err(error),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{error} (DNS)"))),
+    }
+}
+
+fn no_answer() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "DNS gave no answer in time: check the name servers in /etc/resolv.conf")
+}
+
+fn last_answer(name: &str) -> Option<Vec<SocketAddr>> {
+    LAST_ANSWERS.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+}
+
+fn keep_answer(name: String, answer: &io::Result<Vec<SocketAddr>>) {
+    let mut answers = LAST_ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
+    answers.remove(&name);
+    let Ok(addresses) = answer else { return };
+    if answers.len() == MAX_NAMES {
+        answers.pop_first();
+    }
+    answers.insert(name, addresses.clone());
 }
 
 async fn in_slot<T: Send + 'static>(
@@ -44,6 +120,7 @@ async fn in_slot<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
     use std::sync::mpsc;
 
     use futures::FutureExt;
@@ -60,5 +137,32 @@ mod tests {
 
         answer.send(()).unwrap();
         assert_eq!(in_slot(&ONE_SLOT, || Ok(7)).await.unwrap(), 7);
+    }
+
+    fn addresses(port: u16) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([127, 0, 0, 1], port))]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_answer_of_the_second_name_server_is_in_time() {
+        let second_server = tokio::time::sleep(Duration::from_millis(5_300)).map(|()| Ok(addresses(1)));
+        assert_eq!(or_stale("second:1", second_server).await.unwrap(), addresses(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_answer_serves_while_lookups_are_slow() {
+        let name = "late:1";
+        let (answer, slow) = mpsc::sync_channel(1);
+        assert!(look_up(name, move |_| slow.recv().unwrap()).now_or_never().is_none());
+        answer.send(Ok(addresses(1))).unwrap();
+        // The paused clock stands still until that lookup has ended.
+        assert_eq!(or_stale(name, pending()).await.unwrap(), addresses(1));
+        let impatient = timeout(Duration::from_secs(1), or_stale(name, pending()));
+        assert_eq!(impatient.await.unwrap().unwrap(), addresses(1));
+
+        assert_eq!(or_stale(name, look_up(name, |_| Ok(addresses(2)))).await.unwrap(), addresses(2));
+        or_stale(name, look_up(name, |_| Err(io::ErrorKind::NotFound.into()))).await.unwrap_err();
+        let error = or_stale(name, pending()).await.unwrap_err();
+        assert!(error.to_string().contains("DNS"), "{error}");
     }
 }

@@ -314,3 +314,24 @@ async fn t7_waiting_handshakes_are_limited() {
     }
     assert_eq!(handshakes.len(), 17, "one running, sixteen waiting");
 }
+
+/// TLS and HELLO together may take longer than the timeout, as they do on a long link.
+#[tokio::test]
+async fn a_slow_handshake_leaves_a_dialer_the_whole_timeout_for_hello() {
+    let ca = TestCa::new();
+    let server = keys(&ca, KeyExchange::RequireHybrid).current();
+    let config = TransportConfig { handshake_timeout: Duration::from_secs(600), ..CONFIG };
+    let mut listener = listener(config).await;
+    let address = listener.local_addr().unwrap().to_string();
+    let clock = Clock::start();
+    let accept = async {
+        let incoming = listener.accept().await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(500)).await;
+        tokio::time::resume();
+        incoming.handshake(&server).await.unwrap()
+    };
+    let tls = client(&ca, KeyExchange::RequireHybrid);
+    let (_accepted, dialed) = tokio::join!(accept, dial(&address, &tls, &config, clock));
+    assert!(dialed.unwrap().handshake_deadline > clock.deadline(Duration::from_secs(500)));
+}

@@ -11,12 +11,14 @@ use overlay_core::memory::QUIC_WINDOW_BYTES;
 use overlay_core::quic_window::MAX_WINDOW_BYTES;
 use quinn::{IdleTimeout, VarInt};
 
+mod endpoints;
 mod dial;
 mod listener;
 #[cfg(test)]
 mod tests;
 
-pub use dial::{QuicEndpoints, dial_quic};
+pub use dial::dial_quic;
+pub use endpoints::QuicEndpoints;
 pub use listener::{IncomingQuic, QuicListener};
 
 /// Bytes of TLS messages that may arrive out of order: a certificate chain.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_core::config::KeyExchange;
+use overlay_core::quic_window::Borrower;
 use overlay_core::status::Reason;
 use overlay_core::transport::Transport;
 use quinn::crypto::rustls::QuicClientConfig;
@@ -98,6 +99,48 @@ async fn a_failed_dial_names_the_address() {
     assert!(matches!(error, DialError::Connect { .. }), "{error}");
 }
 
+#[tokio::test]
+async fn a_dial_after_an_unanswered_one_has_a_new_port_and_sessions_go_on() {
+    let keys = keys(&TestCa::new(), KeyExchange::RequireHybrid).current();
+    let config = TransportConfig { handshake_timeout: Duration::from_secs(60), ..CONFIG };
+    let clock = Clock::start();
+    let mut listener = QuicListener::bind("127.0.0.1:0".parse().unwrap(), keys.quic().unwrap(), config, clock).unwrap();
+    let endpoints = QuicEndpoints::default();
+    let dial = async |address: SocketAddr| {
+        let mut dialed = dial_quic(&address.to_string(), client_keys(&keys), &config, clock, &endpoints).await.unwrap();
+        dialed.stream.write_u8(0).await.unwrap();
+        dialed.stream
+    };
+    let address = listener.local_addr().unwrap();
+    let accept = async { listener.accept().await.unwrap().handshake(&keys).await.unwrap().stream };
+    let (mut dialed, mut accepted) = tokio::join!(dial(address), accept);
+
+    let mut ports = Vec::new();
+    for _ in 0..2 {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        tokio::select! {
+            _ = dial(silent.local_addr().unwrap()) => panic!("nobody has answered"),
+            sender = silent.peek_sender() => ports.push(sender.unwrap().port()),
+        }
+    }
+    assert_ne!(ports[0], ports[1]);
+    assert_eq!(endpoints.sockets(), 2, "the first of them shares the session's socket");
+    dialed.write_u8(7).await.unwrap();
+    assert_eq!(accepted.read_u16().await.unwrap(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sockets_of_failed_dials_are_closed() {
+    let keys = keys(&TestCa::new(), KeyExchange::RequireHybrid).current();
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    let endpoints = QuicEndpoints::default();
+    for _ in 0..20 {
+        dial_quic(&address, client_keys(&keys), &CONFIG, Clock::start(), &endpoints).await.unwrap_err();
+    }
+    assert!(endpoints.sockets() <= 3, "{}", endpoints.sockets());
+}
+
 /// P-2: a client that completes its handshake and opens no stream keeps its permit only until another
 /// client waits.
 #[tokio::test]
@@ -188,7 +231,7 @@ async fn windows_grow_on_a_long_link_if_memory_is_spare() {
     let accept = async { listener.accept().await.unwrap().handshake(&current).await.unwrap().stream };
     let (mut client, mut daemon) = tokio::join!(dial, accept);
     let memory = WindowMemory::default();
-    daemon.borrow_from(&memory);
+    daemon.borrow_from(&memory, Borrower::Peer);
     daemon.read_u8().await.unwrap();
 
     for (spare, expected) in [(0, 1..=QUIC_WINDOW_BYTES), (8 << 20, 3 * QUIC_WINDOW_BYTES..=MAX_WINDOW_BYTES)] {

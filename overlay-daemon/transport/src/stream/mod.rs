@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use overlay_core::quic_window::Borrower;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
@@ -26,9 +27,9 @@ pub enum Stream {
 
 impl Stream {
     /// Lets QUIC's windows grow only from `memory`. Call it before the first read or write.
-    pub fn borrow_from(&mut self, memory: &WindowMemory) {
+    pub fn borrow_from(&mut self, memory: &WindowMemory, borrower: Borrower) {
         if let Self::Quic(stream) = self {
-            stream.borrow_from(memory);
+            stream.borrow_from(memory, borrower);
         }
     }
 

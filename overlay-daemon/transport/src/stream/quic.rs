@@ -5,6 +5,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use overlay_core::quic_window::Borrower;
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -26,8 +27,8 @@ impl QuicStream {
         Self { send, recv, windows: Box::new(Windows::new(connection.clone())), acknowledged: None }
     }
 
-    pub(super) fn borrow_from(&mut self, memory: &WindowMemory) {
-        self.windows.borrow_from(memory);
+    pub(super) fn borrow_from(&mut self, memory: &WindowMemory, borrower: Borrower) {
+        self.windows.borrow_from(memory, borrower);
     }
 }
 

@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use overlay_core::quic_window::{ReceiveWindow, SendWindow, WindowPool};
+use overlay_core::quic_window::{Borrower, ReceiveWindow, SendWindow, WindowPool, WindowPools};
 use overlay_core::time::Millis;
 use quinn::VarInt;
 use tokio::time::Instant;
 
 /// The memory from which the windows of several QUIC connections grow. It is empty at first.
 #[derive(Clone, Debug, Default)]
-pub struct WindowMemory(Arc<Mutex<WindowPool>>);
+pub struct WindowMemory(Arc<Mutex<WindowPools>>);
 
 impl WindowMemory {
     /// Sets how many bytes all windows may borrow.
@@ -17,7 +17,7 @@ impl WindowMemory {
         self.lock().resize(limit);
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, WindowPool> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WindowPools> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -26,6 +26,7 @@ impl WindowMemory {
 pub(super) struct Windows {
     connection: quinn::Connection,
     memory: WindowMemory,
+    borrower: Borrower,
     send: SendWindow,
     receive: ReceiveWindow,
     opened_at: Instant,
@@ -36,23 +37,25 @@ impl Windows {
     pub(super) fn new(connection: quinn::Connection) -> Self {
         Self {
             connection,
-            memory: WindowMemory(Arc::new(Mutex::new(WindowPool::UNLIMITED))),
+            memory: WindowMemory(Arc::new(Mutex::new(WindowPools::UNLIMITED))),
+            borrower: Borrower::Peer,
             send: SendWindow::default(),
             receive: ReceiveWindow::default(),
             opened_at: Instant::now(),
         }
     }
 
-    pub(super) fn borrow_from(&mut self, memory: &WindowMemory) {
+    pub(super) fn borrow_from(&mut self, memory: &WindowMemory, borrower: Borrower) {
         self.return_loans();
         self.memory = memory.clone();
+        self.borrower = borrower;
     }
 
     pub(super) fn handle_read(&mut self, bytes: usize) {
         let size_before = self.receive.size();
         let rtt_ms = whole_ms(self.connection.rtt());
         let now = self.now();
-        self.receive.handle_read(bytes as u64, rtt_ms, &mut self.memory.lock(), now);
+        self.receive.handle_read(bytes as u64, rtt_ms, self.memory.lock().of(self.borrower), now);
         if self.receive.size() != size_before {
             self.connection.set_receive_window(VarInt::from_u64(self.receive.size()).unwrap_or(VarInt::MAX));
         }
@@ -71,16 +74,17 @@ impl Windows {
     fn update_send(&mut self, update: impl FnOnce(&mut SendWindow, &mut WindowPool, Millis)) {
         let size_before = self.send.size();
         let now = self.now();
-        update(&mut self.send, &mut self.memory.lock(), now);
+        update(&mut self.send, self.memory.lock().of(self.borrower), now);
         if self.send.size() != size_before {
             self.connection.set_send_window(self.send.size());
         }
     }
 
     fn return_loans(&mut self) {
-        let mut pool = self.memory.lock();
-        self.send.close(&mut pool);
-        self.receive.close(&mut pool);
+        let mut pools = self.memory.lock();
+        let pool = pools.of(self.borrower);
+        self.send.close(pool);
+        self.receive.close(pool);
     }
 
     fn now(&self) -> Millis {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{CommandFactory, Parser, Subcommand};
 use overlay_operator::commands::{check, inject, keys, local, token, wait};
 use overlay_operator::{api, runtime};
-use overlay_service::stderr::print_line;
+use overlay_service::stderr::{self, print_line};
 use overlay_service::stdout::write_text;
 use overlay_service::{completion, terminal};
 
@@ -49,6 +49,7 @@ fn main() -> ExitCode {
     let code = executor.block_on(run());
     // Dropping the runtime would wait for every DNS lookup, and those hang while no name server answers.
     executor.shutdown_timeout(BLOCKING_GRACE);
+    stderr::flush();
     code
 }
 

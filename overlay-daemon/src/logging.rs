@@ -6,6 +6,7 @@ use std::hash::Hash;
 use std::sync::{Mutex, PoisonError};
 
 use overlay_core::config::{LogFormat, LogLevel, Observability};
+use overlay_service::stderr;
 use prometheus::IntCounter;
 use tracing::callsite::Identifier;
 use tracing::{Event, Metadata, Subscriber};
@@ -39,7 +40,7 @@ impl LevelHandle {
 pub fn start(config: &Observability, clock: Clock, suppressed: IntCounter) -> Result<LevelHandle, TryInitError> {
     let (level, handle) = reload::Layer::new(EnvFilter::new(filter(config.log_level)));
     let limit = RateLimit { clock, rates: Mutex::default(), suppressed };
-    let lines = fmt::layer().with_writer(|| crate::stderr::Escaped);
+    let lines = fmt::layer().with_writer(|| stderr::Escaped);
     let lines = match config.log_format {
         LogFormat::Json => {
             lines.json().flatten_event(true).with_current_span(true).with_span_list(false).with_filter(limit).boxed()
@@ -47,6 +48,7 @@ pub fn start(config: &Observability, clock: Clock, suppressed: IntCounter) -> Re
         LogFormat::Text => lines.with_ansi(false).with_filter(limit).boxed(),
     };
     registry().with(level).with(lines).try_init()?;
+    stderr::start_queue(|lines| tracing::warn!(lines, "{}", stderr::DROPPED_NOTICE));
     // Reloading fails only when the subscriber is gone.
     Ok(LevelHandle(Box::new(move |filter| drop(handle.reload(filter)))))
 }

@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use overlay_daemon::cli;
 use overlay_daemon::run::{Prepared, RunArgs, run};
 use overlay_daemon::runtime::Runtimes;
-use overlay_service::{completion, terminal};
+use overlay_service::{completion, stderr, terminal};
 
 /// Daemon of an overlay mesh, and client for publishing and subscribing
 #[derive(Debug, Parser)]
@@ -34,11 +34,13 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match terminal::parse_arguments::<Cli>().command {
+    let code = match terminal::parse_arguments::<Cli>().command {
         Command::Run(args) => daemon(&args),
         Command::Other(command) => cli::execute(command),
         Command::Completion(args) => completion::run(args, Cli::command()),
-    }
+    };
+    stderr::flush();
+    code
 }
 
 fn daemon(args: &RunArgs) -> ExitCode {
@@ -62,6 +64,6 @@ fn daemon(args: &RunArgs) -> ExitCode {
 }
 
 fn fail(message: &str) -> ExitCode {
-    overlay_daemon::stderr::print_line(format_args!("error: {message}"));
+    stderr::print_line(format_args!("error: {message}"));
     ExitCode::FAILURE
 }

@@ -76,9 +76,15 @@ fn exit_codes_do_not_depend_on_the_reader() -> Result<()> {
     Ok(())
 }
 
-/// The API server is a listener of this test that never answers.
 #[test]
 fn the_operator_runs_on_when_nobody_reads_its_log() -> Result<()> {
+    run_operator_with(closed()?)?;
+    let (_reader, blocked) = crate::blocked_log::blocked()?;
+    run_operator_with(blocked)
+}
+
+/// The API server is a listener of this test that never answers.
+fn run_operator_with(output: Stdio) -> Result<()> {
     let folder = runtime_folder()?;
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let kubeconfig = folder.path().join("kubeconfig");
@@ -92,7 +98,6 @@ fn the_operator_runs_on_when_nobody_reads_its_log() -> Result<()> {
     let [port] = free_ports()?;
     let program = programs::built("overlay-operator")?;
     let log = folder.path().join("log");
-    let output = closed()?;
     let mut operator = Process::start("overlay-operator", &program, Path::new(&log), |command| {
         command.args(["run", "--admin-addr", &format!("127.0.0.1:{port}")]).stderr(output);
         command.env("KUBECONFIG", &kubeconfig).env_remove("KUBERNETES_SERVICE_HOST");
@@ -105,4 +110,20 @@ fn the_operator_runs_on_when_nobody_reads_its_log() -> Result<()> {
     let status = operator.stop()?;
     ensure!(status.success(), "{status} after SIGTERM");
     Ok(())
+}
+
+#[test]
+fn a_sidecar_counts_the_lines_that_nobody_can_read() -> Result<()> {
+    let folder = runtime_folder()?;
+    let [port] = free_ports()?;
+    let output = closed()?;
+    let _sidecar =
+        Process::start("sidecar", &programs::built("overlay-daemon")?, &folder.path().join("log"), |command| {
+            command.args(["sidecar", "--listen", "127.0.0.1:0", "--metrics-listen", &format!("127.0.0.1:{port}")]);
+            command.arg("--socket").arg(folder.path().join("missing")).stderr(output);
+        })?;
+    wait::until_true("the lines with both addresses and the missing socket to be counted", || {
+        let metrics = http::get((Ipv4Addr::LOCALHOST, port).into(), "/metrics");
+        Ok(metrics.is_ok_and(|metrics| metrics.body.contains("\noverlay_sidecar_log_dropped_total 3\n")))
+    })
 }

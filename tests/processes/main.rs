@@ -24,5 +24,6 @@ mod examples;
 mod tutorial;
 mod by_hand;
 mod closed_output;
+mod blocked_log;
 mod terminal;
 mod help;

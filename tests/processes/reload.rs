@@ -163,8 +163,8 @@ fn quic_requires_the_hybrid_key_exchange() -> Result<()> {
     let old = target.running_hash("config")?;
     target.edit_config("\"RequireHybrid\"", "\"PreferHybrid\"")?;
     wait::until_true("the new policy to be rejected", || Ok(target.failed_reloads()? > 0.0))?;
-    let log = target.mesh.operator.log();
-    ensure!(log.contains("tls.key_exchange: must be RequireHybrid with overlay.listen_quic"), "{log}");
+    let reason = "tls.key_exchange: must be RequireHybrid with overlay.listen_quic";
+    wait::until_true("the log to say why", || Ok(target.mesh.operator.log().contains(reason)))?;
     ensure!(target.running_hash("config")? == old, "the new policy is reported as running");
 
     let check = || {

@@ -29,7 +29,7 @@ use kube::{Client, Config};
 use overlay_service::http::{self, Limits};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
-use overlay_service::stderr::Escaped;
+use overlay_service::stderr::{self, Escaped};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -213,6 +213,7 @@ fn start_logging(args: &Args) {
     };
     // `try_init` fails if the process has a subscriber already, which is then used.
     result.ok();
+    stderr::start_queue(|lines| tracing::warn!(target: log_target::RUNTIME, lines, "{}", stderr::DROPPED_NOTICE));
 }
 
 /// Binds the HTTP server. The returned future serves until `stop` is triggered.

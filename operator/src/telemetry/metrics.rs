@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use kube::runtime::reflector::Store;
+use overlay_service::stderr;
 use prometheus::core::Collector;
 use prometheus::{
     Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -100,6 +101,7 @@ const WRITES_REFUSED: &str = "overlay_operator_writes_refused_total";
 /// All metrics. Every series but those of single OverlayNodes exists from the start, with value 0.
 pub(crate) struct Metrics {
     registry: Registry,
+    log_dropped: IntCounter,
 
     // Leader election.
     /// 1 while this operator leads.
@@ -173,6 +175,7 @@ impl Metrics {
             node_count: gauge("overlay_operator_overlaynodes", "OverlayNodes in the cluster.")?,
             leader: gauge("overlay_operator_leader", "1 while this operator is the leader, 0 while it is a standby.")?,
             writes_blocked: counter(WRITES_BLOCKED, "Writes that were not sent because the lease may have expired.")?,
+            log_dropped: counter("overlay_operator_log_dropped_total", stderr::DROPPED_HELP)?,
             registry,
         })
     }
@@ -206,6 +209,7 @@ impl Metrics {
         let mut text = Vec::new();
         let nodes = self.nodes.get().map(Store::state).unwrap_or_default();
         self.node_count.set(i64::try_from(nodes.len()).unwrap_or(i64::MAX));
+        self.log_dropped.inc_by(stderr::take_dropped());
         let mut families = self.registry.gather();
         families.extend(meshes::gauges(&nodes)?.gather());
         // Serve this metric under its former name too.

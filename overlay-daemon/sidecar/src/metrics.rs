@@ -11,6 +11,7 @@ use axum::response::Response;
 use axum::routing::get;
 use overlay_client::Client;
 use overlay_core::counts::Cause;
+use overlay_service::stderr;
 use prometheus::core::Collector;
 use prometheus::{
     Error, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -43,6 +44,7 @@ pub(super) struct Metrics {
     messages: IntCounter,
     gaps: IntCounter,
     reads_not_current: IntCounter,
+    log_dropped: IntCounter,
     sessions: Monitor,
 }
 
@@ -78,6 +80,7 @@ fn session_metrics(sessions: &Monitor) -> Result<Registry, Error> {
 }
 
 fn render(metrics: &Metrics, client: &Client) -> Result<String, Error> {
+    metrics.log_dropped.inc_by(stderr::take_dropped());
     let mut families = metrics.registry.gather();
     families.extend(session_metrics(&metrics.sessions)?.gather());
     families.extend(value_metrics(client)?.gather());
@@ -121,6 +124,7 @@ impl Metrics {
                 "overlay_sidecar_value_reads_not_current_total",
                 "Reads and lists of values whose answer said that it is not current.",
             )?,
+            log_dropped: counter("overlay_sidecar_log_dropped_total", stderr::DROPPED_HELP)?,
             sessions: Monitor::default(),
             registry,
         })

@@ -26,6 +26,7 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     if args.probe {
         return probe(args.listen).await;
     }
+    stderr::start_queue(stderr::print_dropped);
     let endpoint = match args.socket {
         Some(socket) => Endpoint::Unix(socket),
         None if args.remote.identity.is_none() => {

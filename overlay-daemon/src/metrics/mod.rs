@@ -4,6 +4,7 @@
 
 use overlay_core::node::Route;
 use overlay_core::status::Reason;
+use overlay_service::stderr;
 use prometheus::{Error, Histogram, IntCounter, IntGauge, IntGaugeVec};
 
 use self::registry::MetricsRegistry;
@@ -59,6 +60,7 @@ pub struct Metrics {
     ready: IntGauge,
     confined: [IntGauge; Measure::ALL.len()],
     log_suppressed: IntCounter,
+    log_dropped: IntCounter,
     registry: MetricsRegistry,
 }
 
@@ -115,6 +117,7 @@ impl Metrics {
                 "overlay_log_suppressed_total",
                 "Log lines that were dropped because one log statement wrote too many in a second.",
             )?,
+            log_dropped: registry.counter("overlay_log_dropped_total", stderr::DROPPED_HELP)?,
             registry,
         })
     }
@@ -162,7 +165,7 @@ impl Metrics {
         }
     }
 
-    /// Counts the log lines that were dropped.
+    /// Counts the log lines beyond the rate limit.
     #[must_use]
     pub fn log_suppressed(&self) -> &IntCounter {
         &self.log_suppressed
@@ -173,6 +176,7 @@ impl Metrics {
     /// # Errors
     /// None in practice: every metric has a help text and at least one series.
     pub fn render(&self) -> Result<Vec<u8>, Error> {
+        self.log_dropped.inc_by(stderr::take_dropped());
         self.registry.render()
     }
 }

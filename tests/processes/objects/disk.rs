@@ -49,7 +49,7 @@ fn a_full_disk_refuses_new_objects_and_keeps_the_others() -> Result<()> {
     let first = objects::put(&daemon.socket(), 3_000_000)?;
     let refused = objects::put(&daemon.socket(), 3_000_001);
     ensure!(refused.as_ref().is_err_and(|error| error.to_string().contains("no room")), "{refused:?}");
-    ensure!(daemon.process.log().contains("No space left"), "{}", daemon.process.log_tail());
+    wait::until_true("the log to say why", || Ok(daemon.process.log().contains("No space left")))?;
     objects::put(&daemon.socket(), 2_000_000)?;
     objects::get(&daemon.socket(), first)
 }

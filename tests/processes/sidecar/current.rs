@@ -56,8 +56,9 @@ fn a_subscription_says_when_its_daemon_is_silent_and_when_it_is_back() -> Result
 
     wait_for(&mut lines, |state| state["current"] == true)?;
     wait::until_true("/readyz to succeed", || Ok(readyz()? == 200))?;
+    wait::until_true("the log to say so", || Ok(sidecar.process.log().contains("are current again")))?;
     let log = sidecar.process.log();
-    ensure!(log.contains("subscriptions are not current since") && log.contains("are current again"), "{log}");
+    ensure!(log.contains("subscriptions are not current since"), "{log}");
     Ok(())
 }
 

@@ -41,7 +41,7 @@ mod wait;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
-use overlay_service::stderr::print_line;
+use overlay_service::stderr::{self, Escaped, print_line};
 use overlay_service::stdout::write_text;
 
 use self::events::Event;
@@ -87,6 +87,10 @@ async fn try_run(args: Args) -> Result<ExitCode, LocalError> {
     // From here on a signal stops the run in order.
     let signals = StopSignals::catch().map_err(LocalError::Signals)?;
     let mut output = output(&args);
+    // On a terminal, a line that comes late would land inside the table.
+    if !io::stderr().is_terminal() {
+        stderr::start_queue(stderr::print_dropped);
+    }
     let timeout = args.ready_timeout;
     let stop = match args.command.as_slice() {
         [] if args.exit_when_ready => StopCondition::Ready(timeout),
@@ -107,7 +111,7 @@ fn print_valid(nodes: &[OverlayNode]) -> io::Result<()> {
 }
 
 /// Standard output belongs to the command, if there is one, and standard error then has only what a person needs.
-fn output(args: &Args) -> Output<Box<dyn Write>, io::Stderr> {
+fn output(args: &Args) -> Output<Box<dyn Write>, Escaped> {
     let has_command = !args.command.is_empty();
     let can_draw = !has_command && io::stdout().is_terminal() && output::terminal_size().is_some();
     let format = args.output.unwrap_or(if can_draw { OutputFormat::Table } else { OutputFormat::Plain });
@@ -119,5 +123,5 @@ fn output(args: &Args) -> Output<Box<dyn Write>, io::Stderr> {
         (_, false, _) if format == OutputFormat::Table => Logs::None,
         (_, false, _) => Logs::Raw,
     };
-    Output::new(format, logs, if has_command { Box::new(io::sink()) } else { Box::new(io::stdout()) }, io::stderr())
+    Output::new(format, logs, if has_command { Box::new(io::sink()) } else { Box::new(io::stdout()) }, Escaped)
 }

@@ -130,7 +130,7 @@ impl<O: Write, E: Write> Output<O, E> {
         if self.format == OutputFormat::Table {
             self.print_above_table(text);
         } else {
-            let _ = writeln!(self.err, "{}", escape(text)).and_then(|()| self.err.flush());
+            let _ = self.err.write_all(format!("{}\n", escape(text)).as_bytes());
         }
     }
 

@@ -11,6 +11,7 @@ use super::args::FollowArgs;
 use super::context::{catch_termination, log, note_path_as_key};
 use super::entries::Entry;
 use crate::cli::error::CliError;
+use crate::stderr;
 
 pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     if let Some(key) = &args.key {
@@ -20,6 +21,7 @@ pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     if args.present {
         return require_versions(&entries);
     }
+    stderr::start_queue(stderr::print_dropped);
     let mut signals = catch_termination()?;
     if args.once {
         let ended = tokio::select! {

@@ -21,6 +21,7 @@ pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     if !args.watch {
         return once(&args).await;
     }
+    stderr::start_queue(stderr::print_dropped);
     let mut signals = catch_termination()?;
     tokio::select! {
         ended = watch(&args) => ended,

@@ -6,6 +6,7 @@ mod check;
 mod applications;
 mod compose;
 mod growth;
+mod links;
 mod certificates;
 mod rejected_pods;
 mod restarts;
@@ -90,6 +91,7 @@ const CASES: &[Case<World>] = &[
     ("a_denied_admission_is_reported", rejected_pods::a_denied_admission_is_reported),
     ("the_mesh_scales_to_five", path::the_mesh_scales_to_five),
     ("pending_pods_make_no_daemon_doubt", growth::pending_pods_make_no_daemon_doubt),
+    ("a_partition_degrades_and_a_missing_link_warns", links::a_partition_degrades_and_a_missing_link_warns),
     ("a_rolling_restart_loses_and_repeats_nothing", restarts::a_rolling_restart_loses_and_repeats_nothing),
     ("prometheus_scrapes_daemons_and_operators", prometheus::scrapes_daemons_and_operators),
     ("prometheus_answers_dashboard_and_alerts", prometheus::answers_dashboard_and_alerts),

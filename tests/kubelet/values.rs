@@ -83,6 +83,21 @@ pub(crate) fn hold_a_single_daemon_until_it_is_stopped_regardless(world: &World)
     output(&mut world.exec(SINGLE, "mesh-0", &["value", "set", "flag", "on"]))?;
     wait::until_true("its metrics to show it", || Ok(world.metric(SINGLE, "mesh-0", "overlay_values")? > 0.0))?;
 
+    // A user's own budget protects no data, and the status says so. The new generation causes a poll.
+    let warnings = || world.kubectl(&format!("get -n {SINGLE} overlaynode/mesh -o jsonpath={{.status.warnings}}"));
+    apply("replicas: 1, gossip: {fanout: 4}")?;
+    wait::until_text("no drain can evict", warnings)?;
+    world.kubectl(&format!(
+        "create -n {SINGLE} pdb own --selector=overlay.rustyonions.io/name=mesh --max-unavailable=1"
+    ))?;
+    wait::until_true("the warning about that budget", || {
+        // A reconciliation that began earlier may create the operator's budget again.
+        world.kubectl(&format!("delete -n {SINGLE} pdb mesh --ignore-not-found"))?;
+        Ok(warnings()?.contains("a drain may lose"))
+    })?;
+    ensure!(!warnings()?.contains("no drain can evict"));
+    world.kubectl(&format!("delete -n {SINGLE} pdb own"))?;
+
     apply("replicas: 0")?;
     wait_until_held("stopping 1 more")?;
     let restart = "replicas: 1, podMetadata: {annotations: {restart: '1'}}";

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_core::freshness::{FRESH_MS, PING_MS};
+use overlay_core::topology;
 
 use super::config::{daemon_config, effective, min_peers, peer_count};
 use super::files::{config_maps, file_mounts, has_files};
@@ -41,6 +42,7 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         disk(node),
         shut_out(node),
         too_few_peers(node),
+        rounded_fanout(node),
         image_without_files(node),
     ];
     found
@@ -179,15 +181,25 @@ fn decimal_modes(node: &OverlayNode) -> BTreeSet<String> {
         .collect()
 }
 
-/// No daemon can ever have `minPeers` peers, so the spec promises more than readiness checks.
+/// The operator lowers `minPeers`, so the spec promises more than readiness checks.
 fn too_few_peers(node: &OverlayNode) -> Option<String> {
     let wanted = node.spec.readiness.min_peers;
     let peers = peer_count(node);
     let in_force = min_peers(node);
-    (wanted > peers && names::replicas(node) > 0).then(|| {
+    (wanted > in_force && names::replicas(node) > 0).then(|| {
         format!(
-            "spec.readiness.minPeers is {wanted}, but the number of each daemon's peers is {peers}, so {in_force} is in force: lower it, or raise spec.replicas or spec.gossip.fanout"
+            "spec.readiness.minPeers is {wanted}, but the number of each daemon's peers is {peers}, and a restart takes one away, so {in_force} is in force: lower it, or raise spec.replicas or spec.gossip.fanout"
         )
+    })
+}
+
+/// An odd `fanout` is rounded. That a small mesh has fewer peers is no mistake: the default spec is such a mesh.
+fn rounded_fanout(node: &OverlayNode) -> Option<String> {
+    let wanted = node.spec.gossip.fanout;
+    let replicas = names::replicas(node);
+    let in_force = topology::degree(replicas, wanted);
+    (in_force != wanted.min(replicas.saturating_sub(1))).then(|| {
+        format!("spec.gossip.fanout is {wanted}, but each daemon gets {in_force} replicas as peers: set an even number")
     })
 }
 
@@ -333,9 +345,22 @@ mod tests {
 
     #[test]
     fn min_peers_must_be_within_reach() {
-        for (replicas, fanout, min_peers, expected) in [(3, 6, 5, 1), (3, 6, 2, 0), (9, 2, 3, 1), (0, 6, 1, 0)] {
+        for (replicas, fanout, min_peers, expected) in
+            [(3, 6, 5, 1), (3, 6, 2, 1), (3, 6, 1, 0), (9, 2, 3, 1), (0, 6, 1, 0)]
+        {
             let spec =
                 json!({ "replicas": replicas, "gossip": { "fanout": fanout }, "readiness": { "minPeers": min_peers } });
+            let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
+            assert_eq!(found.len(), expected, "{spec}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn a_fanout_that_is_rounded_is_named() {
+        for (replicas, fanout, expected) in
+            [(9, 5, 1), (4, 3, 1), (3, 1, 1), (9, 4, 0), (3, 5, 0), (2, 1, 0), (0, 1, 0)]
+        {
+            let spec = json!({ "replicas": replicas, "gossip": { "fanout": fanout } });
             let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec.clone()).unwrap()));
             assert_eq!(found.len(), expected, "{spec}: {found:?}");
         }

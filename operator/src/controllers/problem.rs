@@ -70,6 +70,8 @@ pub(crate) enum Reason {
     Unschedulable,
     /// Daemons run and report that they are not ready.
     NotReady,
+    /// `Degraded` is true: daemons run, but cannot reach each other or any of their peers.
+    Partitioned,
     /// `TrustReady` is false: a Secret with certificates or tokens cannot be renewed.
     RenewalFailed,
     /// `TrustReady` is true: certificates and tokens are valid.
@@ -144,6 +146,7 @@ impl Reason {
             Self::VolumeNotMounted => "VolumeNotMounted",
             Self::Unschedulable => "Unschedulable",
             Self::NotReady => "NotReady",
+            Self::Partitioned => "Partitioned",
             Self::RenewalFailed => "RenewalFailed",
             Self::Issued => "Issued",
             Self::UpToDate => "UpToDate",

@@ -56,9 +56,16 @@ impl<'a> DaemonMetrics<'a> {
 
     /// The daemon's version.
     pub(crate) fn version(self) -> Option<&'a str> {
-        let labels = self.samples("overlay_build_info").next()?.labels;
-        let (_, rest) = labels.split_once("version=\"")?;
-        rest.split('"').next()
+        self.label_values("overlay_build_info", "version").next()
+    }
+
+    /// The value of `label` in each series of a metric.
+    pub(crate) fn label_values(self, name: &str, label: &str) -> impl Iterator<Item = &'a str> {
+        let start = format!("{label}=\"");
+        self.samples(name).filter_map(move |sample| {
+            let (_, rest) = sample.labels.split_once(&start)?;
+            rest.split('"').next()
+        })
     }
 
     fn samples(self, name: &str) -> impl Iterator<Item = Sample<'a>> {

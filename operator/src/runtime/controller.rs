@@ -15,7 +15,7 @@ use crate::controllers::dereference::Reader;
 use crate::controllers::events::Events;
 use crate::controllers::files::Bridges;
 use crate::controllers::installation::Installation;
-use crate::controllers::mesh::{self, ConfigChecks, Context, Diagnoses, Triggers, ValuePolls};
+use crate::controllers::mesh::{self, ConfigChecks, Context, Diagnoses, Polls, Triggers};
 use crate::controllers::signer::Signer;
 use crate::controllers::watch;
 use crate::controllers::writer::Writer;
@@ -82,7 +82,7 @@ pub(super) async fn run(
         capabilities: CapabilityCache::new(client),
         diagnoses: Diagnoses::default(),
         config_checks: ConfigChecks::new(),
-        values: ValuePolls::default(),
+        polls: Polls::default(),
         bridges: bridges.clone(),
         metrics: metrics.clone(),
     };

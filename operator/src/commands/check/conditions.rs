@@ -50,6 +50,16 @@ pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Ti
     }
 }
 
+/// Reports a partition, during which `Ready` may be true.
+pub(super) fn partition(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Report) {
+    if let Some(degraded) = status.condition("Degraded")
+        && Reason::parse(&degraded.reason) == Some(Reason::Partitioned)
+    {
+        let remedy = "check DNS, network policies and spec.peers.static";
+        report.warning(format!("{}: {}", mesh_id(node), degraded.message), remedy);
+    }
+}
+
 /// What the user can do about a condition that is not true.
 pub(super) fn remedy(node: &OverlayNode, condition: &Condition) -> String {
     let reason = &condition.reason;

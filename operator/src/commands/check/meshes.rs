@@ -5,7 +5,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::conditions::{conditions, remedy};
+use super::conditions::{conditions, partition, remedy};
 use super::facts::{Facts, PodFacts, Workloads, mesh_id};
 use super::report::{Report, short_list};
 use super::status_warning::StatusWarning;
@@ -69,6 +69,7 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     let Some(status) = &node.status else { return };
 
     conditions(node, status, facts.now, report);
+    partition(node, status, report);
     for warning in &status.warnings {
         let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
         report.warning(format!("{id}: {problem}"), remedy.unwrap_or("change the spec"));

@@ -5,9 +5,9 @@
 
 use super::context::Context;
 use super::dereferenced::Dereferenced;
+use super::poll::Answers;
 use super::rolling::{Notes, loss, restart};
 use super::trust::tls_source::CertificateMode;
-use super::values::Answers;
 use crate::build::{Objects, names};
 use crate::controllers::apply::apply_changes;
 use crate::controllers::dereference::PodCounts;
@@ -23,7 +23,7 @@ pub(super) struct PodReport {
     pub counts: PodCounts,
     /// Why the next daemon is not stopped yet, or which data may be lost.
     pub gate: Notes,
-    /// Why `kubectl drain` cannot evict the pods.
+    /// Why `kubectl drain` cannot evict the pods, or may lose data.
     pub warnings: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn apply_objects(
         CertificateMode::Shared => None,
         CertificateMode::PerPod { .. } => mesh.keys.renewal(),
     };
-    let step = restart::pace(reader, node, mesh.stateful_set(), ca_renewal, values, &mut objects).await?;
+    let mut step = restart::pace(reader, node, mesh.stateful_set(), ca_renewal, values, &mut objects).await?;
     let mut desired = DesiredObject::all(&objects)?;
 
     // Kubernetes evicts no pod that has two disruption budgets, so the user's budget takes precedence.
@@ -62,9 +62,15 @@ pub(super) async fn apply_objects(
         desired.retain(|object| object.kind != kind);
         // A budget that the operator created before the user's is not deleted, so the user has to choose.
         let has_own_budget = reader.caches.object(kind, names::namespace(node), name).is_some();
+        // The user's budget doesn't block evictions while data is at risk.
+        let is_data_at_risk = step.notes.eviction_warning.take().is_some();
         if has_own_budget {
             report.warnings.push(format!(
                 "no drain can evict the pods, which have the {kind}s {name} and {user_budget}: delete one of them"
+            ));
+        } else if is_data_at_risk {
+            report.warnings.push(format!(
+                "a drain may lose objects or values, because the {kind} {user_budget} replaces the operator's: delete it to let drains wait for a second copy"
             ));
         }
     }

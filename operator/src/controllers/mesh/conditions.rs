@@ -5,7 +5,7 @@
 //! | `Ready` | all daemons are ready and, unless the mesh is paused, up to date |
 //! | `Reconciling` | the operator is still working towards the spec |
 //! | `Stalled` | a person has to solve a problem first |
-//! | `Degraded` | daemons are missing that were ready with the same spec |
+//! | `Degraded` | daemons are missing that were ready with the same spec, or the mesh is partitioned |
 //! | `TrustReady` | certificates and tokens are valid, and are being renewed |
 //! | `ValuesReady` | the mesh's key-value store has no [`Trouble`], such as being full or having lost values |
 //! | `FilesApplied` | all ConfigMaps are written, and all pods have applied their files |
@@ -16,6 +16,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::facts::{Facts, SpecState};
+use super::links::LinkTrouble;
 use super::values::ValueState;
 use crate::api::{ConfigMapState, FileState, OverlayNodeStatus, TlsSource, UpgradePhase};
 use crate::controllers::files::FilesStatus;
@@ -31,7 +32,7 @@ const MAX_NAMES: usize = 5;
 /// All conditions except [`files_applied`], which needs the `appliedGeneration` of the new status.
 pub(super) fn of_mesh(facts: &Facts<'_>) -> Vec<Condition> {
     let mut conditions = vec![
-        condition(facts, "Ready", ready(facts)),
+        condition(facts, "Ready", with_link_troubles(facts, ready(facts))),
         condition(facts, "Reconciling", reconciling(facts)),
         condition(facts, "Stalled", stalled(facts)),
         condition(facts, "Degraded", degraded(facts)),
@@ -157,11 +158,18 @@ fn stalled(facts: &Facts<'_>) -> Assessment {
     }
 }
 
-/// The condition `Degraded`. It is true only after a loss of daemons. The other branches just choose the reason.
+/// The condition `Degraded`. It is true after a loss of daemons, and in a partition. The other branches just choose the
+/// reason.
 fn degraded(facts: &Facts<'_>) -> Assessment {
+    let partition = facts.link_troubles().get(&LinkTrouble::Partitioned).copied();
     if has_lost_daemons(facts) {
-        let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
+        let (reason, mut message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
+        if let Some(partition) = partition {
+            message = format!("{message}; {partition}");
+        }
         Assessment::yes(reason, message)
+    } else if let Some(partition) = partition {
+        Assessment::yes(Reason::Partitioned, partition)
     } else if let Some(problem) = facts.spec.problem() {
         Assessment::no(problem.reason, "")
     } else if are_all_pods_ready_and_updated(facts) {
@@ -247,6 +255,15 @@ fn values_note(facts: &Facts<'_>) -> String {
     failed.map(|failed| format!(", but {} is false ({})", failed.type_, failed.reason)).unwrap_or_default()
 }
 
+/// Mentions the troubles between daemons in the message of `Ready`. Of a warning, it has only the first words.
+fn with_link_troubles(facts: &Facts<'_>, mut ready: Assessment) -> Assessment {
+    for (trouble, message) in facts.link_troubles() {
+        let note = if trouble == LinkTrouble::Partitioned { message } else { trouble.headline() };
+        ready.message = format!("{}; {note}", ready.message);
+    }
+    ready
+}
+
 /// Mentions a failed ConfigMap or a refused file in the message of `Ready`.
 fn files_note(facts: &Facts<'_>) -> String {
     let failed = facts.files.status.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
@@ -274,9 +291,11 @@ fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
 /// Whether daemons are missing that were ready before, with the same spec and without a rolling
 /// update.
 fn has_lost_daemons(facts: &Facts<'_>) -> bool {
-    // `Ready` turns false in the first reconciliation after a loss. From then on, `Degraded` remembers it.
+    // `Ready` turns false in the first reconciliation after a loss. From then on, `Degraded` remembers it. A
+    // partition doesn't show that the daemons were ever ready.
     let was_true = |kind| {
-        find(facts.previous, kind).is_some_and(|c| c.status == "True" && c.observed_generation == facts.generation)
+        let previous = find(facts.previous, kind).filter(|c| c.reason != Reason::Partitioned.as_str());
+        previous.is_some_and(|c| c.status == "True" && c.observed_generation == facts.generation)
     };
     facts.daemons.pods.settled
         && facts.daemons.pods.ready < facts.daemons.replicas

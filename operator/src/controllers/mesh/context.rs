@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::diagnose::Diagnoses;
+use super::poll::Polls;
 use super::rolling::config_check::ConfigChecks;
-use super::values::ValuePolls;
 use crate::api::PullPolicy;
 use crate::controllers::capabilities::CapabilityCache;
 use crate::controllers::dereference::Reader;
@@ -42,9 +42,8 @@ pub(crate) struct Context {
     pub diagnoses: Diagnoses,
     /// Which daemons run the configuration that was written for them.
     pub config_checks: ConfigChecks,
-    /// The daemons' last reports about their key-value store. Values change without an event in Kubernetes, so the
-    /// operator polls the daemons.
-    pub values: ValuePolls,
+    /// The daemons' last reports about their values and links.
+    pub polls: Polls,
     pub bridges: Arc<Bridges>,
 
     // Telemetry.

@@ -56,7 +56,7 @@ pub(crate) struct Report {
 impl Report {
     /// The report of a daemon of `node`. The operator uses reports to decide whether stopping a daemon would lose data.
     /// So the counts of data at risk leave out what the operator would write again from ConfigMaps.
-    fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
+    pub(super) fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
         let mut report = Self::parse(metrics);
         // A daemon knows only which prefixes have a source. So it counts a single key that the operator writes from a
         // ConfigMap as a value without a source. Subtract those keys from that count.
@@ -107,7 +107,12 @@ pub(crate) type Responses<T> = BTreeMap<String, Option<T>>;
 
 /// Gets `/metrics` from the daemons in `pods`, which belong to `node`.
 pub(crate) async fn reports(node: &OverlayNode, pods: &[&Pod]) -> Responses<Report> {
-    let parse = |body: &str| Report::of_daemon(node, DaemonMetrics(body));
+    metrics(pods, |metrics| Report::of_daemon(node, metrics)).await
+}
+
+/// Gets `/metrics` from the daemons in `pods`, and keeps what `parse` returns.
+pub(super) async fn metrics<T>(pods: &[&Pod], parse: impl Fn(DaemonMetrics<'_>) -> T) -> Responses<T> {
+    let parse = |body: &str| parse(DaemonMetrics(body));
     query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| (status == StatusCode::OK).then(|| parse(body))).await
 }
 

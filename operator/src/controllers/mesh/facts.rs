@@ -2,11 +2,13 @@
 //!
 //! Daemons may be running even if the spec is not applied. So the other facts are collected in any case.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
+use super::links::{LinkTrouble, Verdicts};
 use super::rolling::Notes;
 use super::rolling::config_check::{ConfigProgress, TargetConfig};
 use super::trust::distributed::Distributed;
@@ -30,8 +32,16 @@ pub(super) struct Facts<'a> {
     pub trust: TrustFacts,
     /// The state of the mesh's key-value store. None if no daemon can tell: that part of the status then stays.
     pub values: Option<ValueState>,
+    pub links: Verdicts,
     pub files: FileFacts,
     pub now: Timestamp,
+}
+
+impl Facts<'_> {
+    /// The troubles between daemons that the new status reports, with their messages.
+    pub(super) fn link_troubles(&self) -> BTreeMap<LinkTrouble, &str> {
+        self.links.troubles(self.previous)
+    }
 }
 
 /// How the attempt to apply the spec has ended.

@@ -23,7 +23,8 @@
 //!
 //! | Module | Role |
 //! | --- | --- |
-//! | `daemons`, `values` | ask the daemons about their state, and about the contents of their key-value store |
+//! | `daemons`, `poll` | ask the daemons about their state, on demand and regularly |
+//! | `values`, `links` | judge the key-value store, and the links between daemons, by the answers |
 //! | `rolling` | restarts, scales and upgrades a mesh without losing its data |
 //! | `trust` | issues, renews and distributes certificates and tokens |
 //! | `diagnose` | finds out why daemons are not ready |
@@ -43,7 +44,9 @@ mod conditions;
 mod status;
 mod report;
 mod daemons;
+mod poll;
 mod values;
+mod links;
 mod rolling;
 mod trust;
 mod diagnose;
@@ -51,5 +54,5 @@ mod diagnose;
 pub(crate) use context::Context;
 pub(crate) use controller::{Triggers, run};
 pub(crate) use diagnose::Diagnoses;
+pub(crate) use poll::Polls;
 pub(crate) use rolling::config_check::ConfigChecks;
-pub(crate) use values::ValuePolls;

@@ -11,9 +11,10 @@ use kube::runtime::events::EventType;
 use super::conditions::{new_troubles, transition};
 use super::context::Context;
 use super::facts::{DaemonFacts, Facts, Warnings};
+use super::poll::Answers;
 use super::rolling::upgrade;
 use super::status::status;
-use super::values::{self, Answers};
+use super::values;
 use crate::api::{OverlayNode, OverlayNodeStatus, Upgrade, ValuesStatus};
 use crate::build::{self, names};
 use crate::controllers::events::{Events, Notice};
@@ -66,12 +67,19 @@ pub(super) async fn write_status(
     Ok(())
 }
 
-/// Publishes new warnings, new problems of the key-value store, news about files, and a change of the condition `Ready`.
+/// Publishes new warnings, new troubles of links and values, news about files, and a change of the condition `Ready`.
 async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, status: &OverlayNodeStatus) {
     let object = node.object_ref(&());
+    let link_troubles = facts.link_troubles();
+    for (trouble, message) in &link_troubles {
+        if trouble.find(facts.previous).is_none() {
+            events.publish(&object, notice(EventType::Warning, trouble.reason(), message)).await;
+        }
+    }
     for warning in &status.warnings {
+        let is_about_links = link_troubles.keys().any(|trouble| warning.starts_with(trouble.headline()));
         let is_new = facts.previous.is_none_or(|previous| !previous.warnings.contains(warning));
-        if is_new {
+        if is_new && !is_about_links {
             events.publish(&object, notice(EventType::Warning, "DoubtfulSpec", warning)).await;
         }
     }

@@ -6,6 +6,7 @@
 
 use super::conditions;
 use super::facts::{Built, DaemonFacts, Facts, SpecState, TrustFacts};
+use super::links::LinkTrouble;
 use super::trust::distributed::Distributed;
 use crate::api::{OverlayNodeStatus, Versions};
 use crate::k8s::foreign_text::clean_messages;
@@ -23,6 +24,11 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     status.upgrade.clone_from(&facts.upgrade);
     status.warnings.clone_from(&facts.warnings.general);
     status.warnings.extend_from_slice(&facts.warnings.invalid_files);
+    for (trouble, message) in facts.link_troubles() {
+        if trouble != LinkTrouble::Partitioned {
+            status.warnings.push(message.to_owned());
+        }
+    }
     if let Some(values) = &facts.values {
         status.values = Some(values.status.clone());
     }

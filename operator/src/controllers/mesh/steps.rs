@@ -15,12 +15,13 @@ use super::dereferenced::Dereferenced;
 use super::desired::DesiredMesh;
 use super::facts::{Applied, Built, Facts, Held, HoldReason, SpecState};
 use super::pod_template::TemplateChoice;
+use super::poll::Answers;
 use super::rolling::{growth, scale, upgrade};
 use super::trust::distributed::Distributed;
 use super::trust::distribution::distribute;
 use super::trust::exported_secrets::ExportMode;
 use super::validate::validate;
-use super::values::{self, Answers};
+use super::values;
 use super::{follow_up, report, sidecars};
 use crate::api::{OverlayNode, Upgrade};
 use crate::build::{self, names};
@@ -72,15 +73,16 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
         generation: node.metadata.generation,
         warnings: report::warnings(stored, partial.pods.warnings),
         upgrade: partial.upgrade.map(|upgrade| report::upgrade_status(node, upgrade, &daemons, now)),
-        values: values::state(node, report::stored_values(node), &partial.values.reports, now),
+        values: values::state(node, report::stored_values(node), &partial.answers.reports, now),
+        links: partial.answers.links.clone(),
         spec,
         daemons,
         trust,
         files,
         now,
     };
-    let outcome = outcome(&facts, &partial.values);
-    report::write_status(context, node, facts, &partial.values).await?;
+    let outcome = outcome(&facts, &partial.answers);
+    report::write_status(context, node, facts, &partial.answers).await?;
     Ok(outcome)
 }
 
@@ -89,8 +91,8 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut PartialResults) -> Result<SpecState, Problem> {
     // Dereference: read the mesh as it is.
     let reader = &context.reader;
-    // The daemons are asked about their values first, because the status needs the answers of a held mesh too.
-    partial.values = context.values.answers(reader, node, partial.pods.counts).await?;
+    // The daemons are polled first, because the status needs the answers of a held mesh too.
+    partial.answers = context.polls.answers(reader, node, partial.pods.counts).await?;
     let existing = reader.existing(node).await?;
     let set = existing.stateful_set.as_deref();
     if node.spec.paused {
@@ -132,7 +134,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
     let objects = desired.objects()?;
 
     // Apply: first the mesh's own objects, then the credentials and the sidecar of its applications.
-    apply_objects(context, &mesh, objects, &partial.values, &mut partial.pods).await?;
+    apply_objects(context, &mesh, objects, &partial.answers, &mut partial.pods).await?;
     partial.distributed = Some(distribute(context, mesh.node, &keys, desired.profile(), ExportMode::FollowSpec).await?);
     let sidecar = sidecars::for_new_pods(reader, &desired.inputs(), &valid.identity, partial.pods.counts)?;
 
@@ -142,8 +144,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
 
 /// The results of steps that the status reports even if a later step fails.
 struct PartialResults {
-    /// The daemons' reports about their values.
-    values: Answers,
+    /// The daemons' reports about their values and links.
+    answers: Answers,
     /// The mesh's place in the queue for a new default image.
     upgrade: Option<Upgrade>,
     /// The settings that were built from the spec.
@@ -158,7 +160,7 @@ impl PartialResults {
     /// Before the first step, only the cached StatefulSet and the previous status are known.
     fn new(context: &Context, node: &OverlayNode) -> Self {
         Self {
-            values: Answers::default(),
+            answers: Answers::default(),
             upgrade: node.status.as_ref().and_then(|status| status.upgrade.clone()),
             built: None,
             pods: PodReport { counts: context.reader.pod_counts(node), ..PodReport::default() },
@@ -178,14 +180,14 @@ fn hold(context: &Context, node: &OverlayNode, set: Option<&StatefulSet>, reason
 }
 
 /// Decides whether the reconciliation has failed, and otherwise when the next one is due.
-fn outcome(facts: &Facts<'_>, values: &Answers) -> Outcome {
+fn outcome(facts: &Facts<'_>, answers: &Answers) -> Outcome {
     if let Some(problem) = facts.spec.problem().or(facts.trust.renewal_error.as_ref()) {
         return Outcome::Blocked(problem.clone());
     }
     // A Secret in another namespace that could not be written or deleted does not block the mesh, but is retried.
     let export_retry = facts.trust.distributed.as_ref().and_then(Distributed::retry_after);
-    // In this order: a renewal or the turn to upgrade, a check of the daemons, that retry, and a poll of the values.
-    let delays = [facts.spec.next_check(), facts.daemons.next_check, export_retry, values.next];
+    // In this order: a renewal or the turn to upgrade, a check of the daemons, that retry, and a poll.
+    let delays = [facts.spec.next_check(), facts.daemons.next_check, export_retry, answers.next];
     Outcome::Done { requeue_after: earliest(delays) }
 }
 

@@ -40,7 +40,7 @@ use crate::api::OverlayNode;
 use crate::build::{Objects, labels, names};
 use crate::controllers::dereference::{PodCounts, Reader};
 use crate::controllers::diff::digest;
-use crate::controllers::mesh::values::Answers;
+use crate::controllers::mesh::poll::Answers;
 use crate::controllers::problem::Problem;
 use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;

@@ -8,9 +8,11 @@ use crate::controllers::dereference::PodCounts;
 use crate::controllers::files::FilesStatus;
 use crate::controllers::mesh::conditions::{MAX_MESSAGE, find, new_troubles, transition};
 use crate::controllers::mesh::facts::{Applied, FileFacts, Warnings};
+use crate::controllers::mesh::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
 use crate::controllers::mesh::rolling::config_check::{ConfigProgress, TargetConfig};
 use crate::controllers::mesh::values::ValueState;
 use crate::controllers::problem::{Problem, Reason};
+use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 use crate::daemon_admin::values::Trouble;
 
 const T0: i64 = 1_800_000_000;
@@ -48,6 +50,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         daemons: DaemonFacts { replicas: 3, pods, ..DaemonFacts::default() },
         trust: TrustFacts::default(),
         values: None,
+        links: Verdicts::default(),
         files: FileFacts::default(),
         now: at(seconds),
     }
@@ -317,4 +320,34 @@ fn files_have_their_own_condition_and_leave_the_others_alone() {
         let stalled = status(&Facts { files: files(), spec: failed(Reason::InvalidSpec), ..plain() });
         assert!(!stalled.is("FilesApplied"));
     }
+}
+
+fn partitioned() -> Verdicts {
+    let report = LinkReport::parse(DaemonMetrics("overlay_peers_connected 0\noverlay_inflight{peer=\"far\"} 0"));
+    let snapshot = Snapshot { reports: [("mesh-0".into(), report.unwrap())].into(), ..Snapshot::default() };
+    let mut history = LinkHistory::default();
+    let start = tokio::time::Instant::now();
+    history.record(&snapshot, start);
+    history.record(&snapshot, start + std::time::Duration::from_secs(60))
+}
+
+#[test]
+fn a_partition_sets_degraded_and_leaves_the_other_conditions() {
+    let mut previous = None;
+    for (ready, expected, why) in
+        [(2, "FTFTT", "Partitioned"), (3, "TFFTT", "Partitioned"), (2, "FFFTT", "DaemonsNotReady")]
+    {
+        let pods = pods(3, ready, 3, true);
+        let cut = status(&Facts { links: partitioned(), ..facts(previous.as_ref(), pods, 0) });
+        assert_eq!((letters(&cut), reason(&cut, "Degraded")), (expected.into(), why.into()));
+        for kind in ["Ready", "Degraded"] {
+            assert!(cut.condition(kind).unwrap().message.contains("mesh-0 cannot reach far"), "{cut:?}");
+        }
+        for links in [partitioned(), Verdicts::default()] {
+            assert_eq!(status(&Facts { links, ..facts(Some(&cut), pods, 30) }), cut, "it causes another write");
+        }
+        previous = Some(cut);
+    }
+    let whole = Facts { links: Verdicts::all_absent(), ..facts(previous.as_ref(), pods(3, 3, 3, true), 60) };
+    assert_eq!(letters(&status(&whole)), "TFFFT");
 }

@@ -1,26 +1,31 @@
-//! Asks the daemons of each mesh about their values, and remembers the answers until the next poll is due.
+//! Asks the daemons of each mesh about their values and links, which change without any event in Kubernetes. Most
+//! reconciliations reuse the last answers.
 //!
 //! The answers go into the status of the OverlayNode, and tell the operator whether an eviction could lose values.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use tokio::time::Instant;
 
+use super::daemons::{self, Report};
+use super::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::controllers::dereference::{PodCounts, Reader};
-use crate::controllers::mesh::daemons;
 use crate::controllers::problem::Problem;
 use crate::daemon_admin::values::{ValueReport, restored_keys};
-use crate::k8s::pods::is_terminating;
+use crate::k8s::pods::{is_ready, is_terminating};
 
 /// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
 const INTERVAL: Duration = Duration::from_secs(30);
 const PODS_PER_INTERVAL: u32 = 100;
-/// The most daemons of a mesh that are asked. A sample is enough, because every daemon has all values.
+/// The most daemons of a mesh that are asked. Every daemon has all values and notices a partition, so a sample is
+/// enough for those. It can miss the trouble of a single daemon or link.
 const MAX_ASKED: usize = 32;
 
 /// The result of a poll.
@@ -31,6 +36,8 @@ pub(crate) struct Answers {
     /// Whether a daemon has started, is not stopping, and does not answer. That daemon may have values, so the mesh's
     /// PodDisruptionBudget then protects unready pods too.
     pub has_silent_daemon: bool,
+    /// Which troubles between daemons have lasted, and which are over.
+    pub links: Verdicts,
     /// The delay before the next poll, by which the mesh must be reconciled again. None if no daemon has started.
     pub next: Option<Duration>,
 }
@@ -63,13 +70,14 @@ struct LastPoll {
     /// When the next poll is due.
     due: Instant,
     answers: Answers,
+    history: LinkHistory,
 }
 
 /// The last poll of each OverlayNode. Entries of deleted OverlayNodes are removed when a new entry is added.
 #[derive(Default)]
-pub(crate) struct ValuePolls(Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>);
+pub(crate) struct Polls(Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>);
 
-impl ValuePolls {
+impl Polls {
     /// Returns the answers of the daemons of `node`, and polls them first if a poll is due. Each reconciliation calls
     /// this, with the counts of the daemons' pods in `pods`.
     ///
@@ -85,7 +93,7 @@ impl ValuePolls {
         // Without pods, there is no daemon to ask, and the stored answers no longer hold.
         if pods.existing == 0 {
             self.lock().remove(&key);
-            return Ok(Answers::default());
+            return Ok(Answers { links: Verdicts::all_absent(), ..Answers::default() });
         }
         let mesh_state = MeshState {
             uid: node.metadata.uid.clone(),
@@ -98,12 +106,13 @@ impl ValuePolls {
             return Ok(answers);
         }
         let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL);
-        let answers = poll(reader, node, interval).await?;
+        let mut history = self.history(&key, &mesh_state);
+        let answers = poll(reader, node, interval, &mut history).await?;
         let mut polls = self.lock();
         if !polls.contains_key(&key) {
             polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
         }
-        polls.insert(key, LastPoll { mesh_state, due: Instant::now() + interval, answers: answers.clone() });
+        polls.insert(key, LastPoll { mesh_state, due: Instant::now() + interval, answers: answers.clone(), history });
         Ok(answers)
     }
 
@@ -116,6 +125,13 @@ impl ValuePolls {
         Some(Answers { next: last.answers.next.map(|_| until_due), ..last.answers.clone() })
     }
 
+    /// The history of the mesh's links, unless it is that of an earlier OverlayNode with the same name.
+    fn history(&self, key: &ObjectRef<OverlayNode>, mesh_state: &MeshState) -> LinkHistory {
+        let polls = self.lock();
+        let last = polls.get(key).filter(|last| last.mesh_state.uid == mesh_state.uid);
+        last.map(|last| last.history.clone()).unwrap_or_default()
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, LastPoll>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -124,18 +140,39 @@ impl ValuePolls {
 /// Lists the mesh's pods, and asks up to `MAX_ASKED` of their daemons.
 ///
 /// Daemons that are stopping are asked too: they may be the last ones that know of a value.
-async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result<Answers, Problem> {
+async fn poll(
+    reader: &Reader,
+    node: &OverlayNode,
+    interval: Duration,
+    history: &mut LinkHistory,
+) -> Result<Answers, Problem> {
     let name = names::name(node);
     let pods = reader.pods(names::namespace(node), name).await;
     let pods = pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))?;
     // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
-    let responses = daemons::reports(node, &asked).await;
-    let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
-    // A daemon without a usable response has an entry, which is None.
-    let is_silent = |pod_name: &String| responses.get(pod_name).is_some_and(Option::is_none);
-    let has_silent_daemon =
-        asked.iter().any(|pod| !is_terminating(pod) && pod.metadata.name.as_ref().is_some_and(is_silent));
+    let responses =
+        daemons::metrics(&asked, |metrics| (Report::of_daemon(node, metrics).values, LinkReport::parse(metrics))).await;
+    let reports = responses.values().flatten().filter_map(|(values, _)| *values).collect();
+
+    let is_running = |pod: &&Pod| daemons::admin_address(pod).is_some() && !is_terminating(pod);
+    let running: BTreeSet<_> = pods.iter().filter(is_running).map(Pod::name_any).collect();
+    // In a scale-down, there are pods beyond the spec's replicas.
+    let replicas = (0..names::replicas(node)).map(|ordinal| names::daemon(node, ordinal));
+    let replicas = replicas.chain(pods.iter().map(Pod::name_any));
+    let mut snapshot = Snapshot {
+        absent: replicas.filter(|name| !running.contains(name)).collect(),
+        are_all_ready: pods.iter().all(is_ready),
+        ..Snapshot::default()
+    };
+    for (name, response) in responses.into_iter().filter(|(name, _)| running.contains(name)) {
+        snapshot.has_silent_daemon |= response.is_none();
+        if let Some((_, Some(links))) = response {
+            snapshot.reports.insert(name, links);
+        }
+    }
+
+    let links = history.record(&snapshot, Instant::now());
     let next = (!asked.is_empty()).then_some(interval);
-    Ok(Answers { reports, has_silent_daemon, next })
+    Ok(Answers { reports, has_silent_daemon: snapshot.has_silent_daemon, links, next })
 }

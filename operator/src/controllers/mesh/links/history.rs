@@ -1,0 +1,134 @@
+//! Tells lasting trouble from that of a restart or a burst.
+//!
+//! The history is only in memory. While it is too short to tell, as after a restart of the operator, the status stays.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::snapshot::{LinkReport, Snapshot};
+use super::trouble::LinkTrouble;
+use crate::api::OverlayNodeStatus;
+
+/// Trouble is reported once the same daemon has shown it at every poll for this long. That outlasts a DNS cache of
+/// 30 s, which can hide a replaced pod from its peers.
+const LASTING: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug)]
+enum Verdict {
+    Absent,
+    /// With its message.
+    Lasting(String),
+}
+
+/// What the polls show. A kind of trouble has no entry while they can't tell.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Verdicts(BTreeMap<LinkTrouble, Verdict>);
+
+impl Verdicts {
+    /// Those of a mesh without pods.
+    pub(crate) fn all_absent() -> Self {
+        Self(LinkTrouble::ALL.map(|trouble| (trouble, Verdict::Absent)).into())
+    }
+
+    /// The troubles of the status that follows `previous`, with their messages.
+    pub(crate) fn troubles<'a>(&'a self, previous: Option<&'a OverlayNodeStatus>) -> BTreeMap<LinkTrouble, &'a str> {
+        let with_message = |trouble| match self.0.get(&trouble) {
+            Some(Verdict::Absent) => None,
+            Some(Verdict::Lasting(message)) => Some((trouble, message.as_str())),
+            None => Some((trouble, trouble.find(previous)?)),
+        };
+        let mut troubles: BTreeMap<_, _> = LinkTrouble::ALL.into_iter().filter_map(with_message).collect();
+        // The message of a partition names the missing links.
+        if troubles.contains_key(&LinkTrouble::Partitioned) {
+            troubles.remove(&LinkTrouble::LinksMissing);
+        }
+        troubles
+    }
+}
+
+/// What earlier polls of one mesh have shown. It has entries only for the daemons of the last poll.
+#[derive(Clone, Default)]
+pub(crate) struct LinkHistory {
+    /// Since when a daemon has shown a trouble.
+    since: BTreeMap<(LinkTrouble, String), Instant>,
+    /// Each daemon's count of throttled messages.
+    throttled: BTreeMap<String, u64>,
+    /// Since when each poll has lacked an answer.
+    silent_since: Option<Instant>,
+}
+
+impl LinkHistory {
+    /// Adds a poll, and judges the mesh.
+    pub(crate) fn record(&mut self, snapshot: &Snapshot, now: Instant) -> Verdicts {
+        let has_lasted = |since: Instant| now.duration_since(since) >= LASTING;
+        // The silent daemon may be the one in trouble. But it must not keep a message in the status for ever.
+        self.silent_since = snapshot.has_silent_daemon.then(|| self.silent_since.unwrap_or(now));
+        let awaits_answer = self.silent_since.is_some_and(|since| !has_lasted(since));
+
+        let earlier = std::mem::take(&mut self.since);
+        let mut verdicts = Verdicts::default();
+        for trouble in LinkTrouble::ALL {
+            let mut lasting = Vec::new();
+            let mut is_possible = awaits_answer;
+            for (name, report) in &snapshot.reports {
+                let evidence = self.evidence(trouble, name, report, snapshot);
+                is_possible |= evidence != Evidence::No;
+                if evidence == Evidence::Yes {
+                    let key = (trouble, name.clone());
+                    let since = earlier.get(&key).copied().unwrap_or(now);
+                    self.since.insert(key, since);
+                    if has_lasted(since) {
+                        lasting.push(name.as_str());
+                    }
+                }
+            }
+            if !lasting.is_empty() {
+                verdicts.0.insert(trouble, Verdict::Lasting(trouble.message(&lasting, snapshot)));
+            } else if !is_possible {
+                verdicts.0.insert(trouble, Verdict::Absent);
+            }
+        }
+        self.throttled = snapshot.reports.iter().map(|(name, report)| (name.clone(), report.throttled)).collect();
+        verdicts
+    }
+
+    fn evidence(&self, trouble: LinkTrouble, name: &str, report: &LinkReport, snapshot: &Snapshot) -> Evidence {
+        let has_broken_link = snapshot.broken_links(report) > 0;
+        match trouble {
+            LinkTrouble::Partitioned if has_broken_link && report.connected == 0 => Evidence::Yes,
+            // To a daemon, two pending pods look like a partition.
+            LinkTrouble::Partitioned if report.is_in_partition => {
+                if has_broken_link || snapshot.absent.is_empty() {
+                    Evidence::Yes
+                } else {
+                    Evidence::No
+                }
+            }
+            // In a rolling restart, each poll may find another new pod that has yet to connect. Such a pod is unready.
+            LinkTrouble::LinksMissing if has_broken_link => {
+                if snapshot.are_all_ready {
+                    Evidence::Yes
+                } else {
+                    Evidence::Unclear
+                }
+            }
+            LinkTrouble::Lagging if report.is_behind => Evidence::Yes,
+            LinkTrouble::Throttled if report.throttled > 0 => match self.throttled.get(name) {
+                Some(before) if *before == report.throttled => Evidence::No,
+                Some(_) => Evidence::Yes,
+                None => Evidence::Unclear,
+            },
+            _ => Evidence::No,
+        }
+    }
+}
+
+/// Whether one report shows a trouble.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    Yes,
+    No,
+    Unclear,
+}

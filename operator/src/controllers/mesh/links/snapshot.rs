@@ -1,0 +1,101 @@
+//! The links of a mesh at one poll.
+//!
+//! Metrics name a daemon's configured peers, but only count the connected ones. A link has two ends, so the counts of
+//! those peers narrow down which are missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_core::config::MAX_PEERS;
+use overlay_core::counts::Cause;
+
+use crate::controllers::problem::truncate;
+use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+
+/// The longest name of a peer. A pod may run any image, so longer ones are cut.
+const MAX_NAME_BYTES: usize = 63;
+
+/// What a daemon says about its links.
+#[derive(Clone, Debug)]
+pub(crate) struct LinkReport {
+    /// The names of its configured peers.
+    pub(super) peers: Vec<String>,
+    /// The number of peers with a working session.
+    pub(super) connected: usize,
+    /// Daemons that it can't reach, even through others, may be accepting messages.
+    pub(super) is_in_partition: bool,
+    /// It lacks messages that it has heard of.
+    pub(super) is_behind: bool,
+    /// The messages that it has rejected because of full links. 0 before version 0.7.
+    pub(super) throttled: u64,
+}
+
+impl LinkReport {
+    /// None for a daemon of version 0.1, which doesn't count its peers.
+    pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
+        let has_cause = |cause: Cause| {
+            metrics.value_with("overlay_not_current", &format!("reason=\"{}\"", cause.label())) == Some(1)
+        };
+        // The series `other` stands for clients.
+        let peers = metrics.label_values("overlay_inflight", "peer").filter(|peer| *peer != "other");
+        Some(Self {
+            peers: peers.take(MAX_PEERS).map(|peer| truncate(peer.to_owned(), MAX_NAME_BYTES)).collect(),
+            connected: metrics.value("overlay_peers_connected")?.try_into().ok()?,
+            is_in_partition: has_cause(Cause::Partition),
+            is_behind: has_cause(Cause::Behind),
+            throttled: metrics.sum("overlay_gossip_throttled_total").unwrap_or(0),
+        })
+    }
+
+    fn missing(&self) -> usize {
+        self.peers.len().saturating_sub(self.connected)
+    }
+}
+
+/// The result of one poll.
+#[derive(Default)]
+pub(crate) struct Snapshot {
+    /// By the name of the daemon. Stopping daemons are left out.
+    pub reports: BTreeMap<String, LinkReport>,
+    /// The replicas that have not started, or are stopping. The condition `Ready` reports these.
+    pub absent: BTreeSet<String>,
+    pub are_all_ready: bool,
+    /// Whether a running daemon has not answered.
+    pub has_silent_daemon: bool,
+}
+
+impl Snapshot {
+    /// How many peers a daemon misses, apart from absent replicas.
+    pub(super) fn broken_links(&self, report: &LinkReport) -> usize {
+        let absent = report.peers.iter().filter(|peer| self.absent.contains(*peer));
+        report.missing().saturating_sub(absent.count())
+    }
+
+    /// The peers at which a daemon's broken links may end.
+    pub(super) fn suspects<'a>(&self, report: &'a LinkReport) -> Vec<&'a str> {
+        let broken = self.broken_links(report);
+        let running = report.peers.iter().map(String::as_str).filter(|peer| !self.absent.contains(*peer));
+        let is_isolated = |peer: &&str| self.reports.get(*peer).is_some_and(|other| other.connected == 0);
+        let may_miss_peers = |peer: &&str| self.reports.get(*peer).is_none_or(|other| self.broken_links(other) > 0);
+
+        let isolated: Vec<_> = running.clone().filter(is_isolated).collect();
+        if isolated.len() == broken {
+            return isolated;
+        }
+        let incomplete: Vec<_> = running.clone().filter(may_miss_peers).collect();
+        // The two ends of a link disagree until both have noticed that it is broken.
+        if incomplete.len() < broken { running.collect() } else { incomplete }
+    }
+
+    /// The peers that didn't answer this poll, if they alone can explain the broken links of every daemon. An absent
+    /// static peer looks like that, since each replica misses it.
+    pub(super) fn common_suspects(&self) -> Option<Vec<&str>> {
+        let first = self.reports.values().next()?;
+        let unknown = |peer: &&String| !self.reports.contains_key(*peer) && !self.absent.contains(*peer);
+        let common: Vec<&String> = first.peers.iter().filter(unknown).collect();
+        let is_explained = |report: &LinkReport| {
+            (1..=common.len()).contains(&self.broken_links(report))
+                && common.iter().all(|peer| report.peers.contains(peer))
+        };
+        self.reports.values().all(is_explained).then(|| common.iter().map(|peer| peer.as_str()).collect())
+    }
+}

@@ -1,0 +1,117 @@
+//! The kinds of trouble between daemons, and their messages.
+//!
+//! A message has no times or rates, so trouble that stays the same causes no writes.
+
+use super::snapshot::Snapshot;
+use crate::api::OverlayNodeStatus;
+use crate::controllers::problem::Reason;
+
+/// The most daemons whose links a message describes, and the most names in a list.
+const MAX_LISTED: usize = 3;
+
+/// A partition sets the condition `Degraded`. Argo CD acts on that, so the other kinds are only warnings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LinkTrouble {
+    /// A daemon reports a partition, or reaches none of its peers.
+    Partitioned,
+    /// Messages have to go around a broken link.
+    LinksMissing,
+    /// A daemon doesn't keep up with the publishers.
+    Lagging,
+    /// Messages get 429 because of full links.
+    Throttled,
+}
+
+impl LinkTrouble {
+    pub(super) const ALL: [Self; 4] = [Self::Partitioned, Self::LinksMissing, Self::Lagging, Self::Throttled];
+
+    /// The reason of its event.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::Partitioned => Reason::Partitioned.as_str(),
+            Self::LinksMissing => "LinksMissing",
+            Self::Lagging => "DaemonsLagging",
+            Self::Throttled => "GossipThrottled",
+        }
+    }
+
+    /// The first words of its message, by which it is found in a status.
+    pub(crate) fn headline(self) -> &'static str {
+        match self {
+            Self::Partitioned => "the mesh is partitioned",
+            Self::LinksMissing => "links are missing",
+            Self::Lagging => "daemons lag",
+            Self::Throttled => "publishers are throttled",
+        }
+    }
+
+    /// Its message in `status`, if it is reported there.
+    pub(crate) fn find(self, status: Option<&OverlayNodeStatus>) -> Option<&str> {
+        let status = status?;
+        if self == Self::Partitioned {
+            // It follows the message about lost daemons, if there is one.
+            let message = &status.condition("Degraded")?.message;
+            return message.get(message.find(self.headline())?..);
+        }
+        status.warnings.iter().map(String::as_str).find(|warning| warning.starts_with(self.headline()))
+    }
+
+    /// Describes this trouble of `daemons`. A warning ends with its remedy.
+    pub(super) fn message(self, daemons: &[&str], snapshot: &Snapshot) -> String {
+        let headline = self.headline();
+        match self {
+            Self::Partitioned => format!("{headline} ({})", describe_links(daemons, snapshot)),
+            Self::LinksMissing => format!(
+                "{headline} ({}): check DNS, network policies and spec.peers.static",
+                describe_links(daemons, snapshot)
+            ),
+            Self::Lagging => format!(
+                "{headline} ({}), so their subscribers are not current: check their processors and links, or publish less",
+                list(daemons)
+            ),
+            Self::Throttled => format!(
+                "{headline}, because the links between daemons are full: publish less, or raise spec.gossip.burstFrames unless the network or the processor is the limit"
+            ),
+        }
+    }
+}
+
+/// Says which peers `daemons` miss.
+fn describe_links(daemons: &[&str], snapshot: &Snapshot) -> String {
+    let mut reports: Vec<_> = daemons.iter().filter_map(|name| snapshot.reports.get_key_value(*name)).collect();
+    reports.retain(|(_, report)| snapshot.broken_links(report) > 0);
+    if reports.is_empty() {
+        return format!("reported by {}", list(daemons));
+    }
+    reports.sort_by_key(|(_, report)| report.connected);
+
+    let common = snapshot.common_suspects();
+    let mut parts = Vec::new();
+    for (name, report) in reports.iter().take(MAX_LISTED) {
+        let broken = snapshot.broken_links(report);
+        let suspects = snapshot.suspects(report);
+        let peers = match &common {
+            Some(common) if suspects.len() > common.len() => {
+                format!("{broken} of its peers, probably {}", some_of(broken, common))
+            }
+            _ => some_of(broken, &suspects),
+        };
+        let effect = if report.connected == 0 { ", and so refuses every message" } else { "" };
+        parts.push(format!("{name} cannot reach {peers}{effect}"));
+    }
+    if reports.len() > MAX_LISTED {
+        parts.push(format!("and {} more", reports.len() - MAX_LISTED));
+    }
+    parts.join("; ")
+}
+
+fn some_of(count: usize, names: &[&str]) -> String {
+    if count < names.len() { format!("{count} of {}", list(names)) } else { list(names) }
+}
+
+fn list(names: &[&str]) -> String {
+    match names.split_at_checked(MAX_LISTED) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

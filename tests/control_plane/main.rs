@@ -6,6 +6,7 @@ mod chart;
 mod chart_values;
 mod check;
 mod contexts;
+mod kubeconfigs;
 mod faults;
 mod files;
 mod takeover;
@@ -167,6 +168,12 @@ const CASES: &[Case<World>] = &[
     ("invalid_files_an_application_keeps_its_previous_ones", invalid_files::an_application_keeps_its_previous_ones),
     ("status_no_character_stops_a_write", status::no_character_stops_a_write),
     ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
+    (
+        "kubeconfigs_every_command_asks_the_same_cluster_as_kubectl",
+        kubeconfigs::every_command_asks_the_same_cluster_as_kubectl,
+    ),
+    ("kubeconfigs_errors_have_no_secrets", kubeconfigs::errors_have_no_secrets),
+    ("kubeconfigs_a_failed_connection_names_its_cause", kubeconfigs::a_failed_connection_names_its_cause),
     ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
     ("status_helm_waits_for_the_first_one", status::helm_waits_for_the_first_one),
     ("status_a_switch_without_a_value_gets_a_warning", status::a_switch_without_a_value_gets_a_warning),

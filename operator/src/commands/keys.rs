@@ -13,6 +13,7 @@ use overlay_service::stdout::write_text;
 
 use crate::api::{KeyStatus, RotationPhase};
 use crate::build::{TLS_CERTIFICATE, names};
+use crate::k8s::client_error::ConnectError;
 use crate::k8s::cluster::ClusterArgs;
 use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
 use crate::trust::{Ca, TrustError};
@@ -64,7 +65,7 @@ enum Command {
 #[derive(Debug, thiserror::Error)]
 enum RotateError {
     #[error("cannot connect to a cluster: {0}")]
-    Client(#[source] kube::Error),
+    Client(#[source] ConnectError),
     #[error("Secret {0}: {1}")]
     Request(&'static str, #[source] kube::Error),
     #[error(

@@ -4,10 +4,16 @@ use std::env;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use hyper::Uri;
+use hyper::{Request, Response, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
-use kube::config::{Cluster, KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::client::{Body, ClientBuilder, DynBody};
+use kube::config::{Cluster, KubeConfigOptions};
 use kube::{Client, Config};
+use tower::BoxError;
+use tower::util::{BoxService, MapErrLayer};
+
+use super::client_error::{ConnectError, ErrorContext};
+use super::kubeconfig;
 
 /// The options that choose a cluster, as for kubectl.
 #[derive(Clone, Debug, clap::Args)]
@@ -23,44 +29,36 @@ pub(crate) struct ClusterArgs {
 impl ClusterArgs {
     /// A client with kube's defaults, for commands such as `check` and `wait`. `overlay-operator run` builds its own
     /// clients from `config`.
-    pub(crate) async fn client(&self) -> Result<Client, kube::Error> {
-        Client::try_from(self.config().await?)
+    pub(crate) async fn client(&self) -> Result<Client, ConnectError> {
+        Ok(client_builder(self.config().await?)?.build())
     }
 
-    /// The configuration, with the proxy that kubectl would use.
-    pub(crate) async fn config(&self) -> Result<Config, kube::Error> {
-        // The kubeconfig is read in any case, to find its proxy. A failure matters only if an option was given, since a
-        // pod usually has no kubeconfig.
-        let kubeconfig = self.read_kubeconfig();
-        let cluster = kubeconfig.as_ref().ok().and_then(current_cluster);
-        // Without options, `infer` tries the default kubeconfig, and then the cluster that this process runs in. A
-        // wrong option must not fall back to that cluster.
-        let mut config = if self.kubeconfig.is_some() || self.context.is_some() {
-            Config::from_custom_kubeconfig(kubeconfig?, &KubeConfigOptions::default()).await?
-        } else {
-            Config::infer().await.map_err(kube::Error::InferConfig)?
-        };
-        // Without a cluster from a kubeconfig, kube's own choice of proxy stays.
-        if let Some(cluster) = cluster {
-            config.proxy_url = proxy(cluster, &config.cluster_url);
-        }
-        Ok(config)
-    }
-
-    /// The chosen kubeconfig, with the chosen context as its current one.
-    fn read_kubeconfig(&self) -> Result<Kubeconfig, KubeconfigError> {
-        let mut kubeconfig = self.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from)?;
+    /// The configuration, with the cluster and the proxy that kubectl would use.
+    pub(crate) async fn config(&self) -> Result<Config, ConnectError> {
+        let mut kubeconfig = self.kubeconfig.as_deref().map_or_else(kubeconfig::read_default, kubeconfig::read)?;
         if self.context.is_some() {
             kubeconfig.current_context.clone_from(&self.context);
         }
-        Ok(kubeconfig)
+        // A choice that is wrong must not fall back to the cluster that this process runs in.
+        let has_option = self.kubeconfig.is_some() || self.context.is_some();
+        if !has_option && !kubeconfig::chooses_cluster(&kubeconfig) {
+            return Config::incluster().map_err(|error| ConnectError::NoCluster(error.to_string()));
+        }
+        let cluster = kubeconfig::current_cluster(&kubeconfig);
+        let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        config.proxy_url = cluster.and_then(|cluster| proxy(cluster, &config.cluster_url));
+        Ok(config)
     }
 }
 
-/// The entry of `clusters` that the current context names. None if the context or that entry is missing.
-fn current_cluster(Kubeconfig { current_context, contexts, clusters, .. }: &Kubeconfig) -> Option<Cluster> {
-    let context = contexts.iter().find(|context| Some(&context.name) == current_context.as_ref())?.context.as_ref()?;
-    clusters.iter().find(|cluster| cluster.name == context.cluster)?.cluster.clone()
+type HttpService = BoxService<Request<Body>, Response<Box<DynBody>>, BoxError>;
+
+/// Every client is built with this, so that its errors [have their causes and no secrets](super::client_error).
+pub(crate) fn client_builder(config: Config) -> Result<ClientBuilder<HttpService>, ConnectError> {
+    let context = ErrorContext::new(&config);
+    let builder = ClientBuilder::try_from(config).map_err(|error| context.build_error(&error))?;
+    let replace_errors = MapErrLayer::new(move |error| context.request_error(error));
+    Ok(builder.with_layer(&replace_errors).with_layer(&BoxService::layer()))
 }
 
 /// The proxy of the kubeconfig, or else that of the environment.

@@ -2,6 +2,8 @@
 //!
 //! | Module | Role |
 //! | --- | --- |
+//! | `kubeconfig` | finds and merges kubeconfig files as kubectl does |
+//! | `client_error` | errors of the connection, with their causes and without secrets |
 //! | `cluster`, `time_limit` | connect to the API server, and limit how long a request takes |
 //! | `backoff`, `retry` | growing delays, and a watch that goes on after errors |
 //! | `namespace`, `scope` | the namespaces that the operator manages, and their watches joined into one stream |
@@ -16,6 +18,8 @@
 //! | `pod_json` | reads a pod or pod template as JSON, since a user's manifest may not fit the type `Pod` |
 //! | `certificate_request` | the type PodCertificateRequest, with which a kubelet requests a pod's certificate |
 
+mod kubeconfig;
+pub(crate) mod client_error;
 pub(crate) mod cluster;
 pub(crate) mod time_limit;
 pub(crate) mod backoff;

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use kube::client::ClientBuilder;
 use kube::{Client, Config};
 use overlay_service::http::{self, Limits};
 use overlay_service::listen;
@@ -34,6 +33,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::k8s::client_error::ConnectError;
+use crate::k8s::cluster::client_builder;
 use crate::k8s::time_limit;
 use crate::log_target;
 use crate::telemetry::health::Health;
@@ -53,7 +54,7 @@ const SERVER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum RunError {
     /// The configuration for the API server is missing or invalid.
     #[error("cannot connect to an API server: {0}")]
-    Client(#[source] kube::Error),
+    Client(#[source] ConnectError),
     /// The HTTP server's address is in use or not available.
     #[error("cannot listen on {address} (--admin-addr): {source}")]
     Listen {
@@ -241,19 +242,19 @@ async fn server(
 }
 
 /// Creates a client for the lease, and those for everything else, whose writes pass `fence`.
-async fn clients(args: &Args, fence: &Arc<WriteFence>) -> Result<(Client, Clients), kube::Error> {
+async fn clients(args: &Args, fence: &Arc<WriteFence>) -> Result<(Client, Clients), ConnectError> {
     let mut config = args.cluster.config().await?;
     // Turn off the retries of kube's client, because callers retry with delays of their own.
     config.default_retry = false;
     let general = fenced_client(config.clone(), fence)?;
     let contents = fenced_client(config.clone(), fence)?;
-    Ok((Client::try_from(config)?, Clients { general, contents }))
+    Ok((client_builder(config)?.build(), Clients { general, contents }))
 }
 
 /// A client whose writes pass `fence`. Its requests have a time limit, since TCP may never notice a broken connection.
-fn fenced_client(config: Config, fence: &Arc<WriteFence>) -> Result<Client, kube::Error> {
+fn fenced_client(config: Config, fence: &Arc<WriteFence>) -> Result<Client, ConnectError> {
     let timeout = tower::layer::layer_fn(time_limit::TimeLimit);
-    Ok(ClientBuilder::try_from(config)?.with_layer(&timeout).with_layer(&fence::layer(fence)).build())
+    Ok(client_builder(config)?.with_layer(&timeout).with_layer(&fence::layer(fence)).build())
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ enum Format {
 pub async fn run(Args { namespace, operator_namespace, as_operator, output, cluster }: Args) -> ExitCode {
     let facts = match cluster.client().await {
         Ok(client) => gather::gather(&client, Scope { namespace, operator_namespace, as_operator }).await,
-        Err(error) => Err(error.into()),
+        Err(error) => Err(request::Unknown::Failed(error.to_string())),
     };
     let mut report = Report::default();
     match facts {

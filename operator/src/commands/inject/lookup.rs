@@ -15,6 +15,7 @@ use overlay_service::stderr::print_line;
 
 use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus};
 use crate::build::{config_maps, labels};
+use crate::k8s::client_error::ConnectError;
 use crate::k8s::cluster::ClusterArgs;
 
 /// How many times an OverlayNode without `status.sidecar` is read, once a second.
@@ -24,7 +25,7 @@ const ATTEMPTS: u32 = 120;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LookupError {
     #[error("cannot connect to a cluster: {0}")]
-    Client(#[source] kube::Error),
+    Client(#[source] ConnectError),
     #[error("cannot read OverlayNode {mesh} in namespace {namespace}: {source}")]
     Request { namespace: String, mesh: String, source: kube::Error },
     #[error(

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::leader::Leader;
 use self::verdict::{Goal, Verdict};
 use crate::api::{OverlayNode, mistyped};
+use crate::k8s::client_error::ConnectError;
 use crate::k8s::cluster::ClusterArgs;
 use crate::k8s::config_map;
 use crate::k8s::namespace;
@@ -101,7 +102,7 @@ enum WaitError {
         "cannot connect to a cluster: see whether KUBECONFIG names the right file. With `overlay-operator local`, name \
          its manifests with --file\n{0}"
     )]
-    Client(#[source] kube::Error),
+    Client(#[source] ConnectError),
     #[error("cannot read ConfigMap {name} and the OverlayNodes in namespace {namespace}: {reason}")]
     Request { namespace: String, name: String, reason: String },
     #[error("ConfigMap {name} does not exist in namespace {namespace}: apply it first, or use --namespace")]

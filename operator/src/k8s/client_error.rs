@@ -1,0 +1,97 @@
+//! Errors of the connection to an API server, with their causes and without secrets.
+//!
+//! kube's errors quote the arguments, variables and output of a credential plugin, and the lines of a kubeconfig. They
+//! are replaced where they arise, so that no caller can print them.
+
+use std::error::Error;
+use std::path::PathBuf;
+
+use kube::Config;
+use kube::client::AuthError;
+use kube::config::KubeconfigError;
+use tower::BoxError;
+
+/// Why there is no client for a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// A kubeconfig cannot be parsed.
+    #[error("the kubeconfig {path:?} is invalid near line {line}")]
+    Syntax {
+        /// The file.
+        path: PathBuf,
+        /// The first line is 1.
+        line: u64,
+    },
+    /// A kubeconfig cannot be read, or lacks an entry.
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    /// Nothing names a cluster. The text says why the pod's own cluster can't be used.
+    #[error(
+        "no file in KUBECONFIG or ~/.kube/config chooses a cluster, and this is no pod with a ServiceAccount ({0})"
+    )]
+    NoCluster(String),
+    /// The credentials or the proxy cannot be used.
+    #[error("{0}")]
+    Client(String),
+}
+
+/// The parts of a client's configuration that its errors may name.
+#[derive(Clone)]
+pub(super) struct ErrorContext {
+    /// Host and port.
+    server: String,
+    /// The program of the credential plugin, or an empty string.
+    plugin: String,
+}
+
+impl ErrorContext {
+    pub(super) fn new(config: &Config) -> Self {
+        let authority = config.cluster_url.authority().map_or("", |authority| authority.as_str());
+        let without_password = authority.rsplit('@').next().unwrap_or_default();
+        let exec = config.auth_info.exec.as_ref().and_then(|exec| exec.command.as_ref());
+        let provider = config.auth_info.auth_provider.as_ref().and_then(|provider| provider.config.get("cmd-path"));
+        Self { server: without_password.to_owned(), plugin: provider.or(exec).cloned().unwrap_or_default() }
+    }
+
+    /// Replaces an error from building a client, which runs the plugin for the first time.
+    pub(super) fn build_error(&self, error: &kube::Error) -> ConnectError {
+        ConnectError::Client(match error {
+            // The URL may have a password.
+            kube::Error::ProxyProtocolUnsupported { .. } => {
+                "the proxy's URL must begin with http, https or socks5".to_owned()
+            }
+            other => self.plugin_failure(other).unwrap_or_else(|| other.to_string()),
+        })
+    }
+
+    /// Replaces the error of a request without a response. A request runs the plugin again if its token is about to expire.
+    pub(super) fn request_error(&self, error: BoxError) -> BoxError {
+        if let Some(failure) = self.plugin_failure(&*error) {
+            return failure.into();
+        }
+        // The HTTP client's own message is only `client error (Connect)`.
+        let mut message = format!("the request to {} failed", self.server);
+        for cause in causes(&*error).map(ToString::to_string) {
+            if !message.ends_with(&cause) {
+                message = format!("{message}: {cause}");
+            }
+        }
+        message.into()
+    }
+
+    /// Names the plugin and how it ended, if it is a cause of `error`.
+    fn plugin_failure(&self, error: &(dyn Error + 'static)) -> Option<String> {
+        let outcome = match causes(error).find_map(|cause| cause.downcast_ref::<AuthError>())? {
+            AuthError::AuthExecStart(error) => format!("cannot be started: {error}"),
+            AuthError::AuthExecRun { out, .. } => format!("failed with {}", out.status),
+            AuthError::AuthExecParse(_) => "printed no valid ExecCredential".to_owned(),
+            _ => return None,
+        };
+        Some(format!("the credential plugin {} {outcome}", self.plugin))
+    }
+}
+
+/// `error`, its source, and so on.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_core::readiness::Condition;
-use overlay_core::time::Millis;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -158,11 +157,11 @@ async fn cancelling_stops_the_server() {
 
 #[tokio::test(start_paused = true)]
 async fn healthz_fails_only_if_a_running_hub_hangs() {
-    let running = Heartbeat { at: Millis(1), ..Heartbeat::default() };
+    let running = Heartbeat { at: Clock::start().now(), ..Heartbeat::default() };
     for (case, heartbeat, is_draining, seconds, status) in [
         ("slow", running, false, 119, 200),
         ("hanging", running, false, 122, 503),
-        ("overloaded", Heartbeat { at: Millis(590_000), queue_utilization: 100, ..running }, false, 600, 200),
+        ("overloaded", Heartbeat { at: running.at.after(590_000), queue_utilization: 100, ..running }, false, 600, 200),
         ("before its first turn", Heartbeat::default(), false, 600, 200),
         ("starting", Heartbeat { is_starting: true, ..running }, false, 600, 200),
         ("draining", running, true, 600, 200),

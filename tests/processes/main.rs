@@ -12,6 +12,7 @@ mod tokens;
 mod reload;
 mod authorities;
 mod status;
+mod members;
 mod metrics;
 mod dashboard;
 mod shutdown;

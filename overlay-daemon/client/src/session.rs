@@ -214,7 +214,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// As [`Self::open`], with the operation as JSON.
-    pub(super) async fn open_encoded(
+    #[doc(hidden)]
+    pub async fn open_encoded(
         &mut self,
         app: AppProto,
         tenant: TenantId,

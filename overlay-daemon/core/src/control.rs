@@ -219,6 +219,8 @@ pub enum LaterOperation {
     Capacity {},
     /// Protocol 2: list this daemon's copies.
     List {},
+    /// Protocol 4: show the whole mesh.
+    Members {},
 }
 
 /// A subscription whose position is counted. Without `counts`, it begins like [`Operation::Subscribe`].

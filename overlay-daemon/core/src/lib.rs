@@ -21,6 +21,7 @@
 //! | [`subscriber`] | the other end of a subscription: positions, repeats, gaps, and whether it is current |
 //! | [`values`] | the current value of each key, in daemons and in clients |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
+//! | [`members`] | the mesh as one daemon sees it |
 //! | [`node`] | a whole daemon |
 
 pub mod time;
@@ -59,6 +60,7 @@ pub mod transfer;
 pub mod subscriber;
 pub mod values;
 pub mod readiness;
+pub mod members;
 pub mod node;
 
 #[cfg(test)]

@@ -3,3 +3,5 @@
 
 /// Peers of a daemon, at most. This also bounds the metric label `peer`.
 pub const MAX_PEERS: usize = 64;
+/// The maximum length of a daemon's name.
+pub(crate) const MAX_NAME_BYTES: usize = 63;

@@ -185,6 +185,7 @@ pub struct Outbox {
     rate_limit: Option<TokenBucket>,
     /// The lane that has taken the last token of the rate limit.
     last_charged: usize,
+    capped_frames: u64,
 }
 
 impl Outbox {
@@ -204,6 +205,7 @@ impl Outbox {
             has_quantum: false,
             rate_limit: None,
             last_charged: 0,
+            capped_frames: 0,
         }
     }
 
@@ -219,6 +221,11 @@ impl Outbox {
     #[must_use]
     pub fn has_rate_limit(&self) -> bool {
         self.rate_limit.is_some()
+    }
+
+    /// How many frames have counted against the rate limit.
+    pub(crate) fn capped_frames(&self) -> u64 {
+        self.capped_frames
     }
 
     /// Changes the depth. Frames above it stay queued.
@@ -390,6 +397,7 @@ impl Outbox {
             if needs_token && let Some(bucket) = &mut self.rate_limit {
                 bucket.take(now);
                 self.last_charged = self.turn;
+                self.capped_frames += 1;
             }
             let lane = &mut self.lanes[self.turn];
             let Some(QueuedFrame { frame, .. }) = lane.pop() else { break };

@@ -8,6 +8,7 @@ mod page;
 mod table;
 mod overdue;
 mod lag;
+mod member;
 mod progress;
 mod log_page;
 pub mod version1;
@@ -23,6 +24,7 @@ use crate::message::{Digest, Envelope, MAX_ENVELOPE, MAX_HEADERS_BYTES, MessageI
 
 pub use lag::{Lag, LagReport, MAX_LAG_REPORTS};
 pub use log_page::{LogFrame, LogPage, Next};
+pub use member::{MemberInfo, PeerInfo};
 pub use overdue::{MAX_OVERDUE_SERIALS, Overdue, Series};
 pub use page::{Label, MAX_RANGES, Page, PageEntry, Range, Trace};
 pub use progress::{Progress, Reached};
@@ -46,6 +48,8 @@ pub const LEASES_SINCE: u16 = 5;
 pub const OVERDUE_SINCE: u16 = 6;
 /// The first version whose daemons know [`Record::Receiving`] and [`Record::Lag`].
 pub const BACKPRESSURE_SINCE: u16 = 7;
+/// The first version whose daemons know [`Record::Members`].
+pub const MEMBERS_SINCE: u16 = 7;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.
@@ -82,6 +86,7 @@ const PROGRESS: u8 = 19;
 const OVERDUE: u8 = 20;
 const RECEIVING: u8 = 21;
 const LAG: u8 = 22;
+const MEMBERS: u8 = 23;
 
 /// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
 /// and Rodrigues, SRDS 2007).
@@ -163,6 +168,8 @@ pub enum Record {
     Receiving,
     /// News about daemons that lag, or have caught up.
     Lag(Vec<LagReport>),
+    /// What daemons say about themselves.
+    Members(Vec<MemberInfo>),
 }
 
 /// One chunk of a payload over 64 KiB: 65,536 bytes, the last one fewer.
@@ -206,6 +213,7 @@ impl Record {
             LAG => {
                 return decode_all(from, LagReport::decode).filter(|all| all.len() <= MAX_LAG_REPORTS).map(Self::Lag);
             }
+            MEMBERS => return decode_all(from, MemberInfo::decode).map(Self::Members),
             IHAVE => {
                 let complete = decode_flag(&mut from)?;
                 let count = from.len() / 36;
@@ -287,6 +295,12 @@ impl Record {
                 out.put_u8(LAG);
                 for report in reports {
                     report.encode(&mut out);
+                }
+            }
+            Self::Members(infos) => {
+                out.put_u8(MEMBERS);
+                for info in infos {
+                    info.encode(&mut out);
                 }
             }
             Self::IHave { complete, messages } => {

@@ -31,6 +31,7 @@ mod objects;
 mod values;
 
 mod status;
+mod members;
 mod sidecar;
 
 mod inspect;
@@ -44,6 +45,7 @@ pub use args::{
 };
 pub use check::CheckArgs;
 pub use inspect::InspectArgs;
+pub use members::MembersArgs;
 pub use objects::{ExtendArgs, GetArgs, HasArgs, ListArgs, ObjectArgs, PutArgs, RemoveArgs};
 pub use values::ValueCommand;
 
@@ -83,6 +85,8 @@ pub enum Command {
     Remove(Box<RemoveArgs>),
     /// Show a daemon's readiness conditions and sessions
     Status(Box<StatusArgs>),
+    /// Show all daemons of the mesh and their links, trouble first
+    Members(Box<MembersArgs>),
     /// Serve applications on this machine over HTTP
     Sidecar(Box<SidecarArgs>),
     /// Look at capability tokens, which 'overlay-operator token' creates
@@ -113,6 +117,7 @@ pub fn execute(command: Command) -> ExitCode {
         Command::List(args) => run_async(objects::list(*args)),
         Command::Remove(args) => run_async(objects::remove(*args)),
         Command::Status(args) => run_async(status::run(*args)),
+        Command::Members(args) => run_async(members::run(*args)),
         Command::Sidecar(args) => run_async(sidecar::run(*args)),
         Command::Token(TokenCommand::Inspect(args)) => {
             let inspected = inspect::inspect(&args, Clock::start().unix_ms(), &mut io::stdout().lock());

@@ -4,10 +4,11 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use overlay_core::control::Operation;
+use overlay_core::control::{self, Operation};
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::TenantId;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
@@ -37,7 +38,9 @@ struct Report {
     #[serde(default)]
     current: Option<bool>,
     #[serde(default)]
-    doubt: Option<DoubtReport>,
+    doubt: Option<CauseReport>,
+    #[serde(default)]
+    throttling: Option<CauseReport>,
     #[serde(default)]
     peers: Vec<PeerReport>,
     #[serde(default)]
@@ -71,12 +74,18 @@ struct ConditionReport {
     reason: Option<String>,
 }
 
-/// Why the daemon is not current.
+/// Why, and for how long, the daemon is not current or throttles its publishers.
 #[derive(Debug, Deserialize)]
-struct DoubtReport {
+struct CauseReport {
     reason: String,
     detail: String,
     for_ms: u64,
+}
+
+impl CauseReport {
+    fn text(&self) -> String {
+        format!("for {} ({}): {}", age(self.for_ms), printable(&self.reason), printable(&self.detail))
+    }
 }
 
 /// A configured peer.
@@ -190,7 +199,16 @@ async fn request_report<S: AsyncRead + AsyncWrite>(
     session: &mut Session<S>,
     token: &Bytes,
 ) -> Result<(Bytes, Report), CliError> {
-    let (stream, first) = session.open(AppProto::ADMIN, TenantId(0), token, &Operation::Sessions {}).await?;
+    request_admin(session, token, &Operation::Sessions {}).await
+}
+
+/// Sends a request of the admin protocol. Returns the answer as text, and decoded.
+pub(super) async fn request_admin<S: AsyncRead + AsyncWrite, T: DeserializeOwned>(
+    session: &mut Session<S>,
+    token: &Bytes,
+    operation: &impl Serialize,
+) -> Result<(Bytes, T), CliError> {
+    let (stream, first) = session.open_encoded(AppProto::ADMIN, TenantId(0), token, control::json(operation)).await?;
     let mut json = BytesMut::from(&first.payload[..]);
     let mut last = first;
     while !last.flags.has(Flags::END) {
@@ -232,6 +250,9 @@ fn table(report: &Report, unix_ms: u64) -> String {
     }
     if let Some(currency) = currency(report) {
         let _ = writeln!(out, "  current      {currency}");
+    }
+    if let Some(cause) = &report.throttling {
+        let _ = writeln!(out, "  throttling   {}", cause.text());
     }
     let _ = writeln!(out, "  messages     {} kept, {}", messages.held, bytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
@@ -332,9 +353,7 @@ fn currency(report: &Report) -> Option<String> {
     Some(match (report.current?, &report.doubt) {
         (true, _) => "yes".to_owned(),
         (false, None) => "no".to_owned(),
-        (false, Some(DoubtReport { reason, detail, for_ms })) => {
-            format!("no, for {} ({}): {}", age(*for_ms), printable(reason), printable(detail))
-        }
+        (false, Some(cause)) => format!("no, {}", cause.text()),
     })
 }
 

@@ -289,6 +289,18 @@ impl HubState {
                 identity,
                 "a daemon that is not in the peers file takes this one for its peer: its messages are rejected"
             ),
+            Output::DuplicateName { name, incarnations } => tracing::warn!(
+                name,
+                incarnations = incarnations.map(String::from).join(" "),
+                "two running daemons have the same name, so the loss of one can go unnoticed: stop one, or change \
+                 `name` in its peers file"
+            ),
+            Output::Throttling(Some(bottleneck)) => tracing::warn!(
+                reason = bottleneck.label(),
+                detail = overlay_core::node::throttling_advice(bottleneck),
+                "publishers have been throttled for a minute: `overlay-daemon members` shows the bottleneck"
+            ),
+            Output::Throttling(None) => tracing::info!("publishers are no longer throttled"),
             // A draining daemon closes its own sessions and serves no more readers, so falling behind is no outage.
             Output::Current(_) if self.node.is_draining() => {}
             Output::Current(doubt) => self.outages.handle_doubt(doubt, self.time.now),

@@ -63,6 +63,7 @@ fn record(payload: &[u8]) {
         Record::Gap { .. } | Record::Graft { .. } | Record::Prune(_) | Record::GraftAll | Record::History(_) => {}
         Record::ReadLog { .. } | Record::AnnounceNewest | Record::DialTransfers | Record::Receiving => {}
         Record::Lag(reports) => assert!(reports.len() <= overlay_core::record::MAX_LAG_REPORTS),
+        Record::Members(infos) => assert!(infos.iter().all(|info| info.name.len() < 64 && info.peers.len() <= 64)),
         Record::LogPage(page) => assert!(page.frames.iter().all(|frame| !frame.record.is_empty())),
         Record::Numbered(label, _) => assert!(label.serial.number > 0),
         Record::Overdue(overdue) => assert!(overdue.serials.len() <= MAX_OVERDUE_SERIALS),

@@ -18,6 +18,7 @@ use super::ledger::{DaemonDoubt, Ledger};
 use super::links::{Link, LinkId, PeerVersion, Remote, Route};
 use super::log::Delivery;
 use super::outboxes::LinkOutboxes;
+use super::overview::Overview;
 use super::receive::{self, Pipeline, Provenance};
 use super::situation::Situation;
 use super::window::Pipelining;
@@ -516,6 +517,10 @@ impl Engine {
     #[must_use]
     pub fn doubt(&self) -> Option<DaemonDoubt> {
         self.cx.ledgers.values().filter_map(Ledger::doubt).min_by_key(|doubt| doubt.cause)
+    }
+
+    pub(crate) fn overview(&self) -> Overview<'_> {
+        Overview { cx: &self.cx, congestion: &self.congestion }
     }
 
     /// The counters since the start.

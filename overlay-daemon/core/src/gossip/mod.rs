@@ -38,7 +38,7 @@
 //! | `publish` | What happens to the message of a local publisher? |
 //! | `liveness`, `review`, `handover` | What follows when links fail, and when this daemon stops? |
 //! | `events`, `selection`, `progress`, `cursor` | What does a subscription get from the log? |
-//! | `situation` | What do the values need to know of all this? |
+//! | `situation`, `overview` | What do the values and the command `members` need to know of all this? |
 //!
 //! No decision depends on a wall clock, except for one in `compat`. The engine never looks into a payload (P-6), opens
 //! no connection and chooses no peers (I-1).
@@ -82,6 +82,7 @@ mod selection;
 mod progress;
 mod cursor;
 mod situation;
+mod overview;
 mod engine;
 
 #[cfg(test)]
@@ -96,10 +97,11 @@ pub use cursor::{Cursor, SubscriptionKind};
 pub use engine::Engine;
 pub use events::{Events, Step};
 pub use ledger::{DaemonDoubt, Loss};
-pub(crate) use ledger::{LagTracker, MAX_LAG_MS, MAX_ORIGINS};
+pub(crate) use ledger::{LagTracker, MAX_LAG_MS, MAX_ORIGINS, REMOVED, UNMET};
 pub use links::{LinkId, MAX_LINKS, PeerVersion, Remote};
 pub use log::{Content, Delivery, Disposition, Entry};
 pub use message::{Message, digest};
 pub use outboxes::LinkOutboxes;
+pub(crate) use overview::Overview;
 pub(crate) use situation::Situation;
 pub(crate) use window::Pipelining;

@@ -6,7 +6,9 @@ use super::peer_problem::PeerProblem;
 use super::request_kind::Route;
 use crate::config::PeerIndex;
 use crate::counts::Cause;
+use crate::gossip::Bottleneck;
 use crate::grant::Principal;
+use crate::identity::Incarnation;
 use crate::memory::QUIC_BYTES;
 use crate::status::Reason;
 use crate::time::{Millis, Time};
@@ -116,6 +118,15 @@ pub enum Output {
         /// daemons briefly disagree. The shell warns only then.
         has_lasted: bool,
     },
+    /// Log that two running daemons have had the same name for longer than a restart explains.
+    DuplicateName {
+        /// None if no daemon has told it.
+        name: Option<String>,
+        /// The two processes.
+        incarnations: [Incarnation; 2],
+    },
+    /// Log why publishers have been throttled for a minute. None means that this has ended.
+    Throttling(Option<Bottleneck>),
     /// Log why the daemon may be missing messages. None means that it is *current* again: no such reason is left.
     Current(Option<Cause>),
     /// Record the latency of a request, which has ended just now.

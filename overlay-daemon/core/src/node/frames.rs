@@ -211,7 +211,8 @@ impl Node {
 
     /// Dispatches a record from a peer's gossip stream, which carries both values and messages.
     fn handle_gossip(&mut self, id: SessionId, frame: Frame, time: Time) {
-        let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer) else { return };
+        let Some(peer) = self.cx.sessions.get_mut(id).and_then(SessionState::peer_mut) else { return };
+        peer.received_bytes += frame.wire_len() as u64;
         let link = peer.link;
         let version = peer.records;
         self.cx.sessions.gossip_frames.received += 1;
@@ -272,6 +273,11 @@ impl Node {
         // `enable` makes this daemon keep a transfer session beside each gossip session from now on.
         if record == Record::DialTransfers {
             return self.transfers.enable();
+        }
+        if let Record::Members(infos) = record {
+            self.cx.gossip.handle_activity(link, time.now);
+            self.members.directory.handle_infos(&self.cx, id, infos, time.now);
+            return self.handle_gossip_output(time.now);
         }
         let result = self.cx.gossip.handle_record(link, frame.tenant, record, payload, time.now, &mut self.cx.sessions);
         self.finish_gossip(result, time.now);

@@ -81,6 +81,7 @@
 //! | `admission`, `flow_control` | whether a session, request or stream may start, and how fast a session may send |
 //! | `peer_health`, `gossip_streams` | whether messages can be exchanged with a peer, and if not, why |
 //! | `placement`, `peering`, `transfer_sessions` | the sessions with peers, for gossip and for objects |
+//! | `members` | the view of the whole mesh, and warnings about it |
 //! | `topic_table`, `subscriptions` | the delivery of messages to subscribers |
 //! | `token_expiry`, `object_queue`, `downloads`, `streams` | the input of the object engine, and the end of a stream |
 //! | `publisher`, `answers`, `uploads`, `publishing` | assembling a published message, and answering its publisher |
@@ -107,6 +108,7 @@ mod gossip_streams;
 mod placement;
 mod peering;
 mod transfer_sessions;
+mod members;
 mod topic_table;
 mod subscriptions;
 mod token_expiry;
@@ -129,6 +131,7 @@ use std::collections::BTreeSet;
 
 use self::admission::{MAX_REJECTED_SESSIONS, OUT_OF_MEMORY};
 use self::context::Context;
+use self::members::Members;
 use self::peer_health::EndingSession;
 use self::peering::Peering;
 use self::pings::HeldPongs;
@@ -157,6 +160,7 @@ pub use peer_problem::PeerProblem;
 pub use request_kind::Route;
 pub use sessions::BATCH_BYTES;
 pub use shares::ApplicationStats;
+pub use throttle::throttling_advice;
 
 /// The latest facts that the node and the shell have reported to each other.
 #[derive(Debug, Default)]
@@ -180,6 +184,7 @@ pub struct Node {
     streams: Streams,
     publishing: Publishing,
     held_pongs: HeldPongs,
+    members: Members,
     observed: Observed,
     next_tick_at: Millis,
 }
@@ -201,6 +206,7 @@ impl Node {
             streams: Streams::default(),
             publishing: Publishing::default(),
             held_pongs: HeldPongs::default(),
+            members: Members::default(),
             transfers: TransferSessions::default(),
             observed: Observed::default(),
             next_tick_at: now.next_tick(),
@@ -246,7 +252,8 @@ impl Node {
         // The history, which is the gossip engine's recent messages, may take at most half of the working memory.
         self.cx.gossip.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
 
-        let held = self.cx.gossip.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
+        let gossip = self.cx.gossip.memory() + self.members.directory.memory();
+        let held = gossip + self.cx.values.staged_bytes() + self.streams.objects.bytes();
         self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
     }
 

@@ -26,14 +26,13 @@ use crate::freshness::{fresh_ms, ping_interval_ms};
 use crate::gossip::{MAX_LINKS, PeerVersion, Remote};
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId};
+use crate::limits::MAX_NAME_BYTES;
 use crate::record::{BACKPRESSURE_SINCE, Name, OVERDUE_SINCE};
 use crate::session::Role;
 use crate::status::Reason;
 use crate::time::{Millis, Time};
 use crate::transfer::Peers;
 
-/// The maximum length of a daemon's name. The configuration has the same limit.
-const MAX_NAME_BYTES: usize = 63;
 /// The minimum time for which a removed peer's session stays open. The peer may go on running after its removal here,
 /// until all other daemons have read their new peers files too.
 const MIN_LINGER_MS: u64 = 5_000;
@@ -68,7 +67,12 @@ impl Peering {
     /// The names of the configured peers, as they call themselves in HELLO. The gossip engine knows daemons by these
     /// names.
     fn names(&self, table: &PeerTable) -> Vec<Name> {
-        table.iter().map(|(index, peer)| self.hello_names.get(&index).unwrap_or(&peer.name).as_str().into()).collect()
+        table.iter().map(|(index, peer)| self.name_of(index, peer).into()).collect()
+    }
+
+    /// What a configured peer calls itself, as far as that is known.
+    pub(super) fn name_of<'a>(&'a self, index: PeerIndex, peer: &'a Peer) -> &'a str {
+        self.hello_names.get(&index).unwrap_or(&peer.name)
     }
 
     /// Cancels the delayed close of a session that has ended.
@@ -225,6 +229,8 @@ impl Peering {
                 shares_node,
                 streams: BTreeMap::new(),
                 renew_at: None,
+                sent_bytes: 0,
+                received_bytes: 0,
             });
         }
         cx.sessions.schedule(id);

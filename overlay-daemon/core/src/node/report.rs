@@ -9,6 +9,7 @@ use super::Node;
 use super::events::SessionId;
 use super::session_state::{SessionKind, SessionState, StreamKind};
 use super::shares::ApplicationStats;
+use super::throttle::throttling_advice;
 use crate::config::{Peer, PeerIndex};
 use crate::control;
 use crate::gossip::DaemonDoubt;
@@ -46,6 +47,10 @@ impl Node {
             "doubt": doubt.map(|DaemonDoubt { cause, since }| {
                 json!({"reason": cause.label(), "detail": cause.detail(), "for_ms": now.since(since)})
             }),
+            "throttling": self.members.throttling().map(|episode| {
+                let detail = throttling_advice(episode.bottleneck);
+                json!({"reason": episode.bottleneck.label(), "detail": detail, "for_ms": now.since(episode.since)})
+            }),
             "peers": self.peer_reports(),
             "applications": self.application_reports(),
             "sessions": sessions,
@@ -54,6 +59,11 @@ impl Node {
             "values": self.cx.values.stats(),
             "memory": {"used": self.memory_used(), "limit": self.cx.config.overlay.memory_bytes},
         }))
+    }
+
+    /// The JSON object that answers the admin protocol's `members`.
+    pub(super) fn members_report(&self, now: Millis) -> Bytes {
+        control::json(&self.members.view(&self.cx, &self.peering, now))
     }
 
     /// The statistics of all unnamed clients together, followed by those of each configured application.

@@ -57,6 +57,7 @@ impl SessionLimits {
             Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
             Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,
             Some(Record::Table(table)) => 1 + table.items.len() / IDS_PER_RECORD,
+            Some(Record::Members(infos)) => 1 + infos.len() / IDS_PER_RECORD,
             Some(Record::Lag(reports)) => 1 + reports.len() / IDS_PER_RECORD,
             Some(Record::Ack(ids)) => 1 + ids.len() / IDS_PER_RECORD,
             _ => 1,

@@ -108,6 +108,9 @@ pub(super) struct PeerSession {
     pub(super) streams: BTreeMap<TenantId, u64>,
     /// When to retry a renewal that the peer has rejected.
     pub(super) renew_at: Option<Millis>,
+    /// The gossip frames that were handed to the writer, and those that have arrived.
+    pub(super) sent_bytes: u64,
+    pub(super) received_bytes: u64,
 }
 
 /// The purpose of a stream, with the state for that purpose.

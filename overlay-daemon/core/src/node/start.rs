@@ -128,10 +128,8 @@ impl Node {
             StartRequest::Subscribe(request, kind) => self.subscribe(id, start, request, kind, grant, time)?,
             StartRequest::Gossip => self.accept_gossip(id, start, grant, time)?,
             StartRequest::Renew { stream, .. } => self.renew_stream(id, start, stream, grant, time)?,
-            StartRequest::Status => {
-                grant.permit(Action::Admin, start.tenant)?;
-                self.send_report(id, start, time)?;
-            }
+            StartRequest::Status => self.send_report(id, start, grant, |node| node.report(time.now))?,
+            StartRequest::Members => self.send_report(id, start, grant, |node| node.members_report(time.now))?,
         }
         Ok(Started::Answered)
     }
@@ -303,12 +301,19 @@ impl Node {
         Ok(())
     }
 
-    /// Answers with the daemon's status report, split into frames of at most [`CHUNK_BYTES`]. The last frame has END.
-    fn send_report(&mut self, id: SessionId, start: &Frame, time: Time) -> Result<(), Rejection> {
+    /// Answers an administrator with a report, split into frames of at most [`CHUNK_BYTES`]. The last frame has END.
+    fn send_report(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        grant: &Grant,
+        build: impl FnOnce(&Self) -> Bytes,
+    ) -> Result<(), Rejection> {
+        grant.permit(Action::Admin, start.tenant)?;
         if self.cx.sessions.get(id).is_none_or(|state| state.principal != Principal::Local) {
             return Err(Rejection::new(Status::Forbidden, "only on the Unix socket"));
         }
-        let mut report = self.report(time.now);
+        let mut report = build(self);
         while !report.is_empty() {
             let part = report.split_to(report.len().min(CHUNK_BYTES));
             self.cx.sessions.push(id, Frame::response(start, 200, report.is_empty(), part));

@@ -49,6 +49,8 @@ pub(super) enum StartRequest {
     Transfer(Incarnation),
     /// An administrator asks for the daemon's state. On the wire, this operation is called `sessions`.
     Status,
+    /// An administrator asks for the view of the whole mesh.
+    Members,
     Objects(Purpose),
     Values(values::Request),
 }
@@ -105,6 +107,7 @@ impl StartRequest {
             (AppProto::OBJECTS, LaterOperation::Claim { name }) => Self::Objects(Purpose::Claim(name)),
             (AppProto::OBJECTS, LaterOperation::Capacity {}) => Self::Objects(Purpose::Capacity),
             (AppProto::OBJECTS, LaterOperation::List {}) => Self::Objects(Purpose::List),
+            (AppProto::ADMIN, LaterOperation::Members {}) => Self::Members,
             _ => return None,
         })
     }
@@ -116,7 +119,7 @@ impl StartRequest {
             Self::Subscribe(..) => RequestKind::Subscribe,
             Self::Gossip | Self::Transfer(_) | Self::Renew { app: AppProto::GOSSIP, .. } => RequestKind::PeerStream,
             Self::Renew { .. } => RequestKind::Renew,
-            Self::Status => RequestKind::Status,
+            Self::Status | Self::Members => RequestKind::Status,
             Self::Objects(purpose) => object_kind(purpose),
             Self::Values(request) => value_kind(request),
         }

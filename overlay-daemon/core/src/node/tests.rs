@@ -7,6 +7,7 @@ mod authorization;
 mod clients;
 mod flow_control;
 mod limits;
+mod members;
 mod peers;
 mod requests;
 mod signals;

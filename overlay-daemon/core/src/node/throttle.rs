@@ -118,6 +118,12 @@ pub(super) const fn rejection(bottleneck: Bottleneck, pipelining: Pipelining) ->
     Rejection::retry_after(Status::QuotaExhausted, message, retry_after_ms)
 }
 
+/// Why publishers are throttled, and what helps, in the words that they get themselves.
+#[must_use]
+pub fn throttling_advice(bottleneck: Bottleneck) -> &'static str {
+    rejection(bottleneck, Pipelining::Idle).message
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

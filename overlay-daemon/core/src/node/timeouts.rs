@@ -31,6 +31,10 @@ impl Node {
             self.revoke(stream, &EXPIRED);
         }
         self.cx.gossip.handle_timeout(now, &mut self.cx.sessions);
+        if is_tick {
+            self.members.handle_tick(&mut self.cx, &self.peering, now);
+        }
+        self.members.directory.handle_timeout(&mut self.cx, now);
         self.handle_gossip_output(now);
 
         // Subscriptions come last, so that they see the latest state of the gossip engine.
@@ -96,6 +100,7 @@ impl Node {
             self.cx.sessions.poll_timeout(),
             self.streams.tokens.poll_timeout(),
             self.cx.gossip.poll_timeout(),
+            self.members.directory.poll_timeout(),
             self.streams.subscriptions.poll_timeout(),
             has_work_now.then_some(Millis(0)),
             Some(self.next_tick_at),

@@ -107,6 +107,13 @@ fn all() -> Vec<Record> {
         Record::Numbered(label, Record::Begin { origin, envelope: envelope(65_537) }.encode()),
         Record::Sync(3),
         Record::Receiving,
+        Record::Members(vec![MemberInfo {
+            author: Incarnation(7),
+            version: 2,
+            name: "mesh-0".to_owned(),
+            is_throttling: true,
+            peers: vec![PeerInfo { name: "mesh-1".to_owned(), problems: 0x85 }],
+        }]),
         Record::Lag(
             [Lag::None, Lag::One(origin.daemon), Lag::Several]
                 .map(|lag| LagReport { author: origin.daemon, version: 2, lag, speed: 9 })

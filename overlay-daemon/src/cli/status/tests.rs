@@ -61,6 +61,13 @@ fn the_table_says_whether_the_daemon_is_current() {
 }
 
 #[test]
+fn the_table_says_why_publishers_are_throttled() {
+    let json = REPORT.replacen('{', r#"{"throttling":{"reason":"links","detail":"they are full","for_ms":3000},"#, 1);
+    let text = table(&serde_json::from_str(&json).unwrap(), 0);
+    assert!(text.contains("\n  throttling   for 3s (links): they are full\n"), "{text}");
+}
+
+#[test]
 fn a_healthy_daemon_reads_as_healthy() {
     let row = |name: &str, reason: &str| {
         condition_row(&ConditionReport { name: name.into(), ok: true, reason: Some(reason.into()) })

@@ -136,6 +136,13 @@ impl Congestion {
         self.tenants.get(&tenant).is_some_and(|state| state.is_congested)
     }
 
+    /// The daemons that lag, once for each tenant.
+    pub(super) fn lagging_daemons(&self, cx: &Context, now: Millis) -> Vec<Incarnation> {
+        let reports =
+            self.tenants.iter().filter_map(|(tenant, state)| Some(state.reports.lagging(cx.ledger(*tenant)?, now)));
+        reports.flatten().map(|report| report.author).collect()
+    }
+
     /// How many daemons lag, in the tenant with the most.
     pub(super) fn lagging(&self) -> usize {
         self.tenants.values().map(|state| state.lagging).max().unwrap_or(0)

@@ -74,10 +74,17 @@ impl Membership {
         self.row(self.own).is_some_and(|row| row.peers.is_empty())
     }
 
+    pub(in crate::gossip) fn reachable_rows(&self) -> impl Iterator<Item = &Row> {
+        self.reachability.reachable.iter().filter_map(|origin| self.row(*origin))
+    }
+
+    pub(in crate::gossip) fn missing_rows(&self) -> impl Iterator<Item = &Row> {
+        self.reachability.missing.iter().filter_map(|origin| self.row(*origin))
+    }
+
     /// The rows of this daemon, and of the reachable daemons that are running.
     pub(super) fn own_and_running_rows(&self) -> impl Iterator<Item = &Row> {
-        let reachable = self.reachability.reachable.iter().filter_map(|origin| self.row(*origin));
-        reachable.filter(|row| row.stage == Stage::Running || row.origin == self.own)
+        self.reachable_rows().filter(|row| row.stage == Stage::Running || row.origin == self.own)
     }
 
     pub(super) fn has_capacity_for(&self, row: &Row) -> bool {

@@ -52,7 +52,7 @@ pub(super) use changes::Changes;
 pub use currency::DaemonDoubt;
 pub(crate) use lag::{LagTracker, MAX_LAG_MS};
 pub(super) use peer_snapshot::PeerSnapshot;
-pub(super) use reachability::REMOVED;
+pub(crate) use reachability::{REMOVED, UNMET};
 pub(super) use sequence::{Sequence, Slot, Stored};
 pub use sequences::Loss;
 pub(crate) use sequences::MAX_ORIGINS;

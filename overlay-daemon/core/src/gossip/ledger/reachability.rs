@@ -23,9 +23,9 @@ use crate::record::{Contact, Name, Row, Stage};
 const MAX_PAIRS: usize = 65_536;
 
 /// The name that a row gives to every newcomer that the mesh has not met. No daemon has this name.
-pub(super) const UNMET: Name = Name(u64::MAX);
+pub(crate) const UNMET: Name = Name(u64::MAX);
 /// The name that a row gives to a peer that is stopping and is no longer in the peers file. No daemon has this name.
-pub(in crate::gossip) const REMOVED: Name = Name(u64::MAX - 1);
+pub(crate) const REMOVED: Name = Name(u64::MAX - 1);
 
 /// The latest row of each origin that is not retired.
 pub(super) type Rows = BTreeMap<Incarnation, Row>;

@@ -308,6 +308,11 @@ impl SessionTable {
         }
     }
 
+    /// How many frames of a session have counted against the gossip cap.
+    pub(super) fn capped_frames(&self, id: SessionId) -> u64 {
+        self.entries.get(&id).map_or(0, |entry| entry.outbox.capped_frames())
+    }
+
     pub(super) fn link_count(&self) -> usize {
         self.links.len()
     }

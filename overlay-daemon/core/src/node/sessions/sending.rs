@@ -243,6 +243,10 @@ impl SessionTable {
                     frame.payload = to_version1_event(&frame.payload, node);
                 }
             }
+            if let Some(peer) = entry.state.peer_mut() {
+                let gossip = batch.iter().filter(|frame| frame.app == AppProto::GOSSIP);
+                peer.sent_bytes += gossip.map(Frame::wire_len).sum::<usize>() as u64;
+            }
             entry.start_writing(&batch);
             entry.batch_at = now;
             entry.update_memory_usage(&mut self.memory);

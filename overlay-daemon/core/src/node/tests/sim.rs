@@ -35,6 +35,10 @@ pub(super) struct Sim {
     /// Whether the other end does not notice a close. What it sends is lost.
     pub(super) half_open: bool,
     blackholed: BTreeSet<usize>,
+    /// How many records of the kind Members each daemon has got.
+    pub(super) member_records: BTreeMap<usize, usize>,
+    /// The milliseconds that frames from one daemon to another take, if not 1.
+    pub(super) delays: BTreeMap<(usize, usize), u64>,
     /// Until when each session is not read.
     paused: BTreeMap<End, Millis>,
     rejected: BTreeMap<(usize, Reason), u64>,
@@ -101,6 +105,8 @@ impl Sim {
             corrupted: BTreeSet::new(),
             half_open: false,
             blackholed: BTreeSet::new(),
+            member_records: BTreeMap::new(),
+            delays: BTreeMap::new(),
             paused: BTreeMap::new(),
             rejected: BTreeMap::new(),
             latencies_ms: BTreeMap::new(),
@@ -361,6 +367,11 @@ impl Sim {
             let clock = self.clock();
             let due: Vec<_> = self.in_flight.extract_if(.., |(at, ..)| *at <= clock.now.0).collect();
             for (_, to, frame) in due {
+                if frame.app == AppProto::GOSSIP
+                    && matches!(Record::decode(frame.payload.clone()), Some(Record::Members(_)))
+                {
+                    *self.member_records.entry(to.node).or_default() += 1;
+                }
                 let grant = frame.flags.has(Flags::START).then(|| match self.reject_starts {
                     true => Err(Rejection::new(Status::Unauthorized, "the token's key is not known")),
                     false => Ok(self.peer_grant(to)),
@@ -393,7 +404,8 @@ impl Sim {
                 .get(&end)
                 .filter(|to| !(self.blackholed.contains(&node) && self.blackholed.contains(&to.node)))
             {
-                self.in_flight.extend(frames.map(|frame| (clock.now.0 + 1, *to, frame)));
+                let delay_ms = self.delays.get(&(node, to.node)).unwrap_or(&1);
+                self.in_flight.extend(frames.map(|frame| (clock.now.0 + delay_ms, *to, frame)));
             }
             if !self.stalled.contains(&end) {
                 self.nodes[node].handle_sent(session, clock.now);
@@ -414,6 +426,8 @@ impl Sim {
                 Output::PeerProblem { peer, problem } => {
                     self.log(node, format!("{}: {problem}", self.peer_name(node, peer)));
                 }
+                Output::DuplicateName { name, .. } => self.log(node, format!("{} runs twice", name.unwrap())),
+                Output::Throttling(cause) => self.log(node, format!("throttling: {cause:?}")),
                 Output::UnlistedDaemon { name, has_lasted: true, .. } => {
                     self.log(node, format!("{name} is still not listed"));
                 }

@@ -1,0 +1,143 @@
+//! Observes the mesh for `overlay-daemon members`, `status` and the log. Nothing here affects messages.
+//!
+//! Gossip has a row for each daemon, with its sessions, and knows which daemons lag. The rest is in each daemon's
+//! [`MemberInfo`], which changes only when a problem begins or ends. So a healthy mesh sends each name once in a session.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | `link_monitor` | How well does a link of this daemon work? |
+//! | `throttling` | Since when does this daemon throttle its publishers? |
+//! | `duplicates` | Do two running daemons have the same name? |
+//! | `directory` | What do all daemons say about themselves, and which peer has yet to hear it? |
+//! | `view` | What does the mesh look like from here? |
+
+mod link_monitor;
+mod throttling;
+mod duplicates;
+mod directory;
+mod view;
+
+use std::collections::BTreeMap;
+
+use self::directory::Directory;
+use self::duplicates::Duplicates;
+use self::link_monitor::{LinkMonitor, Sample};
+use self::throttling::{Episode, Throttling};
+use super::context::Context;
+use super::events::{Output, SessionId};
+use super::peering::Peering;
+use super::session_state::{PeerSession, SessionState};
+use crate::config::PeerIndex;
+use crate::identity::Incarnation;
+use crate::record::{MEMBERS_SINCE, MemberInfo, PeerInfo};
+use crate::time::Millis;
+
+/// Lag and a full cap come and go within a second. They count as present until they have paused this long.
+const HOLD_MS: u64 = 10_000;
+/// The time between two reviews. A review looks at every daemon, and every link carries its result. So a large mesh
+/// waits longer, and the cost for each daemon stays the same.
+const MIN_REVIEW_MS: u64 = 2_000;
+const REVIEW_MS_PER_DAEMON: u64 = 40;
+
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    /// At most one for each configured peer. It outlasts the sessions with one process.
+    monitors: BTreeMap<PeerIndex, LinkMonitor>,
+    /// When each daemon last lagged, within [`HOLD_MS`].
+    lagged_at: BTreeMap<Incarnation, Millis>,
+    throttling: Throttling,
+    duplicates: Duplicates,
+    pub(super) directory: Directory,
+    next_review: Millis,
+}
+
+impl Members {
+    pub(super) fn handle_tick(&mut self, cx: &mut Context, peering: &Peering, now: Millis) {
+        self.sample_links(cx, now);
+
+        let stats = cx.gossip.stats();
+        if stats.lagging > 0 {
+            self.lagged_at.extend(cx.gossip.overview().lagging(now).into_iter().map(|daemon| (daemon, now)));
+        }
+        self.lagged_at.retain(|_, at| now.since(*at) < HOLD_MS);
+        if let Some(output) = self.throttling.update(stats.throttled, now) {
+            cx.sessions.output(output);
+        }
+
+        if now >= self.next_review {
+            self.next_review = now.after(MIN_REVIEW_MS.max(REVIEW_MS_PER_DAEMON * self.directory.len() as u64));
+            self.directory.purge(cx, now);
+            self.directory.set_own(self.own_info(cx, peering, now), now);
+            self.report_duplicates(cx, now);
+        }
+        self.directory.flush(cx);
+    }
+
+    /// Call this before gossip gets the pong, which ends the silence of its link.
+    pub(super) fn handle_pong(&mut self, cx: &Context, id: SessionId, asked_at: Millis, now: Millis) {
+        let Some(peer) = cx.sessions.get(id).and_then(SessionState::peer) else { return };
+        let Some(monitor) = peer.index.and_then(|index| self.monitors.get_mut(&index)) else { return };
+        if monitor.session() == id {
+            monitor.set_silent(cx.gossip.overview().is_silent(peer.link), now);
+            monitor.handle_pong(now.since(asked_at), now);
+        }
+    }
+
+    /// Since when, and why, this daemon throttles its publishers.
+    pub(super) fn throttling(&self) -> Option<Episode> {
+        self.throttling.episode()
+    }
+
+    fn sample_links(&mut self, cx: &Context, now: Millis) {
+        self.monitors.retain(|index, _| cx.peers.get(*index).is_some());
+        for (index, _) in cx.peers.iter() {
+            let Some((id, _, peer)) = newest_session(cx, index) else { continue };
+            let monitor = self.monitors.entry(index).or_default();
+            monitor.set_session(id, peer.incarnation);
+            monitor.set_silent(cx.gossip.overview().is_silent(peer.link), now);
+            let sample = Sample {
+                at: now,
+                sent_bytes: peer.sent_bytes,
+                received_bytes: peer.received_bytes,
+                capped_frames: cx.sessions.capped_frames(id),
+            };
+            monitor.add_sample(sample, cx.config.gossip.burst_frames);
+        }
+    }
+
+    /// What this daemon has to say about itself now. The directory sets the version.
+    fn own_info(&self, cx: &Context, peering: &Peering, now: Millis) -> MemberInfo {
+        let mut peers = Vec::new();
+        for (index, peer) in cx.peers.iter() {
+            let name = peering.name_of(index, peer);
+            let problems = self.monitors.get(&index).map_or(0, |monitor| monitor.problems(now));
+            let tells_its_name = match newest_session(cx, index) {
+                Some((.., session)) => session.records >= MEMBERS_SINCE,
+                // Before the first review, no peer has had the time to connect.
+                None => self.directory.len() == 0 || self.directory.infos().any(|info| info.name == name),
+            };
+            if problems != 0 || !tells_its_name {
+                peers.push(PeerInfo { name: name.to_owned(), problems });
+            }
+        }
+        let is_throttling = self.throttling().is_some();
+        MemberInfo { author: cx.hello.incarnation, version: 0, name: cx.hello.name.clone(), is_throttling, peers }
+    }
+
+    fn report_duplicates(&mut self, cx: &mut Context, now: Millis) {
+        let found = self.duplicates.review(cx.gossip.overview().reachable_rows(), now);
+        if found.is_empty() {
+            return;
+        }
+        let names = self.directory.names();
+        for pair in found {
+            let name = names.get(&pair.name).map(|name| (*name).to_owned());
+            cx.sessions.output(Output::DuplicateName { name, incarnations: pair.incarnations });
+        }
+    }
+}
+
+/// A peer that has crashed and returned has two sessions for a while.
+fn newest_session(cx: &Context, index: PeerIndex) -> Option<(SessionId, &SessionState, &PeerSession)> {
+    cx.sessions.peers().filter(|(.., peer)| peer.index == Some(index)).max_by_key(|(id, ..)| *id)
+}

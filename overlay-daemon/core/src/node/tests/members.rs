@@ -1,0 +1,186 @@
+//! Faults at some daemons, as another daemon shows them.
+
+use super::*;
+use crate::config::FORMAT;
+use crate::control::LaterOperation;
+use crate::members::LinkProblem::{AtCap, LatePings, MissesPings};
+use crate::members::{LinkProblem, LinkState, MemberStatus, MeshView};
+
+/// Starts another process in place of a daemon.
+fn start(sim: &mut Sim, node: usize, name: &str, peers: &[usize]) {
+    let peer = |n: &usize| Peer {
+        name: format!("node-{n}"),
+        address: sim::address(*n),
+        identity: sim::identity(*n),
+        transport: Transport::Tcp,
+    };
+    let peers = peers.iter().map(peer).collect();
+    let peers = PeersConfig { format: FORMAT, name: name.to_owned(), newcomers: Vec::new(), peers };
+    let incarnation = Incarnation(1 + sim.elapsed_ms() + node as u64);
+    let config = sim.nodes[node].cx.config.clone();
+    sim.nodes[node] = Node::new(config, &peers, sim::identity(node), incarnation, sim.clock().now);
+}
+
+/// A ring of five, in which node-0 has no link to node-2 and node-3. `prepare` runs before they connect.
+fn ring(prepare: impl FnOnce(&mut Sim)) -> Sim {
+    let mut sim = Sim::new(5);
+    for n in 0..5 {
+        start(&mut sim, n, &format!("node-{n}"), &[(n + 1) % 5, (n + 4) % 5]);
+    }
+    prepare(&mut sim);
+    for n in 0..5 {
+        sim.dial(n, (n + 1) % 5);
+    }
+    sim.run(12_000);
+    sim
+}
+
+fn ask(sim: &mut Sim, node: usize, principal: Principal, grant: Grant) -> Frame {
+    let client = sim.client_as(node, principal, &Hello::default());
+    let start =
+        Frame::new(Flags::REQ | Flags::START, AppProto::ADMIN, TenantId(0), 3, json(&LaterOperation::Members {}));
+    sim.client_starts(node, client, start, Some(grant));
+    sim.run(2);
+    sim.client_frames(node, client).remove(1)
+}
+
+fn view(sim: &mut Sim, node: usize) -> MeshView {
+    serde_json::from_slice(&ask(sim, node, Principal::Local, sim.grant()).payload).unwrap()
+}
+
+/// The links that node-0 shows in this way, such as "2>3".
+fn links(sim: &mut Sim, state: LinkState, problems: &[LinkProblem]) -> Vec<String> {
+    let mut found = Vec::new();
+    for member in view(sim, 0).members {
+        for link in member.peers.iter().filter(|link| link.state == state && link.problems.as_deref() == Some(problems))
+        {
+            let ends = [&member.name, &link.peer].map(|end| end.name.clone().unwrap());
+            found.push(ends.join(">").replace("node-", ""));
+        }
+    }
+    found
+}
+
+fn logged(sim: &mut Sim, node: usize, part: &str) -> Vec<String> {
+    sim.take_log(node).into_iter().filter(|line| line.contains(part)).collect()
+}
+
+#[test]
+fn only_a_local_administrator_sees_the_members() {
+    let mut sim = Sim::new(1);
+    let remote = Principal::Certificate(sim::identity(9));
+    for (principal, admin, code) in [(Principal::Local, true, 200), (Principal::Local, false, 403), (remote, true, 403)]
+    {
+        let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.admin = admin);
+        assert_eq!(ask(&mut sim, 0, principal, grant).code, code);
+    }
+}
+
+#[test]
+fn a_distant_cut_and_an_unreachable_daemon_are_named() {
+    let mut sim = ring(|_| {});
+    assert_eq!(links(&mut sim, LinkState::Up, &[]).len(), 10);
+    let sent = sim.member_records.clone();
+    sim.run(70_000);
+    sim.cut(2, 3);
+    sim.run(1_000);
+    assert_eq!(links(&mut sim, LinkState::Down, &[]), ["2>3", "3>2"]);
+    sim.blackhole(1, 2);
+    sim.run(9_000);
+    assert_eq!(links(&mut sim, LinkState::Silent, &[]), ["1>2"]);
+    assert_eq!(view(&mut sim, 0).members[2].status, MemberStatus::Unreachable);
+    assert!(sent.len() == 5 && sim.member_records == sent, "neither idling nor a cut needs a record");
+}
+
+#[test]
+fn a_released_daemon_gets_no_new_record() {
+    let mut sim = ring(|sim| sim.nodes[2].cx.hello.records = 6);
+    assert!(sim.member_records.keys().eq(&[0, 1, 3, 4]));
+    assert_eq!(view(&mut sim, 0).members.len(), 5);
+}
+
+#[test]
+fn a_peer_that_has_never_run_is_named_everywhere() {
+    let mut sim = ring(|sim| start(sim, 2, "node-2", &[1, 3, 9]));
+    assert_eq!(links(&mut sim, LinkState::Down, &[]), ["2>9"]);
+    let absent = view(&mut sim, 0).members.remove(5);
+    assert_eq!((absent.status, absent.lagging), (MemberStatus::Unreachable, None));
+}
+
+#[test]
+fn a_link_with_late_or_missed_pings_is_shown_until_it_has_recovered() {
+    let mut sim = ring(|_| {});
+    sim.delays.insert((2, 3), 600);
+    sim.run(20_000);
+    assert_eq!(links(&mut sim, LinkState::Up, &[LatePings]), ["2>3", "3>2"]);
+    assert_eq!(view(&mut sim, 2).links[0].round_trip_ms, Some(601));
+    for _ in 0..3 {
+        // The link stalls, and then delivers everything.
+        for left_ms in (1..=8_000).rev() {
+            sim.delays.insert((2, 3), left_ms);
+            sim.run(1);
+        }
+        sim.run(15_000);
+    }
+    assert_eq!(links(&mut sim, LinkState::Up, &[MissesPings]), ["2>3", "3>2"]);
+    assert_eq!(view(&mut sim, 2).links[0].missed_pings, 3);
+    sim.run(300_000);
+    assert_eq!(links(&mut sim, LinkState::Up, &[]).len(), 10);
+}
+
+fn offer(sim: &mut Sim, node: usize, per_second: u64, seconds: u64) {
+    let client = sim.publisher(node);
+    for _ in 0..per_second * seconds {
+        publish(sim, node, client, 3, &message(vec![0; 1_000]));
+        sim.run(1_000 / per_second);
+    }
+}
+
+#[test]
+fn a_low_cap_is_shown_and_lasting_throttling_is_logged_once() {
+    let mut sim = ring(|sim| sim.configure(|config| config.gossip.burst_frames = 20));
+    offer(&mut sim, 2, 10, 10);
+    let traffic = view(&mut sim, 2).links[0].traffic.unwrap();
+    assert!((50..55).contains(&traffic.cap_percent), "{traffic:?}");
+    assert!((10_000..14_000).contains(&traffic.sent_bytes_per_second), "{traffic:?}");
+    assert_eq!(
+        view(&mut sim, 3).links[1].traffic.unwrap().received_bytes_per_second / 4_000,
+        traffic.sent_bytes_per_second / 4_000
+    );
+
+    offer(&mut sim, 2, 100, 30);
+    assert!(links(&mut sim, LinkState::Up, &[AtCap]).contains(&"2>3".to_owned()));
+    assert_eq!(view(&mut sim, 0).members[2].throttling, Some(true));
+    let status: serde_json::Value = serde_json::from_slice(&sim.nodes[2].report(sim.clock().now)).unwrap();
+    assert_eq!(status["throttling"]["reason"], "links");
+    assert!(logged(&mut sim, 2, "throttling").is_empty());
+
+    offer(&mut sim, 2, 100, 50);
+    sim.run(40_000);
+    assert_eq!(logged(&mut sim, 2, "throttling"), ["throttling: Some(Links)", "throttling: None"]);
+    assert_eq!(links(&mut sim, LinkState::Up, &[]).len(), 10);
+}
+
+#[test]
+fn only_a_name_that_stays_duplicate_is_a_warning() {
+    let mut sim = ring(|_| {});
+    let memory = sim.nodes[0].members.directory.memory();
+    // A crash loop. The peers keep each old session until it times out.
+    for _ in 0..20 {
+        start(&mut sim, 2, "node-2", &[1, 3]);
+        sim.dial(2, 1);
+        sim.dial(2, 3);
+        sim.run(2_000);
+    }
+    assert!(view(&mut sim, 0).members.len() > 5, "the processes overlap");
+    sim.run(120_000);
+    assert!(logged(&mut sim, 0, "twice").is_empty());
+    assert_eq!(sim.nodes[0].members.directory.memory(), memory, "the old processes are forgotten");
+
+    let mut sim = ring(|sim| start(sim, 3, "node-1", &[2, 4]));
+    sim.run(90_000);
+    for node in 0..5 {
+        assert_eq!(logged(&mut sim, node, "twice"), ["node-1 runs twice"]);
+    }
+    assert_eq!(view(&mut sim, 0).members.iter().filter(|member| member.duplicate).count(), 2);
+}

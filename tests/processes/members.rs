@@ -1,0 +1,52 @@
+//! `overlay-daemon members` beside `overlay-operator local`.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_core::config::Profile;
+use overlay_tests::local_mesh::{Daemon, Mesh, kill, one_mesh};
+use overlay_tests::process::Process;
+use overlay_tests::{programs, wait};
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
+
+fn members(daemon: &Daemon, format: &str) -> Result<String> {
+    let mut command = Command::new(programs::built("overlay-daemon")?);
+    let output = command.args(["members", "--output", format, "--socket"]).arg(&daemon.socket).output()?;
+    ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[test]
+fn members_shows_a_frozen_daemon_and_its_watch_outlasts_a_restart() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, "replicas: 4, gossip: {fanout: 2}"))?;
+    let daemons = mesh.ready()?;
+    wait::until_text("mesh-0 sees 4 daemons: 4 alive.\n", || members(&daemons[0], "table"))?;
+
+    let frozen = mesh.process_of(&daemons[2])?;
+    kill_process(frozen, Signal::STOP)?;
+    let shown = wait::until_text("PEERS\nmesh-2  unreachable", || members(&daemons[0], "table"));
+    let graph = members(&daemons[0], "dot");
+    kill_process(frozen, Signal::CONT)?;
+    shown?;
+    ensure!(graph?.contains(r#"label="mesh-2\nunreachable""#));
+
+    let path = mesh.folder().join("views");
+    let views = File::create(&path)?;
+    let _watch =
+        Process::start("members", &programs::built("overlay-daemon")?, &path.with_extension("log"), |command| {
+            command.args(["members", "--watch", "--output", "json", "--socket"]).arg(&daemons[0].socket).stdout(views);
+        })?;
+    let watched_incarnations = || -> Result<usize> {
+        let text = fs::read_to_string(&path)?;
+        let views = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let own = views.map(|view| view["members"][0].clone()).filter(|member| member["name"] == "mesh-0");
+        let mut incarnations: Vec<Value> = own.map(|member| member["incarnation"].clone()).collect();
+        incarnations.dedup();
+        Ok(incarnations.len())
+    };
+    wait::until_true("the first view", || Ok(watched_incarnations()? == 1))?;
+    kill(mesh.process_of(&daemons[0])?)?;
+    wait::until_true("a view of the new process", || Ok(watched_incarnations()? > 1))
+}

@@ -23,6 +23,7 @@ mod operator;
 mod servers;
 mod sessions;
 mod sidecars;
+mod size;
 mod values;
 mod wire;
 
@@ -95,6 +96,8 @@ enum Row {
         #[arg(long, value_enum, value_delimiter = ',', value_name = "MESH,...", default_values_t = gossip::MESHES)]
         only: Vec<gossip::Kind>,
     },
+    /// Meshes of 16, 100 and 500 real daemons, in one round: start, idle cost, and messages while a tenth is killed
+    Size(size::Options),
     /// From a POST through sidecars to 8 subscribers, beside JetStream and NATS core: latency, throughput, CPU time
     Applications {
         /// Only these systems
@@ -196,6 +199,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         }
         Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
         Some(Row::Applications { only }) => applications::rows(scale, &only),
+        Some(Row::Size(options)) => size::rows(&options, scale),
         Some(Row::Links(options)) => links::rows(&options, scale),
         Some(Row::Values { tables }) => values::rows(scale, &tables),
         Some(Row::Files(options)) => files::rows(&options, scale),

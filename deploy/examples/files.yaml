@@ -54,7 +54,8 @@ spec:
           command: [sh, -c, "while cat /etc/settings/greeting.txt; do sleep 2; done"]
           volumeMounts:
             - {name: settings, mountPath: /etc/settings}
-          # The program counts as broken if its greeting is empty.
+          # The program counts as broken if its greeting is empty. Use such a probe only with a rollout, which the
+          # tutorial turns on. Otherwise one bad change makes all pods unready.
           readinessProbe:
             exec: {command: [sh, -c, "test -s /etc/settings/greeting.txt"]}
             periodSeconds: 2

@@ -111,6 +111,7 @@ pub(crate) fn with_a_rollout_and_a_signal(world: &World) -> Result<()> {
         ensure!(spec["volumes"].to_string().matches(&format!("{mesh}-stable-")).count() == 3, "{spec}");
         let warnings = round_trip(world, namespace, &pod)?;
         ensure!(warnings.contains("checksum/config") && warnings.contains("readinessProbe"), "{warnings}");
+        ensure!(warnings.contains("remove signal"), "{warnings}");
 
         // Up to here, the first pod has met the restricted standard.
         world.admin().run(&[

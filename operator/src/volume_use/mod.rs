@@ -7,15 +7,17 @@
 //! warning is a sentence without a subject, such as "has no readinessProbe". The caller puts the pod or its workload in
 //! front.
 //!
-//! `safeguards` checks whether a broken version would be noticed, and `nested_mounts` finds mounts within the files.
+//! `safeguards` reads what protects a pod from a broken version, and `advice` judges that. `nested_mounts` finds mounts
+//! within the files.
 
+mod advice;
 mod nested_mounts;
 mod safeguards;
 
 use serde_json::Value;
 
-pub(crate) use self::safeguards::{Safeguards, rollout_warnings};
-use self::safeguards::{checksum_annotation, is_confirmed};
+use self::safeguards::Reach;
+pub(crate) use self::safeguards::Safeguards;
 use crate::api::Takeover;
 use crate::build::{FILES_VOLUME_PREFIX, files_volume, kubelet_volume, labels, latest_volume};
 use crate::k8s::pod_json::{
@@ -34,6 +36,8 @@ pub(crate) struct VolumeUse {
     pub(crate) has_sub_path: bool,
     /// Whether only init containers that run to completion see the follower's files.
     pub(crate) is_read_only_at_start: bool,
+    /// Whether a container reads the ConfigMap in environment variables.
+    pub(crate) has_variables: bool,
     /// Why the program never gets a version that the operator can track, not even by a restart.
     pub(crate) obstacle: Option<String>,
     pub(crate) warnings: Vec<String>,
@@ -53,7 +57,18 @@ impl VolumeUse {
             usage.obstacle = Some("has no folder for it: set mountPath in files".to_owned());
         }
         usage.warnings.extend(nested_mounts::warnings(pod, index));
+        usage.warnings.extend(safeguards::warnings(pod, index, takeover, safeguards, usage.reach()));
         usage
+    }
+
+    fn reach(&self) -> Reach {
+        if self.is_unmounted || self.is_read_only_at_start {
+            Reach::Nothing
+        } else if self.has_sub_path || self.has_variables {
+            Reach::Part
+        } else {
+            Reach::All
+        }
     }
 
     /// Warns of the mounts of the ConfigMap that the follower has not taken over.
@@ -90,7 +105,7 @@ impl VolumeUse {
         }
     }
 
-    /// Warns of the other reasons why the pod needs a restart, and of an annotation that causes restarts.
+    /// Warns of the other reasons why the pod needs a restart.
     fn check_restarts(&mut self, pod: &Value, index: usize, takeover: &Takeover, safeguards: Safeguards) {
         let name = &takeover.config_map;
         self.warnings.extend(outdated_volumes(pod, index, takeover, safeguards));
@@ -100,28 +115,8 @@ impl VolumeUse {
             ));
         }
         let variables_warning = variables_warning(pod, name);
-        let needs_restarts =
-            self.is_unmounted || self.has_sub_path || self.is_read_only_at_start || variables_warning.is_some();
+        self.has_variables = variables_warning.is_some();
         self.warnings.extend(variables_warning);
-
-        // Helm charts restart their pods by an annotation with a checksum of the ConfigMap. With `newTemplates:
-        // Latest`, that needs no warning: the new pods try the change, as they would without a rollout.
-        if takeover.template_list.is_none()
-            && let Some(annotation) = checksum_annotation(pod)
-        {
-            let advice = if !needs_restarts && is_confirmed(pod, index, safeguards) {
-                "turn it off, as operator/docs/helm-charts.md#the-checksum-annotation describes"
-            } else if safeguards.has_rollout {
-                "keep it, and set rollout.newTemplates to Latest, or they restart with the previous version"
-            } else if needs_restarts {
-                "keep it for as long as a change needs a restart"
-            } else {
-                "keep it, unless the program can refuse a version by notify, or its readinessProbe checks the files"
-            };
-            self.warnings.push(format!(
-                "has the annotation {annotation}. If that covers the ConfigMap, each change restarts all pods: {advice}"
-            ));
-        }
     }
 }
 

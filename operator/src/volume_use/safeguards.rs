@@ -3,14 +3,16 @@
 //! A rollout goes on if its canaries stay healthy. But many programs ignore a broken file, and keep running with their
 //! previous configuration. The version then passes the rollout, and breaks each pod at its next start.
 //!
-//! So a pod should *confirm* each version: its program answers the request of `notify`, or a probe checks the files.
+//! A pod *confirms* each version if its program answers the request of `notify`, or a probe checks the files. This
+//! module reads these settings from a pod, and `advice` judges their combination.
 
 use std::path::Path;
 
 use serde_json::Value;
 
+use super::advice::{Probe, Reload, Rollout, Setup, advise};
 use crate::api::Takeover;
-use crate::build::{files_volume, latest_volume};
+use crate::build::{files_volume, names};
 use crate::k8s::pod_json::{containers, lasting_containers, list, program_mounts, text};
 
 /// The settings of the OverlayNode that protect pods from a broken version of one key.
@@ -29,29 +31,61 @@ impl Safeguards {
     }
 }
 
-/// The warnings for a pod that may become a canary. `index` is the position of the key in this pod's `files`.
-pub(crate) fn rollout_warnings(pod: &Value, index: usize, safeguards: Safeguards) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if containers(pod).all(|container| container["readinessProbe"].is_null()) {
-        warnings.push("has no readinessProbe, so a rollout notices only refusals and crashes: add one".to_owned());
+/// How much of a pod gets a change without a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    All,
+    Part,
+    Nothing,
+}
+
+/// The warnings about what a broken version would do. `index` is the position of the key in this pod's `files`.
+pub(super) fn warnings(
+    pod: &Value,
+    index: usize,
+    takeover: Option<&Takeover>,
+    safeguards: Safeguards,
+    reach: Reach,
+) -> Vec<String> {
+    // Pods that are meant to end, such as those of a Job, take part in neither a rollout nor a rolling update.
+    if pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always") {
+        return Vec::new();
     }
-    let volume = files_volume(index);
-    let sees_changes = lasting_containers(pod).any(|container| program_mounts(container, &volume).next().is_some());
-    // With `newTemplates: Latest` and a checksum annotation, each version starts new pods. A starting program has no
-    // previous configuration to keep, so a broken version shows.
-    let mounts_latest = list(&pod["spec"]["volumes"]).iter().any(|volume| volume["name"] == latest_volume(index));
-    let restarts_with_each_version = mounts_latest && checksum_annotation(pod).is_some();
-    if sees_changes && !restarts_with_each_version && !is_confirmed(pod, index, safeguards) {
-        let warning = "has a program that does not confirm a version, so a broken one that it ignores can pass the rollout: \
-                       use notify in files, or check the files by their path in the command of its readinessProbe";
-        warnings.push(warning.to_owned());
+    let rollout = if !safeguards.has_rollout {
+        Rollout::Off
+    } else if takeover.is_some_and(|takeover| takeover.template_list.is_some()) {
+        Rollout::Latest
+    } else {
+        Rollout::Stable
+    };
+    let reload = if reach == Reach::Nothing {
+        Reload::Never
+    } else if safeguards.can_refuse {
+        Reload::Notify
+    } else if has_signal(pod, index) {
+        Reload::Signal
+    } else {
+        Reload::Neither
+    };
+    let is_checked = lasting_containers(pod).any(|container| probes_volume(container, &files_volume(index)));
+    let probe = if is_checked { Probe::Checked } else { Probe::Unchecked };
+    // Without a takeover, the files are not from a ConfigMap of the pod's chart.
+    let checksum = if takeover.is_some() { checksum_annotation(pod) } else { None };
+
+    let setup = Setup { rollout, reload, probe, checksum, needs_restarts: reach != Reach::All };
+    let mut warnings = Vec::from_iter(advise(setup));
+    if safeguards.has_rollout && containers(pod).all(|container| container["readinessProbe"].is_null()) {
+        warnings.push("has no readinessProbe, so a rollout notices only refusals and crashes: add one".to_owned());
     }
     warnings
 }
 
-/// Whether a running pod shows that a version is broken, even if its program just keeps the previous one.
-pub(super) fn is_confirmed(pod: &Value, index: usize, safeguards: Safeguards) -> bool {
-    safeguards.can_refuse || lasting_containers(pod).any(|container| probes_volume(container, &files_volume(index)))
+/// Whether the pod's follower sends a signal for this item of `files`.
+fn has_signal(pod: &Value, index: usize) -> bool {
+    let follower = containers(pod).filter(|container| container["name"] == names::FILES_CONTAINER);
+    let command = follower.flat_map(|follower| list(&follower["command"]));
+    let Some(entries) = command.map(text).skip_while(|word| *word != "--entries").nth(1) else { return false };
+    serde_json::from_str::<Value>(entries).is_ok_and(|entries| entries[index]["signal"].is_object())
 }
 
 /// Whether the command of a probe has a path in this volume, as `haproxy -c -f /etc/haproxy/haproxy.cfg` does.
@@ -66,7 +100,7 @@ fn probes_volume(container: &Value, volume: &str) -> bool {
 }
 
 /// The name of an annotation that probably changes with the ConfigMap, and so restarts the pods.
-pub(super) fn checksum_annotation(pod: &Value) -> Option<&str> {
+fn checksum_annotation(pod: &Value) -> Option<&str> {
     let mut annotations = pod["metadata"]["annotations"].as_object()?.iter();
     let is_hash = |value: &str| value.len() >= 8 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
     let (name, _) = annotations

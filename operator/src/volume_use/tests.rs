@@ -4,7 +4,7 @@ use super::*;
 
 const NONE: Safeguards = Safeguards { has_rollout: false, can_refuse: false };
 const NOTIFY: Safeguards = Safeguards { has_rollout: false, can_refuse: true };
-const ROLLOUT: Safeguards = Safeguards { has_rollout: true, can_refuse: false };
+const ROLLOUT: Safeguards = Safeguards { has_rollout: true, can_refuse: true };
 
 fn plain() -> Takeover {
     Takeover { entry: 0, config_map: "app".into(), original: "app".into(), template_list: None, mount_path: None }
@@ -30,7 +30,9 @@ fn pod(takeover: &Takeover) -> Value {
     let mounts: Vec<_> = volumes.iter().map(|volume| json!({ "name": volume["name"] })).collect();
     json!({ "spec": {
         "initContainers": [{ "name": "overlay-files", "restartPolicy": "Always", "volumeMounts": mounts }, {}],
-        "containers": [{ "name": "app", "volumeMounts": [{ "name": files_volume(0), "mountPath": "/etc/app" }] }],
+        "containers": [{
+            "name": "app", "readinessProbe": {}, "volumeMounts": [{ "name": files_volume(0), "mountPath": "/etc/app" }],
+        }],
         "volumes": volumes,
     }})
 }
@@ -84,25 +86,66 @@ fn an_init_container_reads_only_at_the_start_unless_it_is_a_sidecar() {
     }
 }
 
+/// The warnings for a pod with the settings of the manual's first four columns.
+fn warnings_for([rollout, reload, probe, checksum]: [&str; 4]) -> Vec<String> {
+    let takeover = match rollout {
+        "Stable" => stable(),
+        "Latest" => latest(),
+        _ => plain(),
+    };
+    let mut pod = pod(&takeover);
+    // The signal of the second item must not count for the first.
+    let entries = json!([{ reload: {} }, { "signal": {} }]);
+    pod["spec"]["initContainers"][0]["command"] = json!(["follow", "--entries", entries.to_string()]);
+    if probe == "yes" {
+        pod["spec"]["containers"][0]["readinessProbe"]["exec"]["command"] = json!(["check", "/etc/app/conf"]);
+    }
+    if checksum == "yes" {
+        pod["metadata"]["annotations"]["checksum/config"] = "5ea88f16".into();
+    }
+    let safeguards = Safeguards { has_rollout: rollout != "off", can_refuse: reload == "notify" };
+    VolumeUse::of(&pod, 0, Some(&takeover), safeguards).warnings
+}
+
 #[test]
-fn a_checksum_may_go_only_if_something_else_protects_the_pod() {
-    let probe = json!({ "exec": { "command": ["check", "/etc/app/conf"] } });
-    let variables = json!([{ "configMapRef": { "name": "app" } }]);
-    for (takeover, safeguards, field, expected) in [
-        (plain(), NONE, None, "keep it, unless"),
-        (plain(), NOTIFY, None, "turn it off"),
-        (plain(), NONE, Some(("readinessProbe", probe)), "turn it off"),
-        (plain(), NOTIFY, Some(("envFrom", variables)), "keep it for as long as"),
-        (stable(), ROLLOUT, None, "keep it, and set rollout.newTemplates"),
-        (latest(), ROLLOUT, None, ""),
-    ] {
+fn each_setup_gets_the_advice_of_the_manuals_table() {
+    let page = include_str!("../../docs/config-maps.md").replace('`', "");
+    let table = page.lines().skip_while(|line| !line.starts_with("| Rollout |")).take_while(|line| !line.is_empty());
+    let rows: Vec<Vec<&str>> = table.skip(2).map(|line| line.split('|').skip(1).map(str::trim).collect()).collect();
+    let covers = |cell: &str, setting: &str| cell == "any" || cell.split(", ").any(|word| word == setting);
+    for rollout in ["off", "Stable", "Latest"] {
+        for reload in ["notify", "signal", "neither"] {
+            for (probe, checksum) in [("no", "no"), ("no", "yes"), ("yes", "no"), ("yes", "yes")] {
+                let setup = [rollout, reload, probe, checksum];
+                let is_match = |row: &&Vec<&str>| row.iter().zip(setup).all(|(cell, setting)| covers(cell, setting));
+                let matching: Vec<_> = rows.iter().filter(is_match).collect();
+                assert_eq!(matching.len(), 1, "{setup:?}");
+                // A warning has named the annotation before its remedy.
+                assert_warns(&warnings_for(setup), &matching[0][5].replace("the checksum", "it"));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_checksum_stays_while_a_change_needs_a_restart() {
+    for (takeover, safeguards, expected) in
+        [(plain(), NOTIFY, "keep it for as long as"), (stable(), ROLLOUT, "keep it, and set rollout.newTemplates")]
+    {
         let mut pod = pod(&takeover);
         pod["metadata"]["annotations"]["checksum/config"] = "5ea88f16".into();
-        if let Some((name, value)) = field {
-            pod["spec"]["containers"][0][name] = value;
-        }
+        pod["spec"]["containers"][0]["envFrom"] = json!([{ "configMapRef": { "name": "app" } }]);
         assert_warns(&VolumeUse::of(&pod, 0, Some(&takeover), safeguards).warnings, expected);
     }
+}
+
+#[test]
+fn a_liveness_probe_of_a_mount_path_needs_a_rollout_too_except_in_a_job() {
+    let mut pod = pod(&plain());
+    pod["spec"]["containers"][0]["livenessProbe"]["exec"]["command"] = json!(["check", "/etc/app/conf"]);
+    assert_warns(&VolumeUse::of(&pod, 0, None, NONE).warnings, "but no rollout");
+    pod["spec"]["restartPolicy"] = "Never".into();
+    assert_warns(&VolumeUse::of(&pod, 0, None, NONE).warnings, "");
 }
 
 #[test]
@@ -117,9 +160,10 @@ fn a_program_confirms_a_version_by_notify_or_by_a_probe_of_its_files() {
     ] {
         let mut pod = pod(&latest());
         pod["spec"]["containers"][0]["readinessProbe"]["exec"]["command"] = json!(["sh", "-c", command]);
-        assert_warns(&rollout_warnings(&pod, 0, Safeguards { has_rollout: true, can_refuse }), expected);
+        let safeguards = Safeguards { has_rollout: true, can_refuse };
+        assert_warns(&VolumeUse::of(&pod, 0, Some(&latest()), safeguards).warnings, expected);
         pod["metadata"]["annotations"]["checksum/config"] = "5ea88f16".into();
-        assert_warns(&rollout_warnings(&pod, 0, ROLLOUT), "");
+        assert_warns(&VolumeUse::of(&pod, 0, Some(&latest()), safeguards).warnings, "");
     }
 }
 

@@ -16,7 +16,7 @@ use super::takeover::program_user;
 use crate::api::ApplicationFiles;
 use crate::build::{FILES_VOLUME_PREFIX, names};
 use crate::k8s::pod_json::{containers, list};
-use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation, rollout_warnings};
+use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation};
 
 fn is_follower(container: &Value) -> bool {
     container["name"] == names::FILES_CONTAINER
@@ -52,17 +52,13 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicF
     let mut found = Vec::new();
     for (index, entry) in files.entries.iter().enumerate() {
         let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
-        let runs_to_completion = pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always");
-        // Pods that are meant to end, such as those of a Job, take no part in a rollout.
-        if safeguards.has_rollout && !runs_to_completion {
-            found.extend(rollout_warnings(pod, index, safeguards));
-        }
-        // The remaining checks concern the pod's ConfigMap volume, so they apply only to an item with a takeover.
-        let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
-        let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
+        let takeover = files.takeovers.iter().find(|takeover| takeover.entry == index);
+        let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, takeover, safeguards);
         found.extend(obstacle.into_iter().chain(warnings));
         // The admission policy uses the stable copy as soon as it exists, but an injected manifest stays as it is.
-        if safeguards.lacks_stable_copy(takeover) {
+        if let Some(takeover) = takeover
+            && safeguards.lacks_stable_copy(takeover)
+        {
             found.push(format!(
                 "starts with ConfigMap {} even after a rollback, since that has no stable copy yet: apply the ConfigMap and \
                  run inject again, or set rollout.newTemplates to Latest",

@@ -15,7 +15,7 @@ use super::vitals::{Vitals, follower_was_oom_killed};
 use crate::build::labels;
 use crate::controllers::files::plan::{Plan, PlannedApplication};
 use crate::k8s::pods;
-use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation, rollout_warnings};
+use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation};
 
 /// The pods that are starting, running or have failed, by their names.
 pub(crate) type Pods = BTreeMap<String, ListedPod>;
@@ -99,10 +99,6 @@ fn volume_uses(
         let takeover = application.takeovers.iter().find(|takeover| takeover.entry == index);
         let safeguards = Safeguards { has_rollout: plan.has_rollout(&entry.key), can_refuse: entry.notify };
         let mut volume = VolumeUse::of(&json, index_in_pod, takeover, safeguards);
-        // Jobs get the stable version and are never canaries, so the warnings about rollouts don't apply.
-        if safeguards.has_rollout && !Revision::of(pod).is_job() {
-            volume.warnings.extend(rollout_warnings(&json, index_in_pod, safeguards));
-        }
         volume.warnings.extend(overridden_isolation(&json));
         uses.insert(entry.key.clone(), volume);
     }

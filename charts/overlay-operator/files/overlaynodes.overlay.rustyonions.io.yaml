@@ -5153,7 +5153,7 @@ spec:
                               - Latest
                               type: string
                             observe:
-                              description: "How long the canaries of each step must stay ready before the rollout goes on. Canaries are the pods that test a new version of the ConfigMap first. Default: as long as their probes take to fail, and at least 30s. Range: 1s to 24h."
+                              description: "How long the canaries of each step must stay ready before the rollout goes on. Canaries are the pods that test a new version of the ConfigMap first. Default: as long as their probes take to fail, plus 30s. Range: 1s to 24h."
                               maxLength: 24
                               type: string
                               x-kubernetes-validations:

@@ -46,8 +46,7 @@ pub struct Rollout {
     #[schemars(schema_with = "steps")]
     pub steps: Vec<IntOrString>,
     /// How long the canaries of each step must stay ready before the rollout goes on. Canaries are the pods that test a
-    /// new version of the ConfigMap first. Default: as long as their probes take to fail, and at least 30s. Range: 1s
-    /// to 24h.
+    /// new version of the ConfigMap first. Default: as long as their probes take to fail, plus 30s. Range: 1s to 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "within::<1_000, 86_400_000>")]
     pub observe: Option<Duration>,

@@ -54,7 +54,7 @@ impl<'a> Partners<'a> {
 
     /// The time of a step, if the slowest probe takes this long.
     pub(super) fn observation_time(self, probe_time: Duration) -> Duration {
-        let default = probe_time.max(MIN_OBSERVATION);
+        let default = probe_time.saturating_add(MIN_OBSERVATION);
         self.policies().map(|policy| policy.observe.unwrap_or(default)).max().unwrap_or(default)
     }
 

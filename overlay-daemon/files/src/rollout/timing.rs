@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::timing::{GATHERING_TIME, KUBELET_DELAY};
 
-/// The least time of a step, unless the user has chosen one.
+/// The least time of a step, unless the user has chosen one. The time in which the probes fail is added to it, so
+/// a busy kubelet has this long to report a failed probe.
 pub const MIN_OBSERVATION: Duration = Duration::from_secs(30);
 /// A pod has this long to report, and to become ready with the new version. Messages call it "six minutes".
 pub(super) const DEADLINE: Duration = Duration::from_secs(360);

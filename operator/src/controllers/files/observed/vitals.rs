@@ -22,7 +22,8 @@ pub(crate) struct Vitals {
     /// How long the slowest liveness probe takes to fail a container that has just started. Zero without such a probe.
     /// This sets how long a restarted container must run to count as recovered.
     pub(crate) liveness_delay: SignedDuration,
-    /// How long the slowest liveness or readiness probe takes to notice that a running container has failed.
+    /// How long the slowest liveness or readiness probe takes to fail. That includes its initial delay, because a
+    /// canary may have just started.
     pub(crate) probe_time: SignedDuration,
     /// The number of ended runs. Unlike `restartCount`, this includes a crash whose backoff has not ended yet.
     pub(crate) restarts: u32,
@@ -63,7 +64,7 @@ impl Vitals {
         Self {
             has_repeated_init: init.any(|container| has_succeeded(container) && container.restart_count > 0),
             liveness_delay: liveness.clone().map(time_to_fail).max().unwrap_or_default(),
-            probe_time: liveness.chain(readiness).map(time_to_notice).max().unwrap_or_default(),
+            probe_time: liveness.chain(readiness).map(time_to_fail).max().unwrap_or_default(),
             restarts: containers.iter().copied().map(ended_runs).fold(0, u32::saturating_add),
             ready_since: ready.map(|ready| transition_time(ready).unwrap_or_default()),
             started: containers.iter().copied().filter_map(running_since).max(),
@@ -116,20 +117,15 @@ pub(crate) fn is_own(container: &str) -> bool {
     container != names::SIDECAR_CONTAINER && container != names::FILES_CONTAINER
 }
 
-/// How long a probe takes to fail a container that has just started. The defaults are those of Kubernetes.
+/// The longest time that a probe takes to fail a broken container. The defaults are those of Kubernetes.
 fn time_to_fail(probe: &Probe) -> SignedDuration {
     let delay = i64::from(probe.initial_delay_seconds.unwrap_or(0));
     let period = i64::from(probe.period_seconds.unwrap_or(10));
+    let timeout = i64::from(probe.timeout_seconds.unwrap_or(1));
     let failures = i64::from(probe.failure_threshold.unwrap_or(3));
-    SignedDuration::from_secs(delay + period * failures)
-}
-
-/// How long a probe takes to notice that a running container has failed. This allows one attempt more than the
-/// threshold, because the failure may begin just after an attempt, and the status takes a moment.
-fn time_to_notice(probe: &Probe) -> SignedDuration {
-    let attempt = probe.period_seconds.unwrap_or(10).max(probe.timeout_seconds.unwrap_or(1));
-    let failures = i64::from(probe.failure_threshold.unwrap_or(3));
-    SignedDuration::from_secs(i64::from(attempt) * (failures + 1))
+    // The first attempt begins within a period. Attempts don't overlap, and each may run into its timeout.
+    let last_attempt = delay + period + (failures - 1) * period.max(timeout);
+    SignedDuration::from_secs(last_attempt + timeout)
 }
 
 /// Whether the kernel has ended the last run of the pod's follower for lack of memory.

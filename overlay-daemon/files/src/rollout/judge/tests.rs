@@ -114,7 +114,7 @@ fn steps_count_for_each_workload_and_one_that_adds_no_pod_is_skipped() {
 
     let mut two = Scene::new(12);
     two.pods.push(Pod { probe_time: Duration::from_secs(100), ..pod("worker", 0) });
-    assert_eq!((two.steps(), two.now.as_secs()), (vec![2, 4], 203));
+    assert_eq!((two.steps(), two.now.as_secs()), (vec![2, 4], 263));
 }
 
 #[test]

@@ -79,9 +79,25 @@ fn a_container_has_recovered_only_once_it_has_outlived_its_liveness_probe() {
     let status = json!({ "name": "app", "state": runs(10), "lastState": ran(-99, 1, 1), "ready": true });
     let pod = json!({ "spec": { "containers": [container] }, "status": { "containerStatuses": [status] } });
     let vitals = Vitals::of(&serde_json::from_value(pod).unwrap());
-    assert_eq!(vitals.health(at(0), at(99)), Crashing("app"));
-    assert!(vitals.has_just_started(at(99)));
-    assert_eq!(vitals.health(at(0), at(100)), Healthy);
+    assert_eq!(vitals.health(at(0), at(100)), Crashing("app"));
+    assert!(vitals.has_just_started(at(100)));
+    assert_eq!(vitals.health(at(0), at(101)), Healthy);
+}
+
+#[test]
+fn the_time_of_a_probe_includes_its_initial_delay_and_its_timeouts() {
+    for (probe, seconds) in [
+        (Value::Null, 0),
+        (json!({}), 31),
+        (json!({ "initialDelaySeconds": 60 }), 91),
+        (json!({ "periodSeconds": 60, "timeoutSeconds": 50 }), 230),
+        (json!({ "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2 }), 11),
+    ] {
+        for kind in ["readinessProbe", "livenessProbe"] {
+            let pod = json!({ "spec": { "containers": [{ "name": "app", kind: probe }] } });
+            assert_eq!(Vitals::of(&serde_json::from_value(pod).unwrap()).probe_time.as_secs(), seconds, "{probe}");
+        }
+    }
 }
 
 #[test]

@@ -83,6 +83,13 @@ impl HealthEvidence<'_> {
             // A healthy replica excuses a pod that has not been ready since its start, or since before the change.
             // A pod that has turned unready or begun to crash since the change gets no such excuse.
             Health::Starting | Health::NeverReady | Health::StillCrashing(_) if has_healthy_replica => None,
+            // Such a pod has not worked before the change either, and a container that cannot be started has no log.
+            Health::Crashing(container) | Health::StillCrashing(container) if !pod.availability.was_ready => {
+                unhealthy(&format!(
+                    "has never been ready, and its container {container} has failed: `kubectl describe pod` or that \
+                     container's log says why"
+                ))
+            }
             Health::Crashing(container) | Health::StillCrashing(container) => {
                 unhealthy(&format!("has crashed since the change: read the previous log of its container {container}"))
             }

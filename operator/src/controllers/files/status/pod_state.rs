@@ -166,7 +166,8 @@ impl Evidence<'_> {
         // The pod's status still shows the kill after the follower has recovered. So the kill is named only while the
         // follower has neither applied nor refused the version.
         if pod.follower_was_oom_killed && report.is_none_or(|report| report.state == FollowerState::Pending) {
-            let reason = "has too little memory for overlay-files: raise maxSize in files, and restart the pod";
+            let reason = "has too little memory for overlay-files: raise it in followerResources if you have set it \
+                          there, or else raise maxSize in files, and restart the pod";
             return Some(Objection::pending(reason));
         }
         // A pod without this item of `files` may report about the same key in another folder. That does not count.

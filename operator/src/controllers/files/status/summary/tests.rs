@@ -282,6 +282,17 @@ fn a_follower_without_memory_names_the_field_to_raise() {
     let killed = || ListedPod { follower_was_oom_killed: true, ..healthy() };
     let file = file(&with_pods(vec![(killed(), FollowerState::Applied), (killed(), FollowerState::Pending)]));
     assert!(file.applied == 1 && file.summary().contains("raise maxSize"), "{file:?}");
+    assert!(file.summary().contains("followerResources"), "{file:?}");
+}
+
+#[test]
+fn only_a_pod_that_has_worked_has_crashed_since_the_change() {
+    for (was_ready, expected) in [(true, "has crashed since the change"), (false, "has never been ready")] {
+        let mut pod = crashing(3);
+        pod.availability.was_ready = was_ready;
+        let file = file(&with_pods(vec![(pod, FollowerState::Applied)]));
+        assert!(file.unhealthy == 1 && file.summary().contains(expected), "{file:?}");
+    }
 }
 
 /// Each row starts with the status of the row before.

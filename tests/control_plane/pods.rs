@@ -80,7 +80,28 @@ pub(crate) fn all_fields_reach_the_stateful_set(world: &World) -> Result<()> {
     assert_eq!(containers[0]["resources"]["requests"], json!({ "cpu": "500m", "memory": "128M" }));
     let probe = &containers[0]["livenessProbe"];
     assert_eq!((&probe["initialDelaySeconds"], &probe["httpGet"]["path"]), (&json!(5), &json!("/healthz")));
+    overrides_are_merged(pod)?;
     mesh::causes_no_writes(world, NAMESPACE, name)
+}
+
+fn overrides_are_merged(pod: &Value) -> Result<()> {
+    for field in ["hostAliases", "dnsConfig"] {
+        assert_eq!(pod[field], spec()["podOverrides"]["spec"][field], "{field}");
+    }
+    // The API server adds defaults, drops empty values, and normalises quantities.
+    for (list, name, field, expected) in [
+        ("/containers/0/env", "TZ", "/value", json!("UTC")),
+        ("/containers/0/env", "EMPTY", "", json!({ "name": "EMPTY" })),
+        ("/containers/0/volumeMounts", "scratch", "/mountPath", json!("/scratch")),
+        ("/initContainers/0/env", "CPUS", "/valueFrom/resourceFieldRef/resource", json!("limits.cpu")),
+        ("/volumes", "scratch", "/emptyDir/sizeLimit", json!("1Gi")),
+        ("/volumes", "names", "/downwardAPI/items/0/fieldRef/fieldPath", json!("metadata.name")),
+    ] {
+        let items = pod.pointer(list).and_then(Value::as_array).context(list)?;
+        let item = items.iter().find(|item| item["name"] == name).with_context(|| format!("{list} lacks {name}"))?;
+        assert_eq!(item.pointer(field), Some(&expected), "{list} {name}");
+    }
+    Ok(())
 }
 
 /// The pods that run are left alone.

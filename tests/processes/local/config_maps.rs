@@ -177,3 +177,35 @@ fn a_wait_ends_only_when_the_edit_is_applied() -> Result<()> {
     mesh.edit(&edition(&format!("{{a.txt: {}}}", "x".repeat(70_000)), "{dark: three}"))?;
     fails("cm/settings -f mesh.yaml", "raise maxSize")
 }
+
+#[test]
+fn a_wait_trusts_a_fresh_mesh_and_needs_only_one_of_its_daemons() -> Result<()> {
+    let edition = manifests("{a.txt: one}", "{dark: one}").replace("replicas: 1", "replicas: 2");
+    let mesh = Mesh::start(&edition)?;
+    let daemons = mesh.ready()?;
+    let mut seconds = 3;
+    let mut wait_for = |file: &str| -> Result<String> {
+        let mut wait = Command::new(programs::built("overlay-operator")?);
+        wait.args(["wait", "cm/settings", "--timeout", &format!("{seconds}s"), "-f", file]);
+        let output = wait.current_dir(mesh.folder()).env("XDG_RUNTIME_DIR", mesh.folder()).output()?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(!printed.contains("followers may not have reported yet"), "{printed}");
+        ensure!(printed.contains("1 of 1 has applied") == output.status.success(), "{printed}");
+        // On a slow machine, reading the manifest can use up the time.
+        if printed.contains("no daemon has answered") {
+            seconds *= 2;
+        }
+        Ok(printed)
+    };
+    wait::until_text("have not confirmed conf/app", || wait_for("mesh.yaml"))?;
+
+    // The run never sees this application, so its follower stays missing.
+    let further = "applications: [{serviceAccount: other, files: [{key: conf/app}]}, ";
+    fs::write(mesh.folder().join("unseen.yaml"), edition.replace("applications: [", further))?;
+    wait::until_text("only 1 of 2 followers have reported", || wait_for("unseen.yaml"))?;
+
+    fs::remove_file(&daemons[0].socket)?;
+    wait::until_text("1 of 1 has applied", || wait_for("mesh.yaml"))?;
+    ensure!(!daemons[0].socket.exists(), "the first daemon is reachable again");
+    Ok(())
+}

@@ -25,7 +25,7 @@ use crate::build;
 /// The pause after a job has failed. Its daemon or sidecar may not have read a new configuration yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The follower's name in `value status`.
-const FOLLOWER_NAME: &str = "local";
+pub(super) const FOLLOWER_NAME: &str = "local";
 
 /// The description of a long-running task. An edit of the manifests replaces the jobs that differ.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -39,6 +39,8 @@ pub struct Survey {
     changes: Changes,
     watch: WatchState,
     tally: Tally,
+    /// Whether a status is in doubt until the reports have settled.
+    awaits_settling: bool,
 }
 
 /// How far the present watch can be trusted.
@@ -63,13 +65,25 @@ impl Survey {
         };
         let filters: Vec<TopicFilter> = keys.iter().map(TopicFilter::from).chain([reports]).collect();
         let changes = Changes::new(values.clone(), filters.clone());
-        Ok(Self { values, filters, changes, watch: WatchState::default(), tally: Tally::default() })
+        Ok(Self {
+            values,
+            filters,
+            changes,
+            watch: WatchState::default(),
+            tally: Tally::default(),
+            awaits_settling: true,
+        })
     }
 
     /// Keeps counting a follower whose report expires before it has applied the version. Otherwise a wait would succeed
     /// as soon as the lagging followers have died.
     pub fn keep_silent_followers(&mut self) {
         self.tally.keep_silent_followers();
+    }
+
+    /// Trusts the reports of a mesh that has just started. This is for a caller that knows which followers must report.
+    pub fn skip_settling(&mut self) {
+        self.awaits_settling = false;
     }
 
     /// Waits until a status may have changed. Cancel safe.
@@ -218,7 +232,8 @@ impl Survey {
             return Some(unknown.to_string());
         }
         // Reports may still be missing. That matters only if the key has a value that followers could have applied.
-        let is_settling = content.is_some() && self.watch.settling.remaining(Instant::now()).is_some();
+        let is_settling =
+            self.awaits_settling && content.is_some() && self.watch.settling.remaining(Instant::now()).is_some();
         is_settling
             .then(|| "the mesh has just started or lost its data, so followers may not have reported yet".to_owned())
     }

@@ -43,6 +43,40 @@ pub(crate) fn needs_only_the_role_view(world: &World) -> Result<()> {
     world.admin().run(&["delete", "-n", "checked", "overlaynode", "mesh"]).map(drop)
 }
 
+/// The Deployment has no pods here, so the running operator stands for an installation that the user cannot see.
+pub(crate) fn calls_a_mesh_unmanaged_only_if_it_sees_all_operators(world: &World) -> Result<()> {
+    world.apply_node("tenant", "mesh", "{replicas: 0}")?;
+    for namespace in ["tenant", NAMESPACE] {
+        world.admin().run(&[
+            "create",
+            "rolebinding",
+            "tenant",
+            "-n",
+            namespace,
+            "--clusterrole=view",
+            "--user=tenant",
+        ])?;
+    }
+    let tenant = world.plane.identity().client("tenant", "tenants")?;
+    let deployment = world.admin().must_get(NAMESPACE, "deployment", "overlay-operator")?;
+    let template = &deployment["spec"]["template"];
+    let set_template = |template: &Value| {
+        world.patch(NAMESPACE, "deployment/overlay-operator", &json!({ "spec": { "template": template } }))
+    };
+    let mut limited = template.clone();
+    limited["spec"]["containers"][0]["args"] = json!(["run", "--watch-namespaces=default"]);
+    set_template(&limited)?;
+
+    let arguments = ["-n", "tenant"];
+    let unmanaged = "error tenant/mesh is in a namespace that the operator does not manage";
+    let by_admin = finds(world.admin().kubeconfig(), &arguments, unmanaged);
+    let sees_deployment = finds(&tenant, &arguments, "error 0 of 2 pods of Deployment");
+    let by_tenant = finds(&tenant, &arguments, "ok 1 of 1 meshes in namespace tenant");
+    set_template(template)?;
+    world.admin().run(&["delete", "-n", "tenant", "overlaynode", "mesh"])?;
+    by_admin.and(sees_deployment).and(by_tenant).map(drop)
+}
+
 pub(crate) fn finds_a_stopped_operator_and_missing_permissions(world: &World) -> Result<()> {
     world.apply_node("checked", "unattended", "{replicas: 0}")?;
     let mut operator = world.operator.borrow_mut();

@@ -1,7 +1,9 @@
 //! ConfigMaps and files, as far as they go without a kubelet: what pods get, and what the operator may do.
 
+use std::process::Command;
+
 use anyhow::{Context, Result, ensure};
-use overlay_tests::{http, wait};
+use overlay_tests::{http, programs, wait};
 use serde_json::{Value, json};
 
 use crate::injection::{agreed, by_command, pod_with, unlabelled, yaml};
@@ -186,4 +188,55 @@ pub(crate) fn writes_of_a_stable_copy_are_counted(world: &World) -> Result<()> {
     })?;
     assert_eq!(writes()? - before, 1.0);
     world.admin().run(&["delete", "overlaynode", "mesh", "-n", namespace]).map(drop)
+}
+
+/// The operator is stopped, so that the status stays behind the pods for as long as the test needs.
+pub(crate) fn wait_distrusts_a_status_that_lacks_a_running_pod(world: &World) -> Result<()> {
+    let namespace = "uncounted";
+    let values = "values: {configMaps: [{name: app, key: conf}]},";
+    world.apply_node(namespace, "mesh", &spec(values, "[{key: conf, mountPath: /etc/app}]"))?;
+    world.settled(namespace, "mesh")?;
+    world.operator.borrow_mut().stop()?;
+    let result = wait_with_two_running_pods(world, namespace);
+    world.operator.borrow_mut().start()?;
+    world.admin().run(&["delete", "-n", namespace, "pods,overlaynodes", "--all"])?;
+    result
+}
+
+fn wait_with_two_running_pods(world: &World, namespace: &str) -> Result<()> {
+    let kubectl = |words: &str| world.admin().run(&Vec::from_iter(words.split(' ').chain(["-n", namespace])));
+    let set_status = |object: &str, status: Value| {
+        kubectl(&format!("patch {object} --subresource=status --type=merge -p {}", json!({ "status": status })))
+    };
+    for (name, phase) in [("first", "Running"), ("second", "Running"), ("third", "Pending")] {
+        let mut pod = pod_with("mesh", "{}")?;
+        pod["metadata"]["name"] = name.into();
+        world.admin().apply(namespace, &pod.to_string())?;
+        set_status(&format!("pod/{name}"), json!({ "phase": phase }))?;
+    }
+    let version = kubectl("create configmap app -o jsonpath={.metadata.resourceVersion}")?;
+    let written = json!({ "name": "app", "target": "conf", "state": "Written", "resourceVersion": version });
+    // Neither user may read the operator's Lease, and only the viewer may list pods.
+    kubectl("create role minimal --verb=get,list --resource=configmaps,overlaynodes")?;
+    kubectl("create rolebinding minimal --role=minimal --user=minimal")?;
+    kubectl("create rolebinding viewer --clusterrole=view --user=viewer")?;
+
+    for (user, pods, succeeds, expected) in [
+        ("viewer", 1, false, "counted only 1 of the 2 running pods"),
+        ("minimal", 1, true, "1 of 1 pods have applied conf\n"),
+        ("viewer", 2, true, "2 of 2 pods have applied conf\nnote: 2 of 2 pods have not confirmed conf"),
+    ] {
+        let file =
+            json!({ "key": "conf", "state": "Applied", "pods": pods, "applied": pods, "refused": 0, "unasked": pods });
+        set_status("overlaynode/mesh", json!({ "configMaps": [written], "files": [file] }))?;
+        let mut command = Command::new(programs::built("overlay-operator")?);
+        command.args(["wait", "cm/app", "-n", namespace, "--timeout=2s"]);
+        command.env("KUBECONFIG", world.plane.identity().client(user, "pipelines")?);
+        wait::until_text(expected, || {
+            let output = command.output()?;
+            ensure!(succeeds || !output.status.success(), "{output:?}");
+            Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+        })?;
+    }
+    Ok(())
 }

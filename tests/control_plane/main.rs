@@ -95,6 +95,7 @@ const CASES: &[Case<World>] = &[
     ("files_a_signal_that_overrides_the_pod_is_named", takeover::a_signal_that_overrides_the_pod_is_named),
     ("files_a_private_mode_needs_a_group", files::a_private_mode_needs_a_group),
     ("files_inject_follows_changes_of_files", files::inject_follows_changes_of_files),
+    ("files_wait_distrusts_a_status_that_lacks_a_running_pod", files::wait_distrusts_a_status_that_lacks_a_running_pod),
     ("files_only_meshes_with_files_admit_the_operator", files::only_meshes_with_files_admit_the_operator),
     ("sidecars_pods_policies_are_applied_unchanged", injection::policies_are_applied_unchanged),
     ("sidecars_pods_without_one_are_reported", sidecars::pods_without_one_are_reported),
@@ -149,6 +150,10 @@ const CASES: &[Case<World>] = &[
     ),
     ("restarts_unready_daemons_are_replaced_one_at_a_time", restarts::unready_daemons_are_replaced_one_at_a_time),
     ("check_needs_only_the_role_view", check::needs_only_the_role_view),
+    (
+        "check_calls_a_mesh_unmanaged_only_if_it_sees_all_operators",
+        check::calls_a_mesh_unmanaged_only_if_it_sees_all_operators,
+    ),
     ("check_finds_a_stopped_operator_and_missing_permissions", check::finds_a_stopped_operator_and_missing_permissions),
     ("operations_every_alert_has_a_runbook_and_a_test", operations::every_alert_has_a_runbook_and_a_test),
     ("operations_a_paused_mesh_only_gets_credentials", operations::a_paused_mesh_only_gets_credentials),

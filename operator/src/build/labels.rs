@@ -68,6 +68,20 @@ pub fn selector_text(name: &str) -> String {
     selector(name).iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
+/// Selects the pods of `pod_namespace` that ask for the sidecar of this mesh.
+pub(crate) fn sidecar_selector(mesh: &str, mesh_namespace: &str, pod_namespace: &str) -> String {
+    const MAX_LABEL_VALUE: usize = 63;
+
+    let mut values = vec![format!("{mesh}.{mesh_namespace}")];
+    // Pods in the namespace of the mesh may name it with or without that namespace.
+    if pod_namespace == mesh_namespace {
+        // No pod can have a value that is too long, and such a value would make the whole selector invalid.
+        values.retain(|value| value.len() <= MAX_LABEL_VALUE);
+        values.push(mesh.to_owned());
+    }
+    format!("{SIDECAR} in ({})", values.join(","))
+}
+
 /// Metadata of the owned object `name`.
 pub(super) fn metadata(node: &OverlayNode, name: String) -> ObjectMeta {
     // Without `blockOwnerDeletion`, which would need a permission for `overlaynodes/finalizers`.

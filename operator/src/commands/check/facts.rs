@@ -33,6 +33,8 @@ pub(super) struct Facts {
     pub namespace: String,
     /// Whether `--operator-namespace` limited the search for operators to one namespace.
     pub ignores_other_installations: bool,
+    /// Whether the user may not list operators in all namespaces, so that `operators` may be incomplete.
+    pub may_lack_operators: bool,
     /// The operators that were found, by the labels of the Helm chart.
     pub operators: Known<Vec<Operator>>,
     /// The Lease of the leader election.

@@ -53,7 +53,9 @@ pub(super) struct Scope {
 pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
     let kubernetes = send(client.apiserver_version()).await?.git_version;
     let given_namespace = scope.operator_namespace.as_deref();
-    let operators = operators(client, given_namespace).await;
+    let listed = list(api(client, given_namespace), CHART_LABELS, Operator::new).await;
+    let may_lack_operators = given_namespace.is_none() && matches!(listed, Err(Unknown::Forbidden));
+    let operators = if may_lack_operators { guess_operators(client).await } else { listed };
 
     // If there are several installations, examine the one with the most ready pods.
     let operator = operators.iter().flatten().max_by_key(|operator| operator.ready);
@@ -99,6 +101,7 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
         schema: schema(client).await,
         namespace: namespace.to_owned(),
         ignores_other_installations: given_namespace.is_some(),
+        may_lack_operators,
         operators,
         lease: lease.map(|lease| lease.spec.unwrap_or_default()),
         missing_permissions,
@@ -111,15 +114,11 @@ pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
     })
 }
 
-/// Finds the Deployments of operators, in `namespace` or in all namespaces.
-async fn operators(client: &Client, namespace: Option<&str>) -> Known<Vec<Operator>> {
-    let listed = list(api(client, namespace), CHART_LABELS, Operator::new).await;
-    if namespace.is_none() && matches!(listed, Err(Unknown::Forbidden)) {
-        // An empty default namespace does not prove that no operator is installed.
-        let guessed = list(api(client, Some(DEFAULT_NAMESPACE)), CHART_LABELS, Operator::new).await;
-        return guessed.ok().filter(|found| !found.is_empty()).ok_or(Unknown::Forbidden);
-    }
-    listed
+/// Finds the Deployments of operators in the default namespace, for a user who may not list them in all namespaces.
+async fn guess_operators(client: &Client) -> Known<Vec<Operator>> {
+    let guessed = list(api(client, Some(DEFAULT_NAMESPACE)), CHART_LABELS, Operator::new).await;
+    // An empty default namespace does not prove that no operator is installed.
+    guessed.ok().filter(|found| !found.is_empty()).ok_or(Unknown::Forbidden)
 }
 
 /// The API of a kind, in one namespace or in all.

@@ -51,9 +51,10 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     let namespace = names::namespace(node);
 
     // If no operator works on the mesh, then its status is stale, and further findings would mislead. If no operator
-    // was found at all, nothing is known about the managed namespaces.
+    // was found, or the user may not see all of them, then the managed namespaces are unknown.
     let operators = facts.operators.as_deref().unwrap_or_default();
-    if !operators.is_empty() && !operators.iter().any(|operator| operator.manages(namespace)) {
+    let are_operators_known = !operators.is_empty() && !facts.may_lack_operators;
+    if are_operators_known && !operators.iter().any(|operator| operator.manages(namespace)) {
         // `--operator-namespace` has limited the search, so another installation may manage this mesh.
         if facts.ignores_other_installations {
             return report.skipped(format!("{id} is in a namespace that this installation does not manage"));

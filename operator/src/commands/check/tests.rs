@@ -39,6 +39,7 @@ fn healthy() -> Facts {
         missing_permissions: Some(Ok(Vec::new())),
         deleted_namespaces: Vec::new(),
         ignores_other_installations: false,
+        may_lack_operators: false,
         unchecked_meshes: Ok(Vec::new()),
         has_injection_policy: Ok(true),
         ca: Ok(Ok(day(1_000))),

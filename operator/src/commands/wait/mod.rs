@@ -2,10 +2,12 @@
 //!
 //! The command polls the ConfigMap, the status of OverlayNodes and the operator's Lease, so it needs no connection to
 //! the mesh. `verdict` compares the status with the ConfigMap, and `leader` decides by the Lease whether that status
-//! can be trusted. With `--file`, the command waits for [`crate::commands::local`] instead.
+//! can be trusted. `pods` checks that it counts all running pods. With `--file`, the command waits
+//! for [`crate::commands::local`] instead.
 
 mod verdict;
 mod leader;
+mod pods;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,6 +27,7 @@ use overlay_service::terminal::escape;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::leader::Leader;
+use self::pods::RunningPods;
 use self::verdict::{Goal, Verdict};
 use crate::api::{OverlayNode, mistyped};
 use crate::k8s::client_error::ConnectError;
@@ -61,7 +64,8 @@ has timed out, or there is another error, such as a ConfigMap that does not exis
 /// first, the command shows the steps, and waits until the new version has passed them and all pods have applied it.
 ///
 /// Your kubeconfig must allow you to get the ConfigMap, and to list the OverlayNodes of its namespace. If it also allows
-/// you to get the operator's Lease, the command succeeds only while an operator runs.
+/// you to get the operator's Lease, the command succeeds only while an operator runs. If it allows you to list pods,
+/// the command also waits for those that have only just started.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -158,14 +162,20 @@ async fn wait(args: &Args) -> Result<String, WaitError> {
         initial_files: None,
         leader: Some(Leader::default()),
         reason,
+        running_pods: RunningPods::default(),
         warnings: Vec::new(),
+        notes: Vec::new(),
         rollout_time: Duration::ZERO,
     };
     let decided = waiter.until_decided().await;
     for warning in &waiter.warnings {
         print_line(format_args!("warning: {warning}"));
     }
-    decided
+    let summary = decided?;
+    for note in &waiter.notes {
+        print_line(format_args!("note: {note}"));
+    }
+    Ok(summary)
 }
 
 /// The state that is kept from one poll to the next.
@@ -179,7 +189,10 @@ struct Waiter<'a> {
     leader: Option<Leader>,
     /// What the command is waiting for.
     reason: String,
+    running_pods: RunningPods,
     warnings: Vec<String>,
+    /// These are printed only after a success.
+    notes: Vec<String>,
     /// The time that rollouts add to the default timeout.
     rollout_time: Duration,
 }
@@ -253,11 +266,28 @@ impl Waiter<'_> {
         let goal = Goal { name: &name, resource_version: &resource_version, entries: &entries, pods: self.args.expect };
         self.rollout_time = self.rollout_time.max(goal.rollout_time(&nodes));
         self.warnings.extend(goal.warnings(&nodes));
-        let verdict = goal.judge(&nodes).ok_or(WaitError::Unused { namespace, name })?;
-        Ok(match self.doubt_about_operator(&nodes).await {
+        self.notes = goal.notes(&nodes);
+        let verdict = goal.judge(&nodes).ok_or_else(|| WaitError::Unused { namespace, name: name.clone() })?;
+        let mut doubt = self.doubt_about_operator(&nodes).await;
+        if doubt.is_none() && matches!(verdict, Verdict::Applied(_)) {
+            doubt = self.doubt_about_counts(&goal, &nodes).await;
+        }
+        Ok(match doubt {
             Some(doubt) => verdict.in_doubt(&doubt),
             None => verdict,
         })
+    }
+
+    /// Returns why the status may leave out running pods.
+    async fn doubt_about_counts(&mut self, goal: &Goal<'_>, nodes: &[OverlayNode]) -> Option<String> {
+        for node in nodes {
+            for file in goal.files_in(node) {
+                if let Some(doubt) = self.running_pods.doubt(&self.client, node, file).await {
+                    return Some(doubt);
+                }
+            }
+        }
+        None
     }
 
     /// Returns why the status may be stale. One operator manages all meshes of a namespace, so any mesh can name its

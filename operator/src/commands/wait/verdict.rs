@@ -188,6 +188,22 @@ impl Goal<'_> {
         warnings
     }
 
+    /// The items of `status.files` for the keys to which the ConfigMap gives a value.
+    pub(super) fn files_in<'a>(&self, node: &'a OverlayNode) -> Vec<&'a FileStatus> {
+        let statuses = self.statuses_in(node);
+        let is_own = |key| statuses.iter().any(|status| status.target.covers(key) && self.has_key(&status.target, key));
+        node.status.iter().flat_map(|status| &status.files).filter(|file| is_own(&file.key)).collect()
+    }
+
+    /// The notes for a successful wait, about programs that may have ignored their files.
+    pub(super) fn notes(&self, nodes: &[OverlayNode]) -> Vec<String> {
+        let unconfirmed = nodes.iter().flat_map(|node| self.files_in(node)).filter(|file| file.unasked > 0);
+        let note = |FileStatus { unasked, pods, key, .. }: &FileStatus| {
+            format!("{unasked} of {pods} pods have not confirmed {key}: without notify, they could not have refused it")
+        };
+        unconfirmed.map(note).collect()
+    }
+
     /// Whether the mesh has this version. Otherwise the counts of pods may be about the previous version.
     fn is_written(&self, config_map: &ConfigMapStatus) -> bool {
         let is_this_version = config_map.resource_version.as_deref() == Some(self.resource_version);

@@ -98,3 +98,12 @@ fn a_paused_mesh_is_judged_by_what_was_applied_last() {
     assert_eq!(judge_with(&[spec.clone(), ("/status/appliedGeneration", json!(1))]), applied());
     assert_eq!(judge_with(&[spec, ("/status/configMaps", json!([]))]), None);
 }
+
+#[test]
+fn pods_without_notify_get_a_note_for_their_own_config_map() {
+    let unasked = ("/status/files/0/unasked", json!(1));
+    let notes = |changes: &[(&str, Value)]| GOAL.notes(&[mesh_with(changes)]).concat();
+    assert_eq!(notes(&[]), "");
+    assert!(notes(std::slice::from_ref(&unasked)).starts_with("1 of 2 pods have not confirmed conf/a"));
+    assert_eq!(notes(&[unasked, ("/status/files/0/key", json!("other"))]), "");
+}

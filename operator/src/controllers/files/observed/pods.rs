@@ -23,8 +23,6 @@ use crate::log_target;
 
 /// The number of whole pods that are in memory at a time during a list.
 const PODS_PER_PAGE: u32 = 50;
-/// The API server refuses a selector with a longer label value.
-const MAX_LABEL_VALUE: usize = 63;
 
 /// Keeps the application's pods in `observed` up to date, until the future is dropped.
 pub(crate) async fn keep_listed(
@@ -82,16 +80,9 @@ pub(crate) async fn list(cluster: &kube::Client, plan: &Plan, application: &Plan
 /// Selects the application's pods that ask for this mesh and have not succeeded. Failed pods are included, because a
 /// rollout must notice a canary that has failed.
 fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
-    let mut label_values = vec![format!("{}.{}", plan.node.name, plan.namespace())];
-    // Pods in the namespace of the mesh may name it with or without that namespace.
-    if application.namespace == plan.namespace() {
-        // No pod can have a value that is too long, and such a value would make the whole selector invalid.
-        label_values.retain(|value| value.len() <= MAX_LABEL_VALUE);
-        label_values.push(plan.node.name.clone());
-    }
     let account = &application.service_account;
     watcher::Config::default()
-        .labels(&format!("{} in ({})", labels::SIDECAR, label_values.join(",")))
+        .labels(&labels::sidecar_selector(&plan.node.name, plan.namespace(), &application.namespace))
         .fields(&format!("spec.serviceAccountName={account},status.phase!=Succeeded"))
         .page_size(PODS_PER_PAGE)
 }

@@ -21,6 +21,9 @@ use super::summary::FilesStatus;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, RolloutState};
 use crate::controllers::files::timing::{FIRST_DELAY, LONGEST_DELAY, RELAPSE_GRACE};
 
+/// Up to this many pods, each further pod of an applied key is a verdict.
+const FEW_PODS: i32 = 10;
+
 /// The last published status, and the timers for the next.
 ///
 /// A `Pacing` lasts only as long as the mesh's list of ConfigMaps and keys. So two statuses are compared item by item.
@@ -101,8 +104,18 @@ impl Pacing {
         // A key that was refused and is pending now is not among `decided`, so it needs a check of its own.
         let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
         self.has_new_config_map(status)
+            || self.has_further_pod(status)
             || decided.any(|file| !self.published.has_same_verdict(file))
             || refused_before.any(|file| !status.has_same_verdict(file))
+    }
+
+    /// Whether an applied key with few pods has gained one. After a rolling update, a pipeline would otherwise read
+    /// "1 of 1" for two replicas. A falling count is delayed, so pods that come and go still cause few writes.
+    fn has_further_pod(&self, status: &FilesStatus) -> bool {
+        let mut files = status.files.iter().zip(&self.published.files);
+        files.any(|(current, before)| {
+            current.state == FileState::Applied && before.pods < current.pods && current.pods <= FEW_PODS
+        })
     }
 
     /// Whether a key has another version than in the published status, or a ConfigMap has a new verdict.
@@ -197,6 +210,13 @@ mod tests {
         refused.files[0].state = FileState::Refused;
         let changes = [refused, status("old", 0, 1), status("old", 0, 0), status("old", 1, 1)];
         assert_eq!(published(changes.clone().into_iter(), Duration::ZERO), changes);
+    }
+
+    #[test]
+    fn a_further_pod_among_few_is_written_at_once_and_a_lost_one_is_not() {
+        let applied = |pods| status("new", pods, pods);
+        let changes = [1, 2, 1, 2, 3, 11].map(applied);
+        assert_eq!(published(changes.into_iter(), Duration::ZERO), [1, 2, 3].map(applied));
     }
 
     #[test]

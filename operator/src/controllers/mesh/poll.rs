@@ -38,7 +38,8 @@ pub(crate) struct Answers {
     pub has_silent_daemon: bool,
     /// Which troubles between daemons have lasted, and which are over.
     pub links: Verdicts,
-    /// The delay before the next poll, by which the mesh must be reconciled again. None if no daemon has started.
+    /// The delay before the next poll, by which the mesh must be reconciled again. None if no daemon has started,
+    /// and none is awaited.
     pub next: Option<Duration>,
 }
 
@@ -90,8 +91,8 @@ impl Polls {
         pods: PodCounts,
     ) -> Result<Answers, Problem> {
         let key = ObjectRef::from_obj(node);
-        // Without pods, there is no daemon to ask, and the stored answers no longer hold.
-        if pods.existing == 0 {
+        // No daemon will come back, so the history no longer holds.
+        if pods.existing == 0 && names::replicas(node) == 0 {
             self.lock().remove(&key);
             return Ok(Answers { links: Verdicts::all_absent(), ..Answers::default() });
         }
@@ -105,9 +106,10 @@ impl Polls {
         if let Some(answers) = self.recent(&key, &mesh_state) {
             return Ok(answers);
         }
-        let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL);
+        let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL).max(1);
         let mut history = self.history(&key, &mesh_state);
-        let answers = poll(reader, node, interval, &mut history).await?;
+        let listed = if pods.existing == 0 { Vec::new() } else { list_pods(reader, node).await? };
+        let answers = poll(node, &listed, interval, &mut history).await;
         let mut polls = self.lock();
         if !polls.contains_key(&key) {
             polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
@@ -137,18 +139,16 @@ impl Polls {
     }
 }
 
-/// Lists the mesh's pods, and asks up to `MAX_ASKED` of their daemons.
-///
-/// Daemons that are stopping are asked too: they may be the last ones that know of a value.
-async fn poll(
-    reader: &Reader,
-    node: &OverlayNode,
-    interval: Duration,
-    history: &mut LinkHistory,
-) -> Result<Answers, Problem> {
+async fn list_pods(reader: &Reader, node: &OverlayNode) -> Result<Vec<Pod>, Problem> {
     let name = names::name(node);
     let pods = reader.pods(names::namespace(node), name).await;
-    let pods = pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))?;
+    pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))
+}
+
+/// Asks up to `MAX_ASKED` of the daemons in `pods`.
+///
+/// Daemons that are stopping are asked too: they may be the last ones that know of a value.
+async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mut LinkHistory) -> Answers {
     // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
     let responses =
@@ -162,7 +162,7 @@ async fn poll(
     let replicas = replicas.chain(pods.iter().map(Pod::name_any));
     let mut snapshot = Snapshot {
         absent: replicas.filter(|name| !running.contains(name)).collect(),
-        are_all_ready: pods.iter().all(is_ready),
+        unready: pods.iter().filter(is_running).filter(|pod| !is_ready(pod)).map(Pod::name_any).collect(),
         ..Snapshot::default()
     };
     for (name, response) in responses.into_iter().filter(|(name, _)| running.contains(name)) {
@@ -171,8 +171,10 @@ async fn poll(
             snapshot.reports.insert(name, links);
         }
     }
+    let is_static = |name: &str| node.spec.peers.static_peers.iter().any(|peer| peer.name == name);
+    snapshot.add_removed_replicas(names::name(node), |name| running.contains(name) || is_static(name));
 
     let links = history.record(&snapshot, Instant::now());
-    let next = (!asked.is_empty()).then_some(interval);
-    Ok(Answers { reports, has_silent_daemon: snapshot.has_silent_daemon, links, next })
+    let next = (!asked.is_empty() || history.awaits_daemon()).then_some(interval);
+    Answers { reports, has_silent_daemon: snapshot.has_silent_daemon, links, next }
 }

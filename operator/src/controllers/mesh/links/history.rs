@@ -14,6 +14,9 @@ use crate::api::OverlayNodeStatus;
 /// Trouble is reported once the same daemon has shown it at every poll for this long. That outlasts a DNS cache of
 /// 30 s, which can hide a replaced pod from its peers.
 const LASTING: Duration = Duration::from_secs(60);
+/// It also takes this many polls in a row. In a large mesh, or around an outage of the API server, two polls are far
+/// enough apart to see two unrelated restarts.
+const MIN_POLLS: u32 = 3;
 
 #[derive(Clone, Debug)]
 enum Verdict {
@@ -27,7 +30,7 @@ enum Verdict {
 pub(crate) struct Verdicts(BTreeMap<LinkTrouble, Verdict>);
 
 impl Verdicts {
-    /// Those of a mesh without pods.
+    /// Those of a mesh that is scaled to zero.
     pub(crate) fn all_absent() -> Self {
         Self(LinkTrouble::ALL.map(|trouble| (trouble, Verdict::Absent)).into())
     }
@@ -48,11 +51,21 @@ impl Verdicts {
     }
 }
 
-/// What earlier polls of one mesh have shown. It has entries only for the daemons of the last poll.
+/// Consecutive polls at which a daemon has shown a trouble.
+#[derive(Clone, Copy)]
+struct Streak {
+    since: Instant,
+    polls: u32,
+}
+
+/// What earlier polls of one mesh have shown. It forgets a daemon that has not reported for [`LASTING`].
 #[derive(Clone, Default)]
 pub(crate) struct LinkHistory {
-    /// Since when a daemon has shown a trouble.
-    since: BTreeMap<(LinkTrouble, String), Instant>,
+    streaks: BTreeMap<(LinkTrouble, String), Streak>,
+    /// Since when a daemon that had a trouble has not reported. A restart may not end its trouble.
+    awaited: BTreeMap<(LinkTrouble, String), Instant>,
+    /// Since when no report has hinted at a trouble.
+    clean_since: BTreeMap<LinkTrouble, Instant>,
     /// Each daemon's count of throttled messages.
     throttled: BTreeMap<String, u64>,
     /// Since when each poll has lacked an answer.
@@ -67,31 +80,49 @@ impl LinkHistory {
         self.silent_since = snapshot.has_silent_daemon.then(|| self.silent_since.unwrap_or(now));
         let awaits_answer = self.silent_since.is_some_and(|since| !has_lasted(since));
 
-        let earlier = std::mem::take(&mut self.since);
+        let earlier = std::mem::take(&mut self.streaks);
+        self.awaited.extend(earlier.keys().map(|key| (key.clone(), now)));
+        self.awaited.retain(|(_, name), since| !snapshot.reports.contains_key(name) && !has_lasted(*since));
+
         let mut verdicts = Verdicts::default();
         for trouble in LinkTrouble::ALL {
             let mut lasting = Vec::new();
-            let mut is_possible = awaits_answer;
+            let mut is_clean = true;
             for (name, report) in &snapshot.reports {
                 let evidence = self.evidence(trouble, name, report, snapshot);
-                is_possible |= evidence != Evidence::No;
+                is_clean &= evidence == Evidence::No;
                 if evidence == Evidence::Yes {
                     let key = (trouble, name.clone());
-                    let since = earlier.get(&key).copied().unwrap_or(now);
-                    self.since.insert(key, since);
-                    if has_lasted(since) {
+                    let mut streak = earlier.get(&key).copied().unwrap_or(Streak { since: now, polls: 0 });
+                    streak.polls = streak.polls.saturating_add(1);
+                    self.streaks.insert(key, streak);
+                    if has_lasted(streak.since) && streak.polls >= MIN_POLLS {
                         lasting.push(name.as_str());
                     }
                 }
             }
             if !lasting.is_empty() {
                 verdicts.0.insert(trouble, Verdict::Lasting(trouble.message(&lasting, snapshot)));
-            } else if !is_possible {
+            }
+            if !is_clean {
+                self.clean_since.remove(&trouble);
+                continue;
+            }
+
+            let clean_since = *self.clean_since.entry(trouble).or_insert(now);
+            let awaits_burst = trouble.comes_in_bursts() && !snapshot.reports.is_empty() && !has_lasted(clean_since);
+            let awaits_restart = self.awaited.keys().any(|(awaited, _)| *awaited == trouble);
+            if !awaits_answer && !awaits_burst && !awaits_restart {
                 verdicts.0.insert(trouble, Verdict::Absent);
             }
         }
         self.throttled = snapshot.reports.iter().map(|(name, report)| (name.clone(), report.throttled)).collect();
         verdicts
+    }
+
+    /// Whether a verdict needs another poll, even if no daemon runs.
+    pub(crate) fn awaits_daemon(&self) -> bool {
+        !self.awaited.is_empty()
     }
 
     fn evidence(&self, trouble: LinkTrouble, name: &str, report: &LinkReport, snapshot: &Snapshot) -> Evidence {
@@ -107,12 +138,9 @@ impl LinkHistory {
                 }
             }
             // In a rolling restart, each poll may find another new pod that has yet to connect. Such a pod is unready.
-            LinkTrouble::LinksMissing if has_broken_link => {
-                if snapshot.are_all_ready {
-                    Evidence::Yes
-                } else {
-                    Evidence::Unclear
-                }
+            LinkTrouble::LinksMissing if has_broken_link && snapshot.unready.contains(name) => Evidence::Unclear,
+            LinkTrouble::LinksMissing if snapshot.broken_links(report) > snapshot.joining_peers(report) => {
+                Evidence::Yes
             }
             LinkTrouble::Lagging if report.is_behind => Evidence::Yes,
             LinkTrouble::Throttled if report.throttled > 0 => match self.throttled.get(name) {

@@ -56,14 +56,36 @@ impl LinkReport {
 pub(crate) struct Snapshot {
     /// By the name of the daemon. Stopping daemons are left out.
     pub reports: BTreeMap<String, LinkReport>,
-    /// The replicas that have not started, or are stopping. The condition `Ready` reports these.
+    /// The replicas that have not started, are stopping, or have been removed. Missing them is no trouble of a link.
     pub absent: BTreeSet<String>,
-    pub are_all_ready: bool,
+    /// The running replicas that are not ready.
+    pub unready: BTreeSet<String>,
     /// Whether a running daemon has not answered.
     pub has_silent_daemon: bool,
 }
 
 impl Snapshot {
+    /// Counts each reported peer as absent that is named like a replica of `mesh`, unless it is running or static. After
+    /// a scale-down, a daemon lists deleted pods until it has reloaded its peers file.
+    pub(crate) fn add_removed_replicas(&mut self, mesh: &str, is_running_or_static: impl Fn(&str) -> bool) {
+        let prefix = format!("{mesh}-");
+        for peer in self.reports.values().flat_map(|report| &report.peers) {
+            let is_replica = peer.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok());
+            if is_replica && !is_running_or_static(peer) {
+                self.absent.insert(peer.clone());
+            }
+        }
+    }
+
+    /// How many of a daemon's peers are unready, and may have yet to connect.
+    pub(super) fn joining_peers(&self, report: &LinkReport) -> usize {
+        report.peers.iter().filter(|peer| self.unready.contains(*peer) && self.may_miss_peers(peer)).count()
+    }
+
+    fn may_miss_peers(&self, name: &str) -> bool {
+        self.reports.get(name).is_none_or(|report| self.broken_links(report) > 0)
+    }
+
     /// How many peers a daemon misses, apart from absent replicas.
     pub(super) fn broken_links(&self, report: &LinkReport) -> usize {
         let absent = report.peers.iter().filter(|peer| self.absent.contains(*peer));
@@ -75,13 +97,12 @@ impl Snapshot {
         let broken = self.broken_links(report);
         let running = report.peers.iter().map(String::as_str).filter(|peer| !self.absent.contains(*peer));
         let is_isolated = |peer: &&str| self.reports.get(*peer).is_some_and(|other| other.connected == 0);
-        let may_miss_peers = |peer: &&str| self.reports.get(*peer).is_none_or(|other| self.broken_links(other) > 0);
 
         let isolated: Vec<_> = running.clone().filter(is_isolated).collect();
         if isolated.len() == broken {
             return isolated;
         }
-        let incomplete: Vec<_> = running.clone().filter(may_miss_peers).collect();
+        let incomplete: Vec<_> = running.clone().filter(|peer| self.may_miss_peers(peer)).collect();
         // The two ends of a link disagree until both have noticed that it is broken.
         if incomplete.len() < broken { running.collect() } else { incomplete }
     }

@@ -11,7 +11,7 @@ const PARTITION: &str = r#"overlay_not_current{reason="partition",amnesia="on"} 
 /// A mesh in which each of `names` is a peer of all others. The first ones answer: with their number in `connected`,
 /// and with the metrics in `more`.
 fn mesh(names: &str, connected: &[usize], more: &str) -> Snapshot {
-    let mut snapshot = Snapshot { are_all_ready: true, ..Snapshot::default() };
+    let mut snapshot = Snapshot::default();
     for (name, connected) in names.split(' ').zip(connected) {
         let mut text = format!("overlay_peers_connected {connected}\n{more}\n");
         for peer in names.split(' ').filter(|peer| *peer != name).chain(["other"]) {
@@ -55,15 +55,16 @@ fn lasting_trouble_names_the_peers() {
 #[test]
 fn starts_and_restarts_are_quiet() {
     let whole = mesh("a b c", &[2; 3], "");
-    let pending = |snapshot| Snapshot { absent: ["y".into(), "z".into()].into(), are_all_ready: false, ..snapshot };
-    let joining = |connected: [usize; 3]| Snapshot { are_all_ready: false, ..mesh("a b c", &connected, "") };
+    let pending = |snapshot| Snapshot { absent: ["y".into(), "z".into()].into(), ..snapshot };
+    let joining =
+        |name: &str, connected: [usize; 3]| Snapshot { unready: [name.into()].into(), ..mesh("a b c", &connected, "") };
     let cut = mesh("a b c", &[1, 1, 0], "");
     for (polls, case) in [
         ([&whole; 3], "a healthy mesh"),
         ([&mesh("a", &[0], ""); 3], "a single daemon"),
         ([&pending(mesh("a y z", &[0], "")); 3], "the first pod"),
         ([&pending(mesh("a b y z", &[1, 1], PARTITION)); 3], "two pending pods"),
-        ([&joining([1, 1, 0]), &joining([1, 0, 1]), &joining([0, 1, 1])], "a rolling restart"),
+        ([&joining("c", [1, 1, 0]), &joining("b", [1, 0, 1]), &joining("a", [0, 1, 1])], "a rolling restart"),
         ([&cut, &whole, &cut], "two short cuts"),
     ] {
         assert!(after(&polls, &[]).is_empty(), "{case}");
@@ -76,7 +77,8 @@ fn throttling_is_reported_while_its_count_rises() {
     let reported = after(&polls.each_ref(), &[]);
     assert!(reported[0].contains("spec.gossip.burstFrames"));
     assert_eq!(after(&[&polls[3]], &reported), reported, "one poll can't tell");
-    assert!(after(&[&polls[3]; 2], &reported).is_empty());
+    assert_eq!(after(&[&polls[3]; 3], &reported), reported, "another burst may follow");
+    assert!(after(&[&polls[3]; 4], &reported).is_empty());
 }
 
 #[test]
@@ -89,4 +91,74 @@ fn a_message_outlasts_a_new_operator_and_a_short_silence() {
     assert_eq!(after(&[&silent; 2], &reported), reported);
     assert!(after(&[&silent; 3], &reported).is_empty());
     assert!(after(&[&mesh("a b c", &[2; 3], "")], &reported).is_empty());
+}
+
+#[test]
+fn a_lag_is_over_after_a_minute_without_it() {
+    let behind = mesh("a b", &[1], &PARTITION.replace("partition", "behind"));
+    let current = mesh("a b", &[1], "");
+    let reported = after(&[&behind; 3], &[]);
+    assert_eq!(after(&[&current, &current, &behind, &current, &current], &reported).len(), 1);
+    assert!(after(&[&behind, &current, &current, &current], &reported).is_empty());
+}
+
+#[test]
+fn a_partition_outlasts_a_restart_but_not_a_long_absence() {
+    let condition = serde_json::json!({
+        "type": "Degraded", "status": "True", "reason": "Partitioned", "message": "the mesh is partitioned",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    });
+    let conditions = vec![serde_json::from_value(condition).unwrap()];
+    let degraded = OverlayNodeStatus { conditions, ..OverlayNodeStatus::default() };
+    let cut = mesh("a b c", &[1, 1, 0], "");
+    let whole = mesh("a b c", &[2; 3], "");
+    let restarting = Snapshot { absent: ["c".into()].into(), ..mesh("a b c", &[1, 1], "") };
+    let no_pods = Snapshot::default();
+    for gone in [&restarting, &no_pods] {
+        for (last, stays) in [(&cut, true), (&whole, false), (gone, false)] {
+            let mut history = LinkHistory::default();
+            let mut now = Instant::now();
+            for (snapshot, is_degraded, is_awaited) in
+                [(&cut, true, false), (gone, true, true), (gone, true, true), (last, stays, false)]
+            {
+                let verdicts = history.record(snapshot, now);
+                assert_eq!(verdicts.troubles(Some(&degraded)).contains_key(&LinkTrouble::Partitioned), is_degraded);
+                assert_eq!(history.awaits_daemon(), is_awaited);
+                now += Duration::from_secs(30);
+            }
+        }
+    }
+}
+
+#[test]
+fn removed_replicas_are_not_missed() {
+    for (names, troubles) in [("m-0 m-1 m-2", 0), ("m-0 m-1 m-7", 1), ("m-0 m-far", 1), ("m-0 n-1", 1)] {
+        let mut snapshot = mesh(names, &[0], PARTITION);
+        snapshot.add_removed_replicas("m", |name| ["m-0", "m-7"].contains(&name));
+        assert_eq!(after(&[&snapshot; 3], &[]).len(), troubles, "{names}");
+    }
+}
+
+#[test]
+fn a_failing_pod_hides_no_cut_between_others() {
+    let unready = |connected: &[usize]| Snapshot { unready: ["z".into()].into(), ..mesh("a b c z", connected, "") };
+    let pending = Snapshot { absent: ["z".into()].into(), ..mesh("a b c z", &[1, 2, 1], "") };
+    let crashing = unready(&[1, 2, 1]);
+    let overloaded = unready(&[2, 3, 2, 3]);
+    for snapshot in [&pending, &crashing, &overloaded] {
+        let reported = after(&[snapshot; 3], &[]);
+        assert!(reported[0].starts_with("links are missing (a cannot reach c"), "{reported:?}");
+        assert!(after(&[&unready(&[2; 3])], &reported).is_empty(), "the cut has healed");
+    }
+}
+
+#[test]
+fn two_distant_polls_are_not_enough() {
+    let cut = mesh("a far", &[0], "");
+    let mut history = LinkHistory::default();
+    let start = Instant::now();
+    for (seconds, troubles) in [(0, 0), (300, 0), (600, 1)] {
+        let verdicts = history.record(&cut, start + Duration::from_secs(seconds));
+        assert_eq!(verdicts.troubles(None).len(), troubles, "{seconds}");
+    }
 }

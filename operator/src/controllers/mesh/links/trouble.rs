@@ -25,6 +25,11 @@ pub(crate) enum LinkTrouble {
 impl LinkTrouble {
     pub(super) const ALL: [Self; 4] = [Self::Partitioned, Self::LinksMissing, Self::Lagging, Self::Throttled];
 
+    /// Whether it follows the load, so that one poll without it doesn't show that it is over.
+    pub(super) fn comes_in_bursts(self) -> bool {
+        matches!(self, Self::Lagging | Self::Throttled)
+    }
+
     /// The reason of its event.
     pub(crate) fn reason(self) -> &'static str {
         match self {

@@ -328,6 +328,7 @@ fn partitioned() -> Verdicts {
     let mut history = LinkHistory::default();
     let start = tokio::time::Instant::now();
     history.record(&snapshot, start);
+    history.record(&snapshot, start + std::time::Duration::from_secs(30));
     history.record(&snapshot, start + std::time::Duration::from_secs(60))
 }
 

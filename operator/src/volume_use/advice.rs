@@ -44,8 +44,9 @@ pub(super) struct Setup<'a> {
     pub(super) needs_restarts: bool,
 }
 
-const OUTAGE: &str = "has a probe that checks the files, but no rollout, so one broken version can make all pods unready \
-                      at once: turn rollout on, or remove that check from the probe";
+// A probe may only read a file, as `curl --cacert FILE` does. The text must be true for that too.
+const OUTAGE: &str = "has a probe that uses the files, but no rollout, so a version that fails the probe can make all pods \
+                      unready at once: if it checks a file that you change, turn rollout on, or remove that check from the probe";
 const UNCONFIRMED: &str = "has a program that does not confirm a version, so a broken one that it ignores can pass the \
                            rollout: use notify in files, or check the files by their path in the command of its readinessProbe";
 
@@ -59,8 +60,20 @@ const REMOVE_SIGNAL: &str = "keep it, and remove signal from files. The signal m
 const KEEP_FOR_RESTARTS: &str = "keep it for as long as a change needs a restart";
 const KEEP: &str = "keep it, unless the program can refuse a version by notify";
 
-/// The warning for a setup, with its remedy. The first row that matches decides.
-pub(super) fn advise(setup: Setup<'_>) -> Option<String> {
+/// The warnings for a setup, with their remedies.
+pub(super) fn advise(setup: Setup<'_>) -> Vec<String> {
+    let mut warnings = Vec::from_iter(main_warning(setup));
+    // Whatever the user does about the probe, such a pod needs its checksum.
+    if let Setup { rollout: Rollout::Off, probe: Probe::Checked, checksum: Some(name), needs_restarts: true, .. } =
+        setup
+    {
+        warnings.push(about_checksum(name, KEEP_FOR_RESTARTS));
+    }
+    warnings
+}
+
+/// The first row that matches decides.
+fn main_warning(setup: Setup<'_>) -> Option<String> {
     use Probe::{Checked, Unchecked};
     use Reload::{Neither, Notify, Signal};
     use Rollout::{Latest, Off, Stable};

@@ -73,7 +73,7 @@ pub(super) fn warnings(
     let checksum = if takeover.is_some() { checksum_annotation(pod) } else { None };
 
     let setup = Setup { rollout, reload, probe, checksum, needs_restarts: reach != Reach::All };
-    let mut warnings = Vec::from_iter(advise(setup));
+    let mut warnings = advise(setup);
     if safeguards.has_rollout && containers(pod).all(|container| container["readinessProbe"].is_null()) {
         warnings.push("has no readinessProbe, so a rollout notices only refusals and crashes: add one".to_owned());
     }

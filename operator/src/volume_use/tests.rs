@@ -140,6 +140,17 @@ fn a_checksum_stays_while_a_change_needs_a_restart() {
 }
 
 #[test]
+fn a_probe_that_only_reads_a_file_hides_no_need_for_the_checksum() {
+    let mut pod = pod(&plain());
+    pod["metadata"]["annotations"]["checksum/config"] = "5ea88f16".into();
+    pod["spec"]["containers"][0]["envFrom"] = json!([{ "configMapRef": { "name": "app" } }]);
+    pod["spec"]["containers"][0]["readinessProbe"]["exec"]["command"] = json!(["curl", "--cacert", "/etc/app/ca.crt"]);
+    let warnings = VolumeUse::of(&pod, 0, Some(&plain()), NONE).warnings;
+    assert_warns(&warnings, "if it checks a file that you change");
+    assert_warns(&warnings, "keep it for as long as");
+}
+
+#[test]
 fn a_liveness_probe_of_a_mount_path_needs_a_rollout_too_except_in_a_job() {
     let mut pod = pod(&plain());
     pod["spec"]["containers"][0]["livenessProbe"]["exec"]["command"] = json!(["check", "/etc/app/conf"]);

@@ -86,8 +86,8 @@ impl HealthEvidence<'_> {
             // Such a pod has not worked before the change either, and a container that cannot be started has no log.
             Health::Crashing(container) | Health::StillCrashing(container) if !pod.availability.was_ready => {
                 unhealthy(&format!(
-                    "has never been ready, and its container {container} has failed: `kubectl describe pod` or that \
-                     container's log says why"
+                    "has never been ready, and its container {container} has failed: read its previous log, or \
+                     `kubectl describe pod` if it has none"
                 ))
             }
             Health::Crashing(container) | Health::StillCrashing(container) => {

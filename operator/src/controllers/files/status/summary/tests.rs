@@ -287,7 +287,9 @@ fn a_follower_without_memory_names_the_field_to_raise() {
 
 #[test]
 fn only_a_pod_that_has_worked_has_crashed_since_the_change() {
-    for (was_ready, expected) in [(true, "has crashed since the change"), (false, "has never been ready")] {
+    for (was_ready, expected) in
+        [(true, "has crashed since the change"), (false, "has never been ready"), (false, "previous log")]
+    {
         let mut pod = crashing(3);
         pod.availability.was_ready = was_ready;
         let file = file(&with_pods(vec![(pod, FollowerState::Applied)]));

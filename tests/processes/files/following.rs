@@ -163,8 +163,8 @@ fn a_full_volume_keeps_the_last_good_version() -> Result<()> {
         site.wait_for_followers("edge/conf", state, 1)?;
         ensure!(size()? == kept, "{bytes}: {}", follower.log());
     }
-    ensure!(follower.log().contains("No space left") && follower.log().contains("has no room"), "{}", follower.log());
-    Ok(())
+    wait_for_log(&follower, "No space left")?;
+    wait_for_log(&follower, "has no room")
 }
 
 #[test]

@@ -62,6 +62,9 @@ fn the_size_decides_whether_the_previous_version_stays_unless_the_user_does() ->
             versions.push(fs::canonicalize(site.path(&format!("{name}/live/weights")))?);
         }
         ensure!(versions[0].exists() == stays, "{name}");
+        if notes > 0 {
+            wait_for_log(&follower, "--keep-previous=false")?;
+        }
         ensure!(follower.log().matches("--keep-previous=false").count() == notes, "{}", follower.log());
     }
     Ok(())

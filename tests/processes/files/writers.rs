@@ -71,6 +71,7 @@ fn a_file_that_stays_open_holds_up_only_one_sync() -> Result<()> {
     wait_for_value(&site, "journal", "")?;
     writer.write_all(b"more")?;
     wait_for_value(&site, "journal", "more")?;
+    wait_for_log(&source, "still open for writing after 1s")?;
     ensure!(source.log().matches("still open for writing after 1s").count() == 1, "{}", source.log());
 
     let output = site.value("sync journal other --ttl 4s")?.output()?;

@@ -5,12 +5,14 @@
 //! a writer notices it only when its socket's buffer is full. A [`Bottleneck`] drops nothing either. Frames keep
 //! arriving through it, and each is older than the one before.
 
+mod shaping;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::bottleneck::Bottleneck;
 use super::process_set::ProcessSet;
 use super::random::Random;
-use super::shared_link::{FRAME_TIMEOUT_MS, Progress, SOCKET_BUFFER_BYTES, STEP_MS, SharedLink};
+use super::shared_link::{FRAME_TIMEOUT_MS, SOCKET_BUFFER_BYTES, SharedLink};
 use crate::frame::{Frame, MAX_FRAME_BYTES};
 
 /// The address of a machine, which runs one process at a time. Daemons have the addresses below [`MAX_DAEMONS`].
@@ -20,8 +22,6 @@ pub(super) const MAX_HOSTS: usize = 320;
 /// A mesh that starts smaller can grow to this many daemons.
 pub(super) const MAX_GROWN_DAEMONS: usize = 12;
 
-/// What a shared link adds to the latency of a connection.
-const SHARED_LATENCY_MS: u64 = 15;
 /// A dial tries the next address after this time without an answer.
 const NEXT_ADDRESS_MS: u64 = 250;
 const SYN_RETRY_MS: u64 = 1_000;
@@ -552,88 +552,6 @@ impl Network {
             if stalled_since.is_some() {
                 self.schedule(retransmits_at, Event::Departure(sender));
             }
-        }
-    }
-}
-
-/// Shared links.
-impl Network {
-    /// Puts a daemon behind one link to all its peers, or changes the bandwidth of that link. Its clients stay near it.
-    pub(super) fn shape(&mut self, daemon: Host, bytes_per_ms: u64) {
-        for direction in [Direction::From(daemon), Direction::To(daemon)] {
-            let link = self.shared_links.entry(direction).or_insert_with(|| SharedLink::new(bytes_per_ms));
-            link.bytes_per_ms = bytes_per_ms;
-        }
-    }
-
-    /// Changes the bandwidth of all shared links.
-    pub(super) fn reshape_all(&mut self, bytes_per_ms: u64) {
-        for link in self.shared_links.values_mut() {
-            link.bytes_per_ms = bytes_per_ms;
-        }
-    }
-
-    /// The link that limits what a socket sends. If both daemons have one, only the slower counts, or else the sender's.
-    fn shared_link_of(&self, sender: Socket) -> Option<Direction> {
-        let from = self.host_of(sender);
-        let to = self.host_of(sender.other_end());
-        if self.shared_links.is_empty() || from.max(to) >= MAX_DAEMONS {
-            return None;
-        }
-        let links =
-            [Direction::From(from), Direction::To(to)].map(|direction| self.shared_links.get_key_value(&direction));
-        // A connection stays on a link while it has packets there, so that they keep their order.
-        let chosen =
-            links.into_iter().flatten().min_by_key(|(_, link)| (!link.has_packets_of(sender), link.bytes_per_ms));
-        chosen.map(|(direction, _)| *direction)
-    }
-
-    fn send_shared(&mut self, direction: Direction, sender: Socket, payload: Payload) -> bool {
-        let bytes = payload.bytes();
-        assert!(bytes <= MAX_FRAME_BYTES, "a frame has {bytes} bytes");
-        let is_taken = self.shared_links.get_mut(&direction).unwrap().push(sender, payload, bytes, self.now);
-        self.schedule_step(direction);
-        is_taken
-    }
-
-    fn discard_unsent(&mut self, sender: Socket) {
-        for link in self.shared_links.values_mut() {
-            link.discard(sender);
-        }
-    }
-
-    fn schedule_step(&mut self, direction: Direction) {
-        let link = self.shared_links.get_mut(&direction).unwrap();
-        if !link.has_step_event && link.senders().next().is_some() {
-            link.has_step_event = true;
-            self.schedule(self.now + STEP_MS, Event::Step(direction));
-        }
-    }
-
-    fn step(&mut self, direction: Direction) {
-        let cut: Vec<Socket> = self.shared_links[&direction].senders().filter(|sender| self.is_cut(*sender)).collect();
-        let link = self.shared_links.get_mut(&direction).unwrap();
-        link.has_step_event = false;
-        let events = link.step(&cut, self.now);
-        let leaves_at = self.now + link.queue_ms() + SHARED_LATENCY_MS;
-        for (sender, progress) in events {
-            match progress {
-                Progress::Crossed(payload) => {
-                    let endpoint = &mut self.endpoints[sender.0];
-                    endpoint.packets.push_back(Packet { arrives_at: leaves_at + endpoint.latency_ms, payload });
-                    self.schedule_arrival(sender, self.now);
-                }
-                Progress::Written => self.notify(sender, Input::Sent),
-                Progress::WriteTimedOut => self.notify(sender, Input::Closed),
-                Progress::ReadTimedOut => self.notify(sender.other_end(), Input::Closed),
-            }
-        }
-        self.schedule_step(direction);
-    }
-
-    fn notify(&mut self, socket: Socket, input: fn(Socket) -> Input) {
-        if let Some(delivery) = self.deliver_if_open(socket, input(socket)) {
-            self.schedule(self.now, Event::Deliver(delivery));
         }
     }
 }

@@ -4,7 +4,7 @@ use super::confirmations::{CONFIRM_MS, Confirmations};
 use super::congestion::Congestion;
 use super::context::Context;
 use super::receive::choose_lane;
-use super::window::Pipelining;
+use super::window::{Ceiling, PublisherState};
 use crate::identity::TenantId;
 use crate::message::Envelope;
 
@@ -38,17 +38,18 @@ pub(super) fn find(
     congestion: &Congestion,
     tenant: TenantId,
     envelope: &Envelope,
-    pipelining: Pipelining,
+    publisher_state: PublisherState,
 ) -> Option<Bottleneck> {
     let window = confirmations.window(choose_lane(cx, envelope));
 
-    // These two bounds hold before any link is measured. If all daemons get a burst at once, it fills half a log.
-    let max_frames = u64::from(cx.config.burst_frames) * CONFIRM_MS / 1_000;
     let daemons = cx.ledger(tenant)?.membership().reachable() as u64;
-    let max_bytes = cx.log.max_bytes() / 2 / daemons.max(4);
+    let ceiling = Ceiling {
+        // If all daemons get a burst at once, it fills half a log.
+        bytes: cx.log.max_bytes() / 2 / daemons.max(4),
+        frames: u64::from(cx.config.burst_frames) * CONFIRM_MS / 1_000,
+    };
 
-    let bottleneck = if window.is_full(pipelining) || window.frames() as u64 >= max_frames || window.bytes() > max_bytes
-    {
+    let bottleneck = if window.is_full(publisher_state, ceiling) {
         Bottleneck::Links
     } else if congestion.is_congested(tenant) {
         Bottleneck::Mesh

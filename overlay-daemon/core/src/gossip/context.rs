@@ -49,6 +49,8 @@ pub(super) struct Context {
     pub(super) links: Links,
     pub(super) log: Log,
     pub(super) announcements: AnnounceTimer,
+    /// The peers without a live link whose messages this daemon may have to adopt. Each has a link or a message.
+    pub(super) lost_peers: BTreeMap<TenantId, BTreeMap<Incarnation, Name>>,
     /// The own numbers of the messages that were adopted since the last announcement, in as many ranges as fit into a
     /// Want. Peers have to ask for any further ones.
     pub(super) adopted: BTreeMap<TenantId, Vec<Range>>,
@@ -88,6 +90,7 @@ impl Context {
             ledgers,
             links: Links::default(),
             announcements: AnnounceTimer::default(),
+            lost_peers: BTreeMap::new(),
             adopted: BTreeMap::new(),
             next_review,
             next_compat_check: Deadline::default(),

@@ -252,6 +252,11 @@ pub(super) fn evict(cx: &mut Context, now: Millis) {
             // The message was ahead of a hole, so no count covers it and no summary records its eviction. If it comes
             // again, it must count as new, so that whoever has missed it still gets it.
             cx.log.forget(&message.id);
+            // It can't be adopted any more. If its origin has crashed, the mesh must report it as lost.
+            let serial = message.label.serial;
+            if cx.lost_peers.get(&entry.tenant).is_some_and(|peers| peers.contains_key(&serial.origin)) {
+                ledger.hear(serial);
+            }
         }
     }
 }

@@ -21,7 +21,7 @@ use super::outboxes::LinkOutboxes;
 use super::overview::Overview;
 use super::receive::{self, Pipeline, Provenance};
 use super::situation::Situation;
-use super::window::Pipelining;
+use super::window::PublisherState;
 use super::{announce, deliver, liveness, overdue, pages, publish, queued, review};
 use crate::config::Gossip;
 use crate::control::Follow;
@@ -52,7 +52,7 @@ pub struct Engine {
     /// Set once the daemon has begun to stop.
     handover: Option<Handover>,
     next_tick: Millis,
-    /// The memory of the ledgers and the links at the last tick. Adding it up for each message would be too slow.
+    /// The memory of all tables at the last tick. Adding it up for each message would be too slow.
     bookkeeping_bytes: u64,
 }
 
@@ -196,7 +196,7 @@ impl Engine {
         }
         self.handle_activity(link, now);
         let Self { cx, pipeline, fetcher, responder, congestion, compat, .. } = self;
-        congestion.count_intake(frame.len(), now);
+        congestion.count_intake(cx, link, frame.len(), now);
         let pushed = Provenance { link, tenant, label: None, route: Route::Pushed, published_at: now };
         match record {
             // The records of all versions.
@@ -204,8 +204,10 @@ impl Engine {
                 pipeline.handle_first_frame(cx, pushed, record, frame, now, out)?;
             }
             Record::Chunk(chunk) => {
-                pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?;
-                fetcher.handle_chunk(tenant, now);
+                let has_completed = pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?;
+                if has_completed {
+                    fetcher.handle_large_message(tenant, now);
+                }
             }
             Record::Ack(ids) => {
                 for id in ids {
@@ -339,7 +341,7 @@ impl Engine {
         deliver::evict(&mut self.cx, now);
         receive::drop_stalled_assemblies(&mut self.cx, now);
         announce::drop_useless_claims(&mut self.cx);
-        self.bookkeeping_bytes = bookkeeping_bytes(&self.cx);
+        self.bookkeeping_bytes = bookkeeping_bytes(&self.cx) + self.congestion.memory();
     }
 
     fn review(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
@@ -383,9 +385,9 @@ impl Engine {
         &self,
         tenant: TenantId,
         envelope: &Envelope,
-        pipelining: Pipelining,
+        publisher_state: PublisherState,
     ) -> Option<Bottleneck> {
-        bottleneck::find(&self.cx, &self.pipeline.confirmations, &self.congestion, tenant, envelope, pipelining)
+        bottleneck::find(&self.cx, &self.pipeline.confirmations, &self.congestion, tenant, envelope, publisher_state)
     }
 
     /// Counts a message that was rejected because of a bottleneck.

@@ -8,6 +8,7 @@
 //! thin line, so a daemon asks nobody else for what one of them is still delivering. It prefers the link that pushes the
 //! origin, since only that peer knows what is in flight.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
@@ -123,8 +124,8 @@ impl Fetcher {
         self.schedules.get(&tenant).into_iter().flat_map(|schedule| schedule.missing.keys().copied())
     }
 
-    /// A chunk may have completed a message, after which its origin and its link can be asked again.
-    pub(super) fn handle_chunk(&mut self, tenant: TenantId, now: Millis) {
+    /// A large message is complete, so its origin and its link can be asked again.
+    pub(super) fn handle_large_message(&mut self, tenant: TenantId, now: Millis) {
         if self.missing_origins(tenant).next().is_some() {
             self.check_by(tenant, now);
         }
@@ -162,7 +163,7 @@ fn fetch(
     let Some(ledger) = cx.ledgers.get(&tenant) else { return };
     for link in cx.links.values_mut() {
         if let Some(exchange) = link.exchanges.get_mut(&tenant) {
-            exchange.expire_request(&link.round_trip, link.stalls_at, now);
+            exchange.requester.expire_request(&link.round_trip, link.stalls_at, now);
         }
     }
     let due = schedule.update(tenant, ledger, &mut cx.links, trees, now);
@@ -173,7 +174,7 @@ fn fetch(
         ask(cx, link, tenant, ranges, now, out);
     }
 
-    for deadline in cx.links.exchanges(tenant).filter_map(|exchange| exchange.next_deadline(now)) {
+    for deadline in cx.links.exchanges(tenant).filter_map(|exchange| exchange.requester.next_deadline(now)) {
         schedule.next_check.by(deadline);
     }
     if !due.is_empty() {
@@ -192,7 +193,7 @@ fn plan_wants(
     now: Millis,
 ) -> Wants {
     let requested: BTreeSet<Incarnation> =
-        links.exchanges(tenant).flat_map(|exchange| exchange.requested()).map(|range| range.origin).collect();
+        links.exchanges(tenant).flat_map(|exchange| exchange.requester.requested()).map(|range| range.origin).collect();
     let mut wants = Wants::new();
     // A daemon that starts reads from one peer at a time, so that its log is in the order of age.
     if ledger.is_starting() && !requested.is_empty() {
@@ -252,8 +253,9 @@ fn choose_offer<'a>(
         if count.have > own_have {
             // During the start, every peer has evicted old messages, and nobody misses those.
             let evicted = if ledger.is_starting() { 0 } else { count.base.saturating_sub(own_have) };
-            let is_parent = trees.parent(origin) == Some(peer.id) && peer.exchange.is_reliable(now);
-            let drawbacks = Drawbacks { is_failing: peer.exchange.is_failing(), evicted, is_outside_tree: !is_parent };
+            let is_parent = trees.parent(origin) == Some(peer.id) && peer.exchange.requester.is_reliable(now);
+            let drawbacks =
+                Drawbacks { is_failing: peer.exchange.requester.is_failing(), evicted, is_outside_tree: !is_parent };
             offers.push(Offer { peer, have: count.have, drawbacks });
         }
     }
@@ -268,8 +270,10 @@ fn choose_offer<'a>(
         let next_turn = offer.peer.link.next_turn;
         // One request to a fast peer is enough, but slow peers share the work.
         let slow_load = if now < next_turn { planned } else { 0 };
+        // Answers last equally long on all slow links, so only the rate tells them apart.
+        let slow_rate = (now < next_turn).then(|| Reverse(offer.peer.link.intake.burst_rate(now)));
         let needs_another_request = planned == 0;
-        (offer.peer.exchange.failures(), slow_load, next_turn, needs_another_request)
+        (slow_load, offer.peer.exchange.requester.failures(), slow_rate, next_turn, needs_another_request)
     })
 }
 
@@ -319,7 +323,7 @@ fn ask(
     if let Some(link) = cx.links.get_mut(id)
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
     {
-        exchange.begin_request(ranges, &link.round_trip, now);
+        exchange.requester.begin_request(ranges, &link.round_trip, now);
     }
     cx.stats.grafts += 1;
     cx.announcements.handle_disturbance(now);

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use super::aliases::adopt;
+use super::adoption::adopt_all;
 use super::context::Context;
 use super::links::Exchange;
 use super::outboxes::LinkOutboxes;
 use super::receive::Pipeline;
 use crate::counts::Serial;
-use crate::identity::{Incarnation, TenantId};
+use crate::identity::TenantId;
 use crate::record::Stage;
 use crate::time::Millis;
 
@@ -44,12 +44,7 @@ impl Handover {
     pub(super) fn begin(cx: &mut Context, pipeline: &mut Pipeline, now: Millis) -> Self {
         declare_leaving(cx);
         pipeline.acks.stop();
-        let peers: Vec<Incarnation> = cx.links.values().map(|link| link.remote.daemon).collect();
-        for tenant in cx.tenants() {
-            for peer in &peers {
-                adopt(cx, tenant, *peer, now);
-            }
-        }
+        adopt_all(cx, now);
         Self { counts: cx.ledgers.iter().map(|(tenant, ledger)| (*tenant, ledger.counts())).collect() }
     }
 

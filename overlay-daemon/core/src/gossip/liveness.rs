@@ -2,7 +2,6 @@
 //! a peer has announced is then stale. So a link counts as silent when nothing arrives, and also when it is not
 //! [fresh](crate::freshness). It is then lost, and when it works again, it must sync before it is live.
 
-use super::aliases::adopt;
 use super::context::Context;
 use super::fetch::Fetcher;
 use super::links::{Exchange, Link, LinkId, OlderLink, PeerVersion, Remote, SyncState};
@@ -141,6 +140,5 @@ fn lose_contact(cx: &mut Context, fetcher: &mut Fetcher, id: LinkId, tenant: Ten
     // Another peer must be asked for what this one was asked for.
     fetcher.check_by(tenant, now);
     ledger.declare_confirmed();
-    let peer = link.remote.daemon;
-    adopt(cx, tenant, peer, now);
+    cx.lost_peers.entry(tenant).or_default().insert(link.remote.daemon, link.remote.name);
 }

@@ -25,13 +25,13 @@
 //! | Modules | Question |
 //! | --- | --- |
 //! | `message`, `summary`, `ledger` | What does this daemon have of each origin, and is it current? |
-//! | `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
+//! | `meter`, `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
 //! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
 //! | `tree`, `senders`, `push` | To whom is a message pushed? |
 //! | `window`, `confirmations`, `acks` | When does a message have a second holder? |
 //! | `queued` | Which pushes leave a full outbox again? |
 //! | `order`, `version1_order`, `waiting`, `deliver` | When does a message enter the log? |
-//! | `aliases`, `receive` | What happens to a message that arrives? |
+//! | `aliases`, `adoption`, `receive` | What happens to a message that arrives? |
 //! | `fetch`, `pages`, `answer`, `overdue`, `announce` | What does a daemon lack, how does it get that, and by when? |
 //! | `compat` | How does it work with daemons of older versions? |
 //! | `congestion`, `bottleneck` | Can the mesh carry more? |
@@ -46,6 +46,7 @@
 mod message;
 mod summary;
 mod ledger;
+mod meter;
 mod links;
 mod outboxes;
 mod peers;
@@ -64,6 +65,7 @@ mod version1_order;
 mod waiting;
 mod deliver;
 mod aliases;
+mod adoption;
 mod receive;
 mod fetch;
 mod pages;
@@ -104,4 +106,4 @@ pub use message::{Message, digest};
 pub use outboxes::LinkOutboxes;
 pub(crate) use overview::Overview;
 pub(crate) use situation::Situation;
-pub(crate) use window::Pipelining;
+pub(crate) use window::PublisherState;

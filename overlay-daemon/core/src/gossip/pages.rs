@@ -10,7 +10,7 @@ use super::outboxes::LinkOutboxes;
 use super::receive::{Pipeline, Provenance};
 use crate::counts::Serial;
 use crate::identity::TenantId;
-use crate::record::{Page, PageEntry, Record, Trace};
+use crate::record::{Page, PageEntry, Range, Record, Trace};
 use crate::status::Reason;
 use crate::time::Millis;
 
@@ -63,9 +63,9 @@ pub(super) fn handle_page(
     if let Some(link) = cx.links.get_mut(link)
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
     {
-        exchange.handle_page(&mut link.round_trip, now);
+        exchange.requester.handle_page(&mut link.round_trip, now);
         if has_progress {
-            exchange.handle_progress(now);
+            exchange.requester.handle_progress(now);
         }
         link.handle_delivery(now);
     }
@@ -82,11 +82,15 @@ fn finish_request(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
     let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
 
     // An answer leaves out what was in flight, so an empty one need not be a failure.
-    if exchange.requested().iter().any(|range| ledger.have(range.origin) > range.after) {
-        exchange.handle_progress(now);
+    let is_served = |&Range { origin, after, .. }: &Range| {
+        let mut arriving = link.assemblies.arrivals().filter_map(|arrival| arrival.label);
+        ledger.have(origin) > after || arriving.any(|label| label.serial == Serial { origin, number: after + 1 })
+    };
+    if exchange.requester.requested().iter().any(is_served) {
+        exchange.requester.handle_progress(now);
     }
-    let Some(requested_at) = exchange.requested_at() else { return };
-    exchange.finish_request(&link.round_trip, now);
+    let Some(requested_at) = exchange.requester.requested_at() else { return };
+    exchange.requester.finish_request(&link.round_trip, now);
     link.handle_transfer(requested_at, now);
 }
 
@@ -110,7 +114,7 @@ fn handle_evicted(
     let is_credible = base.number <= claim.have && origin != cx.daemon;
 
     let have = ledger.have(origin);
-    let reliable = cx.links.exchanges(tenant).filter(|exchange| !exchange.is_failing());
+    let reliable = cx.links.exchanges(tenant).filter(|exchange| !exchange.requester.is_failing());
     let mut offers = reliable.filter_map(|exchange| exchange.offer(origin));
     let is_next_offered = offers.any(|offer| offer.base <= have && have < offer.have);
     // During the start, the history of one peer is enough.

@@ -17,7 +17,7 @@ use super::confirmations::Confirmations;
 use super::context::Context;
 use super::deliver::Sequencer;
 use super::ledger::Stored;
-use super::links::{Arrival, LinkId, MessageKey, Route, SLOW_MS};
+use super::links::{Arrival, Link, LinkId, MessageKey, Route, SLOW_MS};
 use super::log::{Content, Disposition, Entry};
 use super::message::{Message, digest};
 use super::order::Held;
@@ -95,7 +95,7 @@ impl Pipeline {
         self.accept(cx, arrival, now, out)
     }
 
-    /// Handles a chunk, and the messages that it completes.
+    /// Handles a chunk, and the messages that it completes. Returns whether there were any.
     pub(super) fn handle_chunk(
         &mut self,
         cx: &mut Context,
@@ -104,11 +104,18 @@ impl Pipeline {
         frame: &Bytes,
         now: Millis,
         out: &mut impl LinkOutboxes,
-    ) -> Result<(), Reason> {
-        let Some(link) = cx.links.get_mut(provenance.link) else { return Ok(()) };
+    ) -> Result<bool, Reason> {
+        let Some(link) = cx.links.get_mut(provenance.link) else { return Ok(false) };
         link.handle_delivery(now);
         let complete = link.assemblies.add(provenance.tenant, chunk, frame, now);
+        if link.is_answering(now)
+            && let Some(ledger) = cx.ledgers.get_mut(&provenance.tenant)
+        {
+            // Nothing is given up while an answer is arriving, even if the link is too slow to stay live.
+            ledger.handle_old_message(now);
+        }
         report_slow_arrival(cx, provenance, now, out);
+        let has_completed = !complete.is_empty();
         let mut result = Ok(());
         for arrival in complete {
             if !arrival.has_valid_chunks() {
@@ -123,7 +130,7 @@ impl Pipeline {
                 result = result.and(accepted);
             }
         }
-        result
+        result.map(|()| has_completed)
     }
 
     /// Deals with a message that is or was here already. Returns false if it is new, or if it must be logged again for
@@ -206,18 +213,13 @@ impl Pipeline {
             // A daemon without peers needs no second holder.
             None => cx.peers.is_empty(),
         };
-        let serial = message.label.serial;
-        let is_ahead =
-            |cx: &Context| cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
-        // This daemon would have to adopt such a message, and may be too slow to serve the new number.
-        if route == Route::Pushed && sending_link.is_some_and(|link| link.is_silent) && is_ahead(cx) {
-            return Ok(());
-        }
         let held = Held { message: Arc::clone(&message), sender, route, since: now };
 
         let mut waits = !is_duplicate && must_wait(cx, self.sequencer.buffer(), &held, now);
         if waits && !self.sequencer.buffer().has_capacity(&held, cx.config.store_bytes / 4) {
-            if route == Route::Pushed || is_ahead(cx) {
+            let serial = message.label.serial;
+            let is_ahead = cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
+            if route == Route::Pushed || is_ahead {
                 cx.handle_dropped(from, key, message.published_at, now);
                 return Err(Reason::Overflow);
             }
@@ -329,16 +331,23 @@ fn plausible_publication_time(cx: &Context, arrival: &Arrival) -> Millis {
 /// A checksum that differs makes a daemon fetch numbers that it has passed. It may have evicted such a message together
 /// with its id. Or the message is from before the start, and was skipped because another peer had evicted it.
 /// A push can be as old, if it has waited in a link that was cut.
+///
+/// Or a gap was reported for it while it waited in a slow link. Under a new number, the whole mesh would have to fetch it
+/// from this slow daemon. A prompt push does get one, because it shows that the peer which caused the gap has lied.
 fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
     let Some(Label { serial, .. }) = arrival.label else { return false };
     let Some(sequence) = cx.ledger(arrival.tenant).and_then(|ledger| ledger.sequence(serial.origin)) else {
         return false;
     };
+    let is_slow = |link: &Link| link.is_silent || link.ping_ms >= SLOW_MS + link.round_trip.min_ms();
+    let was_given_up =
+        serial.number <= sequence.base() && sequence.summary().covers(&arrival.envelope.topic, serial.number);
     if arrival.route != Route::Fetched {
-        return sequence.has_expired(serial.number) && !cx.log.knows(&arrival.id);
+        let has_waited = was_given_up && arrival.from.and_then(|link| cx.links.get(link)).is_some_and(is_slow);
+        return (has_waited || sequence.has_expired(serial.number)) && !cx.log.knows(&arrival.id);
     }
     let was_skipped_at_start = serial.number <= sequence.base() && arrival.published_at < cx.started_at;
-    sequence.is_gone(serial.number) || was_skipped_at_start
+    sequence.is_gone(serial.number) || was_skipped_at_start || was_given_up
 }
 
 /// Begins to collect the chunks of a message, if there is memory for them.

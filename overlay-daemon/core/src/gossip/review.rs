@@ -1,6 +1,7 @@
 //! Whether a daemon is current depends on its links as well as on its ledgers, and is too expensive to work out for
 //! every record. So it is decided in a *review*, once a second and soon after anything that may change the result.
 
+use super::adoption::review_lost_peers;
 use super::announce;
 use super::announce_timer::ANNOUNCE_MS;
 use super::compat::needs_older_history;
@@ -46,6 +47,7 @@ pub(super) fn review_tenant(
         sequencer.release_due(cx, now);
         cx.next_review.by(now);
     }
+    review_lost_peers(cx, tenant, now);
     sequencer.log_losses(cx, tenant, now);
     announce::schedule(cx, tenant, now);
 }

@@ -78,6 +78,11 @@ impl Summary {
         any_topic.into_iter().chain(topics)
     }
 
+    /// Whether it may include a message with this topic and number.
+    pub(super) fn covers(&self, topic: &Topic, number: u64) -> bool {
+        number <= self.any_topic.number || self.topics.get(topic).is_some_and(|newest| number <= newest.number)
+    }
+
     /// When the last of the messages was published.
     pub(super) fn last_published_at(&self) -> Option<Millis> {
         self.iter().map(|(_, newest)| newest.published_at).max()

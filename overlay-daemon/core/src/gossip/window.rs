@@ -19,11 +19,23 @@ pub(super) struct Share {
     queued_bytes: u64,
 }
 
-/// Whether the publisher of a message waits for the confirmation of earlier ones.
+/// What has become of a publisher's earlier messages. Each state may exceed the window further than the one before, or a
+/// publisher that keeps it full would leave the others no turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pipelining {
-    Idle,
+pub(crate) enum PublisherState {
+    /// Some wait for their confirmation.
     Waiting,
+    /// All are answered.
+    Idle,
+    /// All have been rejected for seconds.
+    Starved,
+}
+
+/// The bounds of a window that hold before any link is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ceiling {
+    pub(super) bytes: u64,
+    pub(super) frames: u64,
 }
 
 /// The unconfirmed messages of one lane. Each lane has its own window, so that large and small messages don't keep each
@@ -64,21 +76,24 @@ impl Window {
         }
     }
 
-    /// Whether a new message must wait. An idle publisher may exceed the window, or one that keeps it full would leave
-    /// the others no turn.
-    pub(super) fn is_full(&self, pipelining: Pipelining) -> bool {
-        let Some(max_bytes) = self.max_bytes else { return false };
-        match pipelining {
-            Pipelining::Waiting => self.bytes >= max_bytes,
-            Pipelining::Idle => self.bytes >= 2 * max_bytes && self.messages > 1,
+    /// Whether a new message must wait.
+    pub(super) fn is_full(&self, publisher: PublisherState, ceiling: Ceiling) -> bool {
+        let max_bytes = self.max_bytes.unwrap_or(u64::MAX);
+        let is_at_ceiling = self.bytes > ceiling.bytes || self.frames as u64 >= ceiling.frames;
+        match publisher {
+            PublisherState::Waiting => is_at_ceiling || self.bytes >= max_bytes,
+            PublisherState::Idle => is_at_ceiling || (self.bytes / 2 >= max_bytes && self.messages > 1),
+            PublisherState::Starved => self.without_average_message().is_full(PublisherState::Idle, ceiling),
         }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    pub(super) fn frames(&self) -> usize {
-        self.frames
+    fn without_average_message(&self) -> Self {
+        let messages = self.messages.max(1);
+        Self {
+            bytes: self.bytes - self.bytes / messages as u64,
+            frames: self.frames - self.frames / messages,
+            messages: messages - 1,
+            max_bytes: self.max_bytes,
+        }
     }
 }

@@ -11,13 +11,16 @@ use std::collections::VecDeque;
 use super::request::Request;
 use super::throttle::Usage;
 use crate::control::LastMessage;
-use crate::gossip::Pipelining;
+use crate::gossip::PublisherState;
 use crate::message::{MessageId, PublisherId};
 use crate::routine::OUT_OF_TURN;
 use crate::status::{Rejection, Status};
+use crate::time::Millis;
 
 /// The limit on a stream's queued answers. The limit on a client's requests in flight may be lower.
 const MAX_ANSWERS: usize = 1_024;
+/// A publisher that is throttled for this long is starved.
+const STARVED_MS: u64 = 3_000;
 
 #[derive(Debug)]
 enum Answer {
@@ -55,6 +58,8 @@ pub(super) struct Publisher {
     last: LastMessage,
     has_published: bool,
     answers: VecDeque<Answer>,
+    /// When the first message since the last published one was throttled.
+    throttled_since: Option<Millis>,
     pub(super) usage: Usage,
 }
 
@@ -67,12 +72,24 @@ impl Publisher {
             last: after.unwrap_or(none),
             has_published: false,
             answers: VecDeque::new(),
+            throttled_since: None,
             usage: Usage::default(),
         }
     }
 
-    pub(super) fn pipelining(&self) -> Pipelining {
-        if self.answers.is_empty() { Pipelining::Idle } else { Pipelining::Waiting }
+    pub(super) fn state(&self, now: Millis) -> PublisherState {
+        if !self.answers.is_empty() {
+            PublisherState::Waiting
+        } else if self.throttled_since.is_some_and(|since| now.since(since) >= STARVED_MS) {
+            PublisherState::Starved
+        } else {
+            PublisherState::Idle
+        }
+    }
+
+    /// A message was rejected because of a bottleneck.
+    pub(super) fn handle_throttled(&mut self, now: Millis) {
+        self.throttled_since.get_or_insert(now);
     }
 
     pub(super) fn id(&self) -> PublisherId {
@@ -112,6 +129,7 @@ impl Publisher {
     pub(super) fn handle_published(&mut self, message: LastMessage, answer: MessageId, waiting: Option<Request>) {
         self.last = message;
         self.has_published = true;
+        self.throttled_since = None;
         self.answers.push_back(match waiting {
             Some(request) => Answer::Unconfirmed { message: message.id, answer, request },
             None => Answer::Accepted(answer),

@@ -250,16 +250,17 @@ fn publish(
     let previous = publisher.last().id;
     let envelope = Envelope { attributes, topic, publisher: publisher.id(), number, previous, headers, size, hash };
 
-    let pipelining = publisher.pipelining();
+    let publisher_state = publisher.state(time.now);
     let attempt = Attempt {
         size,
-        bottleneck: cx.gossip.bottleneck(frame.tenant, &envelope, pipelining),
+        bottleneck: cx.gossip.bottleneck(frame.tenant, &envelope, publisher_state),
         daemons: cx.gossip.reachable_daemons(frame.tenant),
         burst_frames: cx.config.gossip.burst_frames,
     };
     if let Err(bottleneck) = throttle.admit(attempt, &mut publisher.usage, &mut state.limits.reserve_usage, time.now) {
+        publisher.handle_throttled(time.now);
         cx.gossip.count_throttled(bottleneck);
-        return Err(throttle::rejection(bottleneck, pipelining));
+        return Err(throttle::rejection(bottleneck, publisher_state));
     }
 
     // Version 1 of the records derives ids differently, and its clients expect such an id.

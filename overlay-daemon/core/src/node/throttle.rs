@@ -4,7 +4,7 @@
 //! Quiet publishers go on meanwhile, from a small *reserve*. A publisher may use only as much as is still free of it
 //! (Choudhury and Hahne 1998). So however many publishers want more, they leave room for one that wants less.
 
-use crate::gossip::{Bottleneck, Pipelining};
+use crate::gossip::{Bottleneck, PublisherState};
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, TICK_MS};
 
@@ -93,9 +93,9 @@ impl Throttle {
             Some(bottleneck) => {
                 self.reserve.fade(now);
                 session.fade(now);
-                let free = attempt.reserve_bytes().saturating_sub(self.reserve.bytes);
+                let free_afterwards = attempt.reserve_bytes().saturating_sub(self.reserve.bytes + cost);
                 // The session counts too, or it could take the whole reserve with ever new topics.
-                if cost + publisher.bytes + session.bytes / 4 > free {
+                if cost + publisher.bytes + session.bytes / 4 > free_afterwards {
                     return Err(bottleneck);
                 }
                 self.reserve.add(cost);
@@ -108,11 +108,11 @@ impl Throttle {
 }
 
 /// The answer to a message that was not admitted.
-pub(super) const fn rejection(bottleneck: Bottleneck, pipelining: Pipelining) -> Rejection {
-    let (message, retry_after_ms) = match (bottleneck, pipelining) {
+pub(super) const fn rejection(bottleneck: Bottleneck, publisher_state: PublisherState) -> Rejection {
+    let (message, retry_after_ms) = match (bottleneck, publisher_state) {
         // This answer follows those to the earlier messages, so the link may be idle when it arrives.
-        (Bottleneck::Links, Pipelining::Waiting) => (LINKS_FULL, 5),
-        (Bottleneck::Links, Pipelining::Idle) => (LINKS_FULL, 100),
+        (Bottleneck::Links, PublisherState::Waiting) => (LINKS_FULL, 5),
+        (Bottleneck::Links, _) => (LINKS_FULL, 100),
         (Bottleneck::Mesh, _) => (MESH_LAGS, 250),
     };
     Rejection::retry_after(Status::QuotaExhausted, message, retry_after_ms)
@@ -121,7 +121,7 @@ pub(super) const fn rejection(bottleneck: Bottleneck, pipelining: Pipelining) ->
 /// Why publishers are throttled, and what helps, in the words that they get themselves.
 #[must_use]
 pub fn throttling_advice(bottleneck: Bottleneck) -> &'static str {
-    rejection(bottleneck, Pipelining::Idle).message
+    rejection(bottleneck, PublisherState::Idle).message
 }
 
 #[cfg(test)]

@@ -98,7 +98,9 @@ impl Download {
             let provenance = Provenance { link: self.link, tenant, label: None, route: Route::OlderLog, published_at };
             for frame in frames {
                 let handled = match Record::decode(frame.clone()) {
-                    Some(Record::Chunk(chunk)) => pipeline.handle_chunk(cx, provenance, &chunk, &frame, now, out),
+                    Some(Record::Chunk(chunk)) => {
+                        pipeline.handle_chunk(cx, provenance, &chunk, &frame, now, out).map(drop)
+                    }
                     Some(record) => pipeline.handle_first_frame(cx, provenance, record, frame, now, out),
                     None => Ok(()),
                 };

@@ -94,8 +94,22 @@ impl Backlog {
         self.0.is_empty()
     }
 
-    /// Compares the backlog with the ledger, and returns this daemon's lag.
-    pub(super) fn review(&mut self, ledger: &Ledger, tolerance: Tolerance, now: Millis) -> Lag {
+    pub(super) fn memory(&self) -> u64 {
+        self.0
+            .values()
+            .map(|arrears| (size_of::<Arrears>() + arrears.samples.capacity() * size_of::<Sample>()) as u64)
+            .sum()
+    }
+
+    /// Compares the backlog with the ledger, and returns this daemon's lag. A lag behind an origin that
+    /// `is_crowded_out` is blamed on all origins.
+    pub(super) fn review(
+        &mut self,
+        ledger: &Ledger,
+        tolerance: Tolerance,
+        is_crowded_out: impl Fn(Incarnation) -> bool,
+        now: Millis,
+    ) -> Lag {
         self.0.retain(|origin, _| ledger.sequence(*origin).is_some_and(|sequence| sequence.have() < sequence.heard()));
         let mut by_age = Lag::None;
         let mut amounts = Vec::new();
@@ -115,7 +129,8 @@ impl Backlog {
 
             amounts.push((origin, lacking));
             if is_too_old {
-                by_age = including(by_age, origin);
+                let is_sole_cause = by_age == Lag::None && !is_crowded_out(origin);
+                by_age = if is_sole_cause { Lag::One(origin) } else { Lag::Several };
             }
         }
 
@@ -127,8 +142,4 @@ impl Backlog {
         let main_origin = amounts.iter().find(|(_, lacking)| *lacking >= total - total / 8);
         main_origin.map_or(Lag::Several, |(origin, _)| Lag::One(*origin))
     }
-}
-
-fn including(lag: Lag, origin: Incarnation) -> Lag {
-    if lag == Lag::None { Lag::One(origin) } else { Lag::Several }
 }

@@ -9,7 +9,6 @@
 //! A daemon's own peers can't decide that: in a ring, a lagging half of the mesh looks like one slow peer.
 
 mod backlog;
-mod meter;
 mod reports;
 
 use std::collections::BTreeMap;
@@ -19,12 +18,12 @@ use super::context::Context;
 use super::ledger::Ledger;
 use super::links::LinkId;
 use super::message::saturating_u32;
+use super::meter::Meter;
 use super::outboxes::LinkOutboxes;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{Item, Lag, LagReport, MAX_LAG_REPORTS, Record, Table};
 use crate::time::{Deadline, Millis};
 use backlog::{Backlog, Tolerance};
-use meter::Meter;
 use reports::{News, Reports};
 
 /// How often the lag is reviewed and reports are passed on, while this daemon lacks anything or any daemon lags.
@@ -54,7 +53,10 @@ pub(super) struct Congestion {
 }
 
 impl Congestion {
-    pub(super) fn count_intake(&mut self, bytes: usize, now: Millis) {
+    pub(super) fn count_intake(&mut self, cx: &mut Context, link: LinkId, bytes: usize, now: Millis) {
+        if let Some(link) = cx.links.get_mut(link) {
+            link.intake.add(bytes as u64, now);
+        }
         self.intake.add(bytes as u64, now);
     }
 
@@ -113,7 +115,8 @@ impl Congestion {
         let own_speed = confirmations.are_links_full(now).then_some(peak_speed);
         for (&tenant, state) in &mut self.tenants {
             let Some(ledger) = cx.ledger(tenant) else { continue };
-            let own_lag = state.backlog.review(ledger, tolerance, now);
+            let is_crowded_out = |origin| is_crowded_out(cx, tenant, ledger, origin);
+            let own_lag = state.backlog.review(ledger, tolerance, is_crowded_out, now);
             state.reports.purge(ledger);
             state.reports.update_own(cx.daemon, own_lag, speed, ledger, now);
 
@@ -143,6 +146,11 @@ impl Congestion {
         reports.flatten().map(|report| report.author).collect()
     }
 
+    /// An estimate of the memory that it takes.
+    pub(super) fn memory(&self) -> u64 {
+        self.tenants.values().map(|state| state.backlog.memory() + state.reports.memory()).sum()
+    }
+
     /// How many daemons lag, in the tenant with the most.
     pub(super) fn lagging(&self) -> usize {
         self.tenants.values().map(|state| state.lagging).max().unwrap_or(0)
@@ -156,6 +164,15 @@ fn tolerance(cx: &Context, now: Millis) -> Tolerance {
     let turnover_ms =
         if cx.log.len() as u64 > messages { cx.log.lag_ms(cx.log.end() - messages - 1, now) } else { age_ms };
     Tolerance { age_ms, heard_since: now.before(age_ms.min(turnover_ms)), messages }
+}
+
+/// Whether a peer could forward an origin's messages, and this daemon lacks more than a third of those that it keeps. The
+/// origin's links are not the cause then, and every new message brings their eviction closer.
+fn is_crowded_out(cx: &Context, tenant: TenantId, ledger: &Ledger, origin: Incarnation) -> bool {
+    let have = ledger.have(origin);
+    let forwarders = cx.links.counting(tenant).filter(|peer| peer.link.remote.daemon != origin);
+    let furthest = forwarders.filter_map(|peer| peer.exchange.offer(origin)).max_by_key(|offer| offer.have);
+    furthest.is_some_and(|offer| offer.have.saturating_sub(have) > offer.have.saturating_sub(offer.base) / 3)
 }
 
 /// A daemon with fewer sessions than this one moves fewer bytes without being slower. That can double its speed at most,

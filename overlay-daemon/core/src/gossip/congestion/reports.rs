@@ -66,6 +66,10 @@ impl Reports {
         self.known.retain(|author, _| ledger.membership().has_row(*author));
     }
 
+    pub(super) fn memory(&self) -> u64 {
+        (self.known.len() * (size_of::<Known>() + size_of::<News>())) as u64
+    }
+
     pub(super) fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news).into_values().collect()
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::reachability::{Reachability, Rows};
+use super::reachability::{Reachability, Rows, distances};
 use crate::identity::Incarnation;
 use crate::record::{Contact, Name, Row, Stage};
 
@@ -145,8 +145,22 @@ impl Membership {
 
     /// How many live sessions an origin has, by its row.
     pub(in crate::gossip) fn live_sessions(&self, origin: Incarnation) -> usize {
+        self.live_contacts(origin).count()
+    }
+
+    fn live_contacts(&self, origin: Incarnation) -> impl Iterator<Item = Incarnation> {
         let peers = self.row(origin).into_iter().flat_map(|row| &row.peers);
-        peers.filter(|(_, contact)| matches!(contact, Contact::Live(_))).count()
+        peers.filter_map(|(_, contact)| if let Contact::Live(peer) = contact { Some(*peer) } else { None })
+    }
+
+    /// Whether a peer whose table is up to date here reaches an origin. A daemon without such a peer can't tell, unless
+    /// the origin has nobody else to talk to.
+    pub(in crate::gossip) fn may_peers_reach(&self, origin: Incarnation) -> bool {
+        let peers: Vec<Incarnation> = self.live_contacts(self.own).collect();
+        if peers.is_empty() {
+            return self.reachability.is_split;
+        }
+        self.reaches(origin) || distances(&self.rows, &peers).contains_key(&origin)
     }
 
     /// How many daemons are within reach, this one included.

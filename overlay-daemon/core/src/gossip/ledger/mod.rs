@@ -362,6 +362,11 @@ impl Ledger {
         self.table.sequences.declare_accepted(number);
     }
 
+    /// Notes that another origin's messages up to this number may have been accepted.
+    pub(super) fn hear(&mut self, serial: Serial) {
+        self.table.sequences.hear(serial);
+    }
+
     /// A peer has confirmed this daemon's own message with this number.
     pub(super) fn handle_confirmed(&mut self, number: u64) {
         self.highest_confirmed = self.highest_confirmed.max(number);

@@ -252,7 +252,7 @@ fn live_peers<'a>(rows: &'a Rows, row: &'a Row) -> impl Iterator<Item = &'a Row>
 }
 
 /// The hops from the nearest of `starts` to each origin that can be reached, by a breadth-first search.
-fn distances(rows: &Rows, starts: &[Incarnation]) -> BTreeMap<Incarnation, u32> {
+pub(super) fn distances(rows: &Rows, starts: &[Incarnation]) -> BTreeMap<Incarnation, u32> {
     let mut distances: BTreeMap<Incarnation, u32> = starts.iter().map(|origin| (*origin, 0)).collect();
     let mut queue: VecDeque<(&Row, u32)> =
         starts.iter().filter_map(|origin| rows.get(origin)).map(|row| (row, 0)).collect();

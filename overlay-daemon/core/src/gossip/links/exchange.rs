@@ -11,22 +11,12 @@
 use std::collections::BTreeMap;
 
 use super::in_flight::InFlight;
-use super::round_trip::RoundTrip;
+use super::requester::Requester;
 use crate::counts::Serial;
 use crate::gossip::ledger::{Changes, Sequence};
 use crate::identity::Incarnation;
 use crate::record::{Count, Item, Range};
 use crate::time::Millis;
-
-/// The number of useless answers in a row after which a peer is asked only for what no other peer offers. The backoff
-/// stops growing there.
-const MAX_FAILURES: u32 = 3;
-/// While its link delivers other messages, a request waits this long for its next page.
-const MAX_PAGE_MS: u64 = 4_000;
-/// It waits this long in all.
-const MAX_REQUEST_MS: u64 = 10_000;
-/// After a request has timed out, the peer gets no such extra time for a first page for this long.
-const PROBATION_MS: u64 = 30_000;
 
 /// Whether this daemon knows the peer's table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,17 +73,6 @@ impl Claim {
     }
 }
 
-/// A Want of this daemon that is not completely answered yet.
-#[derive(Debug)]
-struct Request {
-    ranges: Vec<Range>,
-    sent_at: Millis,
-    has_first_page: bool,
-    deadline: Millis,
-    /// When the answer last brought anything.
-    progress_at: Option<Millis>,
-}
-
 /// What this daemon and one peer have told each other about one tenant.
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Exchange {
@@ -112,12 +91,7 @@ pub(in crate::gossip) struct Exchange {
     claims: BTreeMap<Incarnation, Claim>,
     /// The ranges to ask for because the checksums differ, at most one for each origin.
     mismatches: BTreeMap<Incarnation, Range>,
-    request: Option<Request>,
-    /// How many requests in a row have brought nothing.
-    failures: u32,
-    /// The peer is not asked before this time.
-    backoff_until: Millis,
-    probation_until: Millis,
+    pub(in crate::gossip) requester: Requester,
 }
 
 /// Learning the peer's table.
@@ -128,6 +102,11 @@ impl Exchange {
 
     pub(in crate::gossip) fn is_live(&self) -> bool {
         self.state == SyncState::Live
+    }
+
+    /// Whether the peer may be sent a request now.
+    pub(in crate::gossip) fn can_be_asked(&self, now: Millis) -> bool {
+        self.is_live() && self.requester.is_idle(now)
     }
 
     /// Takes the number for a new Sync. It is never 0, which records use for "no Sync".
@@ -153,7 +132,7 @@ impl Exchange {
     /// Nothing more may come from the peer.
     pub(in crate::gossip) fn handle_contact_lost(&mut self) {
         self.state = SyncState::Down;
-        self.request = None;
+        self.requester.cancel();
     }
 
     /// The peer has announced a count. `own` is what this daemon has of the same origin.
@@ -294,103 +273,5 @@ impl Exchange {
 
     pub(in crate::gossip) fn take_peer_want(&mut self) -> Option<Vec<Range>> {
         self.peer_want.take()
-    }
-}
-
-/// Asking the peer for messages, with one request at a time.
-impl Exchange {
-    /// Whether the peer may be sent a request now.
-    pub(in crate::gossip) fn can_be_asked(&self, now: Millis) -> bool {
-        self.is_live() && self.request.is_none() && now >= self.backoff_until
-    }
-
-    /// How many requests in a row have brought nothing.
-    pub(in crate::gossip) fn failures(&self) -> u32 {
-        self.failures
-    }
-
-    /// Whether the last [`MAX_FAILURES`] requests have all brought nothing.
-    pub(in crate::gossip) fn is_failing(&self) -> bool {
-        self.failures >= MAX_FAILURES
-    }
-
-    /// Whether the last request has brought something, and none has timed out lately.
-    pub(in crate::gossip) fn is_reliable(&self, now: Millis) -> bool {
-        self.failures == 0 && now >= self.probation_until
-    }
-
-    /// What the open request asks for.
-    pub(in crate::gossip) fn requested(&self) -> &[Range] {
-        self.request.as_ref().map_or(&[], |request| &request.ranges)
-    }
-
-    /// When the open request was sent.
-    pub(in crate::gossip) fn requested_at(&self) -> Option<Millis> {
-        self.request.as_ref().map(|request| request.sent_at)
-    }
-
-    /// When the open request times out, or else when the backoff ends.
-    pub(in crate::gossip) fn next_deadline(&self, now: Millis) -> Option<Millis> {
-        match &self.request {
-            Some(request) => Some(request.deadline),
-            None => (self.backoff_until > now).then_some(self.backoff_until),
-        }
-    }
-
-    pub(in crate::gossip) fn begin_request(&mut self, ranges: Vec<Range>, round_trip: &RoundTrip, now: Millis) {
-        let deadline = now.after(self.with_backoff(round_trip.page_timeout_ms()));
-        self.request = Some(Request { ranges, sent_at: now, has_first_page: false, deadline, progress_at: None });
-    }
-
-    /// A page of the answer has come. The first one measures the round trip.
-    pub(in crate::gossip) fn handle_page(&mut self, round_trip: &mut RoundTrip, now: Millis) {
-        let Some(request) = &mut self.request else { return };
-        if !request.has_first_page {
-            request.has_first_page = true;
-            round_trip.update(now.since(request.sent_at));
-        }
-    }
-
-    /// The answer has brought something, or what it asks for has come in another way.
-    pub(in crate::gossip) fn handle_progress(&mut self, now: Millis) {
-        if let Some(request) = &mut self.request {
-            request.progress_at = Some(now);
-        }
-    }
-
-    /// The last page of the answer has come.
-    pub(in crate::gossip) fn finish_request(&mut self, round_trip: &RoundTrip, now: Millis) {
-        let Some(request) = self.request.take() else { return };
-        if request.progress_at.is_some() {
-            self.failures = 0;
-        } else {
-            self.back_off(round_trip, now);
-        }
-    }
-
-    /// Gives the open request up if it is overdue. Until the link stalls, the answer may wait behind other messages.
-    pub(in crate::gossip) fn expire_request(&mut self, round_trip: &RoundTrip, stalls_at: Millis, now: Millis) {
-        let Some(request) = &mut self.request else { return };
-        let page_limit = request.progress_at.unwrap_or(request.sent_at).after(MAX_PAGE_MS);
-        let limit = page_limit.min(request.sent_at.after(MAX_REQUEST_MS)).after(4 * round_trip.min_ms());
-        if request.has_first_page || now >= self.probation_until {
-            request.deadline = request.deadline.max(stalls_at.min(limit));
-        }
-        if request.deadline <= now {
-            self.probation_until = now.after(PROBATION_MS);
-            self.request = None;
-            self.back_off(round_trip, now);
-        }
-    }
-
-    fn back_off(&mut self, round_trip: &RoundTrip, now: Millis) {
-        self.failures = self.failures.saturating_add(1);
-        // The plain timeout grows with the queues, and would keep a full link from being asked for half a minute.
-        self.backoff_until = now.after(self.with_backoff(round_trip.push_timeout_ms()));
-    }
-
-    /// Doubles a time for each failure.
-    fn with_backoff(&self, ms: u64) -> u64 {
-        ms << self.failures.min(MAX_FAILURES)
     }
 }

@@ -6,6 +6,7 @@ mod version;
 mod round_trip;
 mod quota;
 mod in_flight;
+mod requester;
 mod exchange;
 mod missing_ids;
 mod older;
@@ -14,6 +15,7 @@ mod assembly;
 use std::collections::BTreeMap;
 
 use super::ledger::Sequence;
+use super::meter::Meter;
 use crate::freshness::Freshness;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::Name;
@@ -69,8 +71,10 @@ pub(super) struct Link {
     pub(super) heard_at: Millis,
     /// It counts as delivering messages until this time.
     pub(super) stalls_at: Millis,
-    /// Of several links, the one with the earliest turn is asked for messages.
+    /// It has been slow. Until this time, it is asked for messages only if no other link is faster.
     pub(super) next_turn: Millis,
+    /// The gossip that it has brought.
+    pub(super) intake: Meter,
     /// When the peer was last told that its chunks are arriving.
     pub(super) receipt_at: Millis,
     pub(super) freshness: Freshness,
@@ -94,6 +98,7 @@ impl Link {
             heard_at: now,
             stalls_at: Millis(0),
             next_turn: Millis(0),
+            intake: Meter::default(),
             receipt_at: Millis(0),
             freshness: Freshness::new(remote.fresh_ms, now),
             is_silent: false,

@@ -2,7 +2,7 @@
 
 use super::scripted::*;
 use super::*;
-use crate::record::{Lag, LagReport, Range};
+use crate::record::{Count, Item, Lag, LagReport, PageEntry, Range, Trace};
 
 fn publish(test: &mut Scripted, (envelope, payload): &Published) {
     let time = Time { now: test.now, unix_ms: 0 };
@@ -72,7 +72,7 @@ fn a_peer_that_keeps_receiving_holds_a_confirmation_for_30_seconds() {
 fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
     let mut test = Scripted::new(3);
     test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_backpressure = true;
-    let bottleneck = |test: &Scripted, n| test.engine.bottleneck(TENANT, &message(n).0, Pipelining::Idle);
+    let bottleneck = |test: &Scripted, n| test.engine.bottleneck(TENANT, &message(n).0, PublisherState::Idle);
     publish(&mut test, &message(1));
 
     let reports =
@@ -88,4 +88,56 @@ fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
     test.receive(LINK_B, record).unwrap();
     test.run(1_200);
     assert_eq!(bottleneck(&test, 2), None, "a second copy of a report is no news");
+}
+
+#[test]
+fn an_empty_answer_is_no_failure_while_the_wanted_message_arrives() {
+    let mut test = Scripted::new(1);
+    test.offer(LINK_A, 1);
+    while test.wants(LINK_A).is_empty() {
+        test.run(10);
+    }
+    let begin = Record::Numbered(label(1), records_of(&Chain::new(1).next(vec![7; 200_000]))[0].encode());
+    test.receive(LINK_A, begin).unwrap();
+    test.answer(LINK_A, Vec::new());
+    assert!(test.engine.cx().links.exchange(test.links[LINK_A], TENANT).unwrap().can_be_asked(test.now));
+}
+
+#[test]
+fn a_message_that_arrives_after_its_gap_gets_no_new_number() {
+    let mut test = Scripted::new(2);
+    test.offer(LINK_A, 1);
+    let trace = Trace { topic: Some(message(1).0.topic.clone()), number: 1, age_ms: 0 };
+    test.answer(LINK_A, vec![PageEntry::Evicted(label(1).serial, vec![trace])]);
+    assert_eq!(test.engine.stats().lost, 1);
+
+    test.answer(LINK_B, vec![entry(1, 0, &message(1))]);
+    assert_eq!(test.engine.cx().ledger(TENANT).unwrap().next_serial().number, 1);
+}
+
+#[test]
+fn a_lag_behind_what_a_peer_could_forward_is_blamed_on_all_origins() {
+    let origin = peer(LINK_A).origin;
+    for (link, expected) in [(LINK_A, Lag::One(origin)), (LINK_B, Lag::Several)] {
+        let mut test = Scripted::new(2);
+        test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_backpressure = true;
+        test.tell(link, vec![Item::Count(Count { origin, have: 9, heard: 9, ..Count::default() })]);
+        test.run(3_000);
+        let lag = |record| if let Record::Lag(reports) = record { Some(reports[0].lag) } else { None };
+        assert_eq!(test.sent(LINK_B).into_iter().find_map(lag), Some(expected));
+    }
+}
+
+#[test]
+fn of_two_slow_links_the_faster_one_is_asked() {
+    let mut test = Scripted::new(2);
+    for (link, size) in [(LINK_A, 100), (LINK_B, 10_000)] {
+        test.push(link, &Chain::new(link as u128).next(vec![7; size]));
+        test.engine.cx_mut().links.get_mut(test.links[link]).unwrap().handle_transfer(Millis(0), test.now);
+        test.offer(link, 1);
+    }
+    while test.engine.stats().grafts == 0 {
+        test.run(10);
+    }
+    assert_eq!(test.wants(LINK_B), [1..=1]);
 }

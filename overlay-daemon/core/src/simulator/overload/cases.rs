@@ -147,6 +147,15 @@ fn two_publishers_among_three_equal_daemons_wait_for_the_third() {
     judge_crowd(scene, 45_000, 0.0);
 }
 
+/// One message fills the window, and its publisher is the first to know when it is confirmed.
+#[test]
+fn publishers_of_large_messages_at_one_daemon_take_turns() {
+    let mut scene = directed(Mesh { log_bytes: Some(7 << 20), ..Mesh::of(2).with_cap(16) });
+    scene.add_greedy([0, 0, 0], &[MIB]);
+    scene.measure(40_000);
+    scene.judge(Bounds { stall_ms: 15_000, ..Bounds::OVERLOAD });
+}
+
 #[test]
 fn publishers_beside_a_frozen_daemon_are_slowed_down() {
     let mut scene = directed(nine());

@@ -252,11 +252,20 @@ pub(super) fn evict(cx: &mut Context, now: Millis) {
             // The message was ahead of a hole, so no count covers it and no summary records its eviction. If it comes
             // again, it must count as new, so that whoever has missed it still gets it.
             cx.log.forget(&message.id);
-            // It can't be adopted any more. If its origin has crashed, the mesh must report it as lost.
-            let serial = message.label.serial;
-            if cx.lost_peers.get(&entry.tenant).is_some_and(|peers| peers.contains_key(&serial.origin)) {
-                ledger.hear(serial);
-            }
+            declare_unadopted(cx, &entry);
+        }
+    }
+}
+
+/// An evicted message can't be adopted any more, although this daemon may have confirmed it to a peer. So it announces
+/// that peer's number. If the peer has crashed, the mesh then reports the loss.
+fn declare_unadopted(cx: &mut Context, entry: &Entry) {
+    let Some(ledger) = cx.ledgers.get_mut(&entry.tenant) else { return };
+    for serial in entry.serials() {
+        let is_peer = cx.links.values().any(|link| link.remote.daemon == serial.origin);
+        let was_peer = cx.lost_peers.get(&entry.tenant).is_some_and(|peers| peers.contains_key(&serial.origin));
+        if is_peer || was_peer {
+            ledger.hear(serial);
         }
     }
 }

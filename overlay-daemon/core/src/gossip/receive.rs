@@ -108,12 +108,7 @@ impl Pipeline {
         let Some(link) = cx.links.get_mut(provenance.link) else { return Ok(false) };
         link.handle_delivery(now);
         let complete = link.assemblies.add(provenance.tenant, chunk, frame, now);
-        if link.is_answering(now)
-            && let Some(ledger) = cx.ledgers.get_mut(&provenance.tenant)
-        {
-            // Nothing is given up while an answer is arriving, even if the link is too slow to stay live.
-            ledger.handle_old_message(now);
-        }
+        postpone_gaps(cx, provenance, now);
         report_slow_arrival(cx, provenance, now, out);
         let has_completed = !complete.is_empty();
         let mut result = Ok(());
@@ -359,6 +354,18 @@ fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis,
     };
     if let Some(dropped) = dropped {
         cx.handle_dropped(dropped.from, dropped.key(), dropped.published_at, now);
+    }
+}
+
+/// A link can be too slow to stay live, so that an origin goes missing while its message is still arriving.
+fn postpone_gaps(cx: &mut Context, Provenance { link, tenant, .. }: Provenance, now: Millis) {
+    let Some(link) = cx.links.get(link).filter(|link| link.is_silent) else { return };
+    let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
+    let arrivals = link.assemblies.arrivals().filter(|arrival| arrival.tenant == tenant);
+    let is_origin_missing =
+        arrivals.filter_map(|arrival| arrival.label).any(|label| !ledger.membership().reaches(label.serial.origin));
+    if is_origin_missing {
+        ledger.handle_old_message(now);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::scripted::*;
 use super::*;
+use crate::counts::Serial;
 use crate::record::{Count, Item, Lag, LagReport, PageEntry, Range, Trace};
 
 fn publish(test: &mut Scripted, (envelope, payload): &Published) {
@@ -140,4 +141,16 @@ fn of_two_slow_links_the_faster_one_is_asked() {
         test.run(10);
     }
     assert_eq!(test.wants(LINK_B), [1..=1]);
+}
+
+#[test]
+fn a_confirmed_message_that_is_evicted_ahead_of_a_hole_is_announced() {
+    let mut test = Scripted::new(1);
+    test.configure(|config| config.dedupe_window_ms = 3_000);
+    let origin = peer(LINK_A).origin;
+    test.receive(LINK_A, numbered(Serial { origin, number: 2 }, &message(1))).unwrap();
+    for expected in [0, 2] {
+        test.run(2_500);
+        assert_eq!(test.engine.cx().ledger(TENANT).unwrap().sequence(origin).unwrap().heard(), expected);
+    }
 }

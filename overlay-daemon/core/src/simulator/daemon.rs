@@ -86,6 +86,8 @@ pub(super) struct Traffic {
     pub(super) others: u64,
     /// How many of the others are about values.
     pub(super) values: u64,
+    /// How many of the others tell of the health of daemons and links.
+    pub(super) members: u64,
     /// The bytes of both kinds.
     pub(super) bytes: u64,
 }
@@ -417,6 +419,8 @@ impl Daemon {
             } else {
                 self.traffic.others += 1;
                 self.traffic.values += u64::from(frame.payload.first() == Some(&crate::values::RECORD_KIND));
+                self.traffic.members +=
+                    u64::from(matches!(Record::decode(frame.payload.clone()), Some(Record::Members(_))));
             }
             self.traffic.bytes += frame.wire_len() as u64;
         } else if let Some(id) = accepted_message(frame) {

@@ -10,6 +10,7 @@ use super::world::World;
 
 /// How long an idle mesh is watched. Each daemon pings its peers within this time.
 const IDLE_MS: u64 = 11_000;
+const MAX_IDLE_ROUNDS: usize = 10;
 
 #[derive(PartialEq, Eq)]
 enum Expected {
@@ -87,8 +88,19 @@ impl World {
         }
     }
 
-    /// Checks that idle daemons send each other pings, and nothing else.
+    /// Checks that idle daemons send each other pings, and nothing else. They may first tell each other that problems
+    /// have ended, since `members` shows those for a while.
     fn check_idle_traffic(&mut self) {
+        for _ in 0..MAX_IDLE_ROUNDS {
+            self.run_idle();
+            if self.daemons.values().all(|daemon| daemon.traffic.members == 0) {
+                return;
+            }
+        }
+        panic!("{}: idle daemons keep describing themselves", self.now());
+    }
+
+    fn run_idle(&mut self) {
         for daemon in self.daemons.values_mut() {
             daemon.traffic = Traffic::default();
         }
@@ -98,7 +110,7 @@ impl World {
             // Daemons that have values compare them once a minute: a comparison, its answer and an acknowledgement.
             let max_values = if self.value_clients.is_empty() { 0 } else { 3 * self.plan[*host].len() as u64 };
             assert!(
-                traffic.others == traffic.values.min(max_values) && traffic.pings > 0,
+                traffic.others == traffic.members + traffic.values.min(max_values) && traffic.pings > 0,
                 "{}: idle daemon {host} sends {traffic:?}",
                 self.now()
             );

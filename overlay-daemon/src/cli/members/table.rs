@@ -186,7 +186,9 @@ fn peer_lines(member: &Member, width: usize, detail: Detail) -> Vec<String> {
         lines.extend(list(&format!("{}:", fault.word()), names, width, detail.list_lines.saturating_mul(2)));
     }
     if !others.is_empty() {
-        let rest = list(if faulty.is_empty() { "" } else { "up:" }, &others, width, detail.list_lines);
+        let has_unknown = member.peers.iter().any(|link| link.state == LinkState::Unknown);
+        let label = if has_unknown { "others:" } else { "up:" };
+        let rest = list(if faulty.is_empty() { "" } else { label }, &others, width, detail.list_lines);
         match (lines.last_mut(), rest.as_slice()) {
             (Some(last), [only]) if last.len() + "; ".len() + only.len() <= width => *last += &format!("; {only}"),
             _ => lines.extend(rest),

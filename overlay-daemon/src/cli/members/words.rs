@@ -8,7 +8,7 @@ pub(super) enum Condition {
     Unreachable,
     Duplicate,
     Lagging,
-    /// It has several working links, and all are slow or miss pings. So the daemon is the likely cause.
+    /// It has several sessions, and all are slow, silent or miss pings. So the daemon is the likely cause.
     Slow,
     Throttling,
     Left,
@@ -23,12 +23,14 @@ impl Condition {
     /// All that apply, in order. There is at least one.
     pub(super) fn all_of(member: &Member) -> Vec<Self> {
         let mut up = member.peers.iter().filter(|link| link.state == LinkState::Up);
+        let silent = member.peers.iter().filter(|link| link.state == LinkState::Silent).count();
+        let has_several = up.clone().next().is_some() && up.clone().count() + silent > 1;
         let is_late = |link: &MemberLink| link.problems.iter().flatten().any(|problem| *problem != LinkProblem::AtCap);
         let candidates = [
             (Self::Unreachable, member.status == MemberStatus::Unreachable),
             (Self::Duplicate, member.duplicate),
             (Self::Lagging, member.lagging == Some(true)),
-            (Self::Slow, up.clone().count() > 1 && up.all(is_late)),
+            (Self::Slow, has_several && up.all(is_late)),
             (Self::Throttling, member.throttling == Some(true)),
             (Self::Left, member.status == MemberStatus::Left),
             (Self::Leaving, member.status == MemberStatus::Leaving),

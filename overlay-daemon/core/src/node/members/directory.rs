@@ -57,7 +57,11 @@ impl Directory {
                 continue;
             }
             let freed = self.get(author).map_or(0, MemberInfo::memory);
-            if info.version > known_version && self.bytes - freed + info.memory() <= MAX_BYTES {
+            if self.bytes - freed + info.memory() > MAX_BYTES {
+                // The earlier info may describe a healthy daemon.
+                self.entries.remove(&author);
+                self.bytes -= freed;
+            } else if info.version > known_version {
                 self.insert(info, now);
                 self.next_flush.by(now.after(BATCH_MS));
             }

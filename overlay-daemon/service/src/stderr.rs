@@ -92,5 +92,8 @@ fn print_panic(panic: &PanicHookInfo<'_>) {
     if backtrace.status() == BacktraceStatus::Captured {
         print_line(backtrace);
     }
-    flush();
+    // The program survives the panic of any other thread, or flushes when it ends.
+    if thread::current().name() == Some("main") {
+        flush();
+    }
 }

@@ -6,8 +6,10 @@ use std::mem;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The most bytes that wait. The writer can hold as many again.
+/// The most bytes that wait.
 const MAX_BYTES: usize = 256 * 1024;
+/// What a slow reader still gets when the program ends.
+const LAST_BYTES: usize = 4 * 1024;
 
 /// When it is full, it drops and counts its oldest lines. So the error with which a program ends is never dropped.
 #[derive(Default)]
@@ -27,18 +29,29 @@ struct State {
     uncounted: u64,
 }
 
+impl State {
+    fn pop(&mut self) -> Option<String> {
+        let line = self.lines.pop_front()?;
+        self.bytes -= line.len();
+        Some(line)
+    }
+
+    /// Drops the oldest lines beyond `max_bytes`. The newest one stays, however long it is.
+    fn trim(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes && self.lines.len() > 1 {
+            self.pop();
+            self.unreported += 1;
+            self.uncounted += 1;
+        }
+    }
+}
+
 impl LineQueue {
     pub(super) fn push(&self, line: String) {
         let mut state = self.lock();
         state.bytes += line.len();
-        while state.bytes > MAX_BYTES
-            && let Some(oldest) = state.lines.pop_front()
-        {
-            state.bytes -= oldest.len();
-            state.unreported += 1;
-            state.uncounted += 1;
-        }
         state.lines.push_back(line);
+        state.trim(MAX_BYTES);
         drop(state);
         self.changed.notify_all();
     }
@@ -47,19 +60,19 @@ impl LineQueue {
     pub(super) fn write_next(&self, output: &mut impl Write, report: impl FnOnce(u64)) {
         let waited = self.changed.wait_while(self.lock(), |state| state.lines.is_empty());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
-        let lines = mem::take(&mut state.lines);
-        let dropped = mem::take(&mut state.unreported);
-        state.bytes = 0;
+        let lines = state.lines.len();
         state.is_writing = true;
         drop(state);
 
         // Each line is one write, so that programs which share a pipe don't cut each other's lines.
-        for line in lines {
+        for _ in 0..lines {
+            let Some(line) = self.lock().pop() else { break };
             if output.write_all(line.as_bytes()).is_err() {
                 // A report would fail too, and cause the next one.
                 self.lock().uncounted += 1;
             }
         }
+        let dropped = mem::take(&mut self.lock().unreported);
         if dropped > 0 {
             report(dropped);
         }
@@ -67,10 +80,12 @@ impl LineQueue {
         self.changed.notify_all();
     }
 
-    /// Waits until all lines are written, for at most `timeout`.
+    /// Waits until all lines are written, for at most `timeout`. After half of it, only the last lines are kept.
     pub(super) fn flush(&self, timeout: Duration) {
         let is_busy = |state: &mut State| state.is_writing || !state.lines.is_empty();
-        drop(self.changed.wait_timeout_while(self.lock(), timeout, is_busy));
+        drop(self.changed.wait_timeout_while(self.lock(), timeout / 2, is_busy));
+        self.lock().trim(LAST_BYTES);
+        drop(self.changed.wait_timeout_while(self.lock(), timeout / 2, is_busy));
     }
 
     pub(super) fn take_dropped(&self) -> u64 {
@@ -98,6 +113,18 @@ mod tests {
         queue.write_next(&mut output, |dropped| reported = dropped);
         assert!(output == (744..1_000).map(kibibyte).collect::<String>().as_bytes());
         assert_eq!((reported, queue.take_dropped(), queue.take_dropped()), (744, 744, 0));
+    }
+
+    #[test]
+    fn a_slow_reader_gets_the_last_lines_of_a_program_that_ends() {
+        let queue = LineQueue::default();
+        queue.push("x".repeat(LAST_BYTES));
+        queue.push("error\n".to_owned());
+        queue.flush(Duration::ZERO);
+        let mut output = Vec::new();
+        queue.write_next(&mut output, |_| ());
+        assert_eq!(output, b"error\n");
+        assert_eq!(queue.take_dropped(), 1);
     }
 
     #[test]

@@ -21,6 +21,8 @@ use tokio::time::timeout;
 /// It is longer than the 5 s after which glibc asks the second name server. It is shorter than the 10 s of a request,
 /// whose error can then name DNS.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+/// A caller that can't use a late answer waits for the queries of all search domains.
+const FRESH_LOOKUP_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long to wait for a lookup if there is an earlier answer.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most names whose answers are kept. A further name replaces one of them.
@@ -38,7 +40,7 @@ static LAST_ANSWERS: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTree
 /// # Errors
 /// The name has no port, or the system's resolver can't resolve it in time.
 pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    timeout(LOOKUP_TIMEOUT, look_up(name, ask_system)).await.map_err(|_| no_answer())?
+    timeout(FRESH_LOOKUP_TIMEOUT, look_up(name, ask_system)).await.map_err(|_| no_answer())?
 }
 
 /// Like [`resolve`], but returns the last answer if the lookup is slow. Somebody else may have such an address by now, so

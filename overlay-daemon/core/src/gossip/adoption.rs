@@ -40,7 +40,7 @@ pub(super) fn review_lost_peers(cx: &mut Context, tenant: TenantId, now: Millis)
 fn is_lost_to_mesh(ledger: &Ledger, links: &Links, origin: Incarnation, name: Name) -> bool {
     // A row that names the successor says that the counts before it are final.
     let is_replaced = links.values().any(|link| link.remote.name == name && link.remote.daemon != origin);
-    is_replaced || !ledger.membership().may_peers_reach(origin)
+    is_replaced || !ledger.membership().may_mesh_reach(origin)
 }
 
 /// Adopts the messages of all present and lost peers, because this daemon is about to end.

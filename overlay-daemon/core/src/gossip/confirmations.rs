@@ -170,6 +170,12 @@ impl Confirmations {
             && self.deadline(awaited) <= now
         {
             self.end_wait(Outcome { id, is_confirmed: awaited.has_ack_from_own_node });
+            // The message may still be in a link, and its publisher would put another window behind it.
+            if !awaited.has_ack_from_own_node
+                && let Some(share) = awaited.share
+            {
+                self.window_mut(share.class).measure(share, now.since(awaited.since), 0);
+            }
         }
     }
 

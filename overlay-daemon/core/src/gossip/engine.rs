@@ -196,7 +196,7 @@ impl Engine {
         }
         self.handle_activity(link, now);
         let Self { cx, pipeline, fetcher, responder, congestion, compat, .. } = self;
-        congestion.count_intake(cx, link, frame.len(), now);
+        congestion.count_intake(frame.len(), now);
         let pushed = Provenance { link, tenant, label: None, route: Route::Pushed, published_at: now };
         match record {
             // The records of all versions.

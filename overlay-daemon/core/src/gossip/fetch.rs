@@ -270,8 +270,8 @@ fn choose_offer<'a>(
         let next_turn = offer.peer.link.next_turn;
         // One request to a fast peer is enough, but slow peers share the work.
         let slow_load = if now < next_turn { planned } else { 0 };
-        // Answers last equally long on all slow links, so only the rate tells them apart.
-        let slow_rate = (now < next_turn).then(|| Reverse(offer.peer.link.intake.burst_rate(now)));
+        // A link that has had its rest, or has never answered, is tried before the fastest of the slow ones.
+        let slow_rate = if now < next_turn { offer.peer.link.answer_rate.bytes_per_ms().map(Reverse) } else { None };
         let needs_another_request = planned == 0;
         (slow_load, offer.peer.exchange.requester.failures(), slow_rate, next_turn, needs_another_request)
     })
@@ -324,6 +324,7 @@ fn ask(
         && let Some(exchange) = link.exchanges.get_mut(&tenant)
     {
         exchange.requester.begin_request(ranges, &link.round_trip, now);
+        link.answer_rate.handle_want(now);
     }
     cx.stats.grafts += 1;
     cx.announcements.handle_disturbance(now);

@@ -25,7 +25,7 @@
 //! | Modules | Question |
 //! | --- | --- |
 //! | `message`, `summary`, `ledger` | What does this daemon have of each origin, and is it current? |
-//! | `meter`, `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
+//! | `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
 //! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
 //! | `tree`, `senders`, `push` | To whom is a message pushed? |
 //! | `window`, `confirmations`, `acks` | When does a message have a second holder? |
@@ -46,7 +46,6 @@
 mod message;
 mod summary;
 mod ledger;
-mod meter;
 mod links;
 mod outboxes;
 mod peers;

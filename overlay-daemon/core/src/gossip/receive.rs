@@ -200,6 +200,11 @@ impl Pipeline {
         let is_duplicate = cx.log.knows(&key.id);
         let message = self.number(cx, arrival).ok_or(Reason::Auth)?;
         let message = Arc::new(message);
+        if route == Route::Fetched
+            && let Some(link) = from.and_then(|link| cx.links.get_mut(link))
+        {
+            link.answer_rate.handle_message(message.bytes(), now);
+        }
 
         let sending_link = from.and_then(|link| cx.links.get(link));
         let sender = sending_link.map_or(cx.daemon, |link| link.remote.daemon);

@@ -28,7 +28,8 @@ pub struct LagReport {
     pub version: u64,
     /// Its lag.
     pub lag: Lag,
-    /// The bytes a second that it gets from its peers or sends to them, whichever is more.
+    /// The bytes a second that it gets from its peers or sends to them, whichever is more. It is the mean of the
+    /// present rate and the recent peak.
     pub speed: u32,
 }
 

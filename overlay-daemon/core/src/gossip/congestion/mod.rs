@@ -9,6 +9,7 @@
 //! A daemon's own peers can't decide that: in a ring, a lagging half of the mesh looks like one slow peer.
 
 mod backlog;
+mod meter;
 mod reports;
 
 use std::collections::BTreeMap;
@@ -18,12 +19,12 @@ use super::context::Context;
 use super::ledger::Ledger;
 use super::links::LinkId;
 use super::message::saturating_u32;
-use super::meter::Meter;
 use super::outboxes::LinkOutboxes;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{Item, Lag, LagReport, MAX_LAG_REPORTS, Record, Table};
 use crate::time::{Deadline, Millis};
 use backlog::{Backlog, Tolerance};
+use meter::Meter;
 use reports::{News, Reports};
 
 /// How often the lag is reviewed and reports are passed on, while this daemon lacks anything or any daemon lags.
@@ -53,10 +54,7 @@ pub(super) struct Congestion {
 }
 
 impl Congestion {
-    pub(super) fn count_intake(&mut self, cx: &mut Context, link: LinkId, bytes: usize, now: Millis) {
-        if let Some(link) = cx.links.get_mut(link) {
-            link.intake.add(bytes as u64, now);
-        }
+    pub(super) fn count_intake(&mut self, bytes: usize, now: Millis) {
         self.intake.add(bytes as u64, now);
     }
 
@@ -110,8 +108,10 @@ impl Congestion {
             return;
         }
         let tolerance = tolerance(cx, now);
-        let speed = saturating_u32(self.intake.rate(now).max(self.output.rate(now)));
+        let present_speed = self.intake.rate(now).max(self.output.rate(now));
         let peak_speed = self.intake.peak_rate(now).max(self.output.peak_rate(now));
+        // A daemon that lags may be fetching through a busy peer, and then moves less than it could.
+        let speed = saturating_u32(present_speed.midpoint(peak_speed));
         let own_speed = confirmations.are_links_full(now).then_some(peak_speed);
         for (&tenant, state) in &mut self.tenants {
             let Some(ledger) = cx.ledger(tenant) else { continue };

@@ -153,14 +153,12 @@ impl Membership {
         peers.filter_map(|(_, contact)| if let Contact::Live(peer) = contact { Some(*peer) } else { None })
     }
 
-    /// Whether a peer whose table is up to date here reaches an origin. A daemon without such a peer can't tell, unless
-    /// the origin has nobody else to talk to.
-    pub(in crate::gossip) fn may_peers_reach(&self, origin: Incarnation) -> bool {
-        let peers: Vec<Incarnation> = self.live_contacts(self.own).collect();
-        if peers.is_empty() {
-            return self.reachability.is_split;
-        }
-        self.reaches(origin) || distances(&self.rows, &peers).contains_key(&origin)
+    /// Whether the mesh may still reach an origin. A daemon that is cut off with a minority can't tell.
+    pub(in crate::gossip) fn may_mesh_reach(&self, origin: Incarnation) -> bool {
+        let is_in_minority = self.reachability.is_split && 2 * self.reachable() <= self.daemons();
+        // Their tables are up to date here, even if their rows don't name this daemon yet.
+        let live_peers: Vec<Incarnation> = self.live_contacts(self.own).collect();
+        is_in_minority || self.reaches(origin) || distances(&self.rows, &live_peers).contains_key(&origin)
     }
 
     /// How many daemons are within reach, this one included.

@@ -4,6 +4,7 @@
 mod id;
 mod version;
 mod round_trip;
+mod answer_rate;
 mod quota;
 mod in_flight;
 mod requester;
@@ -15,16 +16,17 @@ mod assembly;
 use std::collections::BTreeMap;
 
 use super::ledger::Sequence;
-use super::meter::Meter;
 use crate::freshness::Freshness;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::Name;
 use crate::time::Millis;
 
+use answer_rate::AnswerRate;
 use assembly::Assemblies;
 use quota::AnswerQuota;
 use round_trip::RoundTrip;
 
+pub(super) use answer_rate::SLOW_MS;
 pub(super) use assembly::{Arrival, Route};
 pub(super) use exchange::{Exchange, SyncState};
 pub use id::LinkId;
@@ -39,8 +41,6 @@ pub const MAX_LINKS: usize = crate::config::MAX_PEERS;
 
 /// A link that has brought no part of any message for this long has stalled. A chunk takes that long at 260 kbit/s.
 const STALL_MS: u64 = 2_000;
-/// A link is slow if a large message or an answer takes this long, apart from the round trip.
-pub(super) const SLOW_MS: u64 = 500;
 
 /// The daemon at the other end of a link.
 #[derive(Clone, Copy, Debug)]
@@ -73,8 +73,7 @@ pub(super) struct Link {
     pub(super) stalls_at: Millis,
     /// It has been slow. Until this time, it is asked for messages only if no other link is faster.
     pub(super) next_turn: Millis,
-    /// The gossip that it has brought.
-    pub(super) intake: Meter,
+    pub(super) answer_rate: AnswerRate,
     /// When the peer was last told that its chunks are arriving.
     pub(super) receipt_at: Millis,
     pub(super) freshness: Freshness,
@@ -98,7 +97,7 @@ impl Link {
             heard_at: now,
             stalls_at: Millis(0),
             next_turn: Millis(0),
-            intake: Meter::default(),
+            answer_rate: AnswerRate::default(),
             receipt_at: Millis(0),
             freshness: Freshness::new(remote.fresh_ms, now),
             is_silent: false,

@@ -132,15 +132,16 @@ fn a_lag_behind_what_a_peer_could_forward_is_blamed_on_all_origins() {
 #[test]
 fn of_two_slow_links_the_faster_one_is_asked() {
     let mut test = Scripted::new(2);
-    for (link, size) in [(LINK_A, 100), (LINK_B, 10_000)] {
-        test.push(link, &Chain::new(link as u128).next(vec![7; size]));
+    for (link, size) in [(LINK_A, 100), (LINK_B, 60_000)] {
+        test.engine.cx_mut().links.get_mut(test.links[link]).unwrap().answer_rate.handle_want(test.now);
+        test.answer(link, vec![entry(1 + link as u64, 2_000, &Chain::new(link as u128).next(vec![7; size]))]);
         test.engine.cx_mut().links.get_mut(test.links[link]).unwrap().handle_transfer(Millis(0), test.now);
-        test.offer(link, 1);
+        test.offer(link, 3);
     }
     while test.engine.stats().grafts == 0 {
         test.run(10);
     }
-    assert_eq!(test.wants(LINK_B), [1..=1]);
+    assert_eq!(test.wants(LINK_B), [3..=3]);
 }
 
 #[test]
@@ -152,5 +153,16 @@ fn a_confirmed_message_that_is_evicted_ahead_of_a_hole_is_announced() {
     for expected in [0, 2] {
         test.run(2_500);
         assert_eq!(test.engine.cx().ledger(TENANT).unwrap().sequence(origin).unwrap().heard(), expected);
+    }
+}
+
+#[test]
+fn a_burst_that_stays_unconfirmed_shrinks_the_window() {
+    let mut test = Scripted::new(1);
+    let mut chain = Chain::new(1);
+    for expected in [None, Some(Bottleneck::Links)] {
+        publish(&mut test, &chain.next(vec![7; 60_000]));
+        assert_eq!(test.engine.bottleneck(TENANT, &message(1).0, PublisherState::Waiting), expected);
+        test.run(CONFIRM_MS);
     }
 }

@@ -27,12 +27,6 @@ impl Meter {
         self.bytes.windows(4).map(|seconds| seconds.iter().sum::<u64>() / 4).max().unwrap_or(0)
     }
 
-    /// The bytes of the busiest second that it remembers.
-    pub(super) fn burst_rate(mut self, now: Millis) -> u64 {
-        self.advance(now);
-        self.bytes.into_iter().max().unwrap_or(0)
-    }
-
     fn advance(&mut self, now: Millis) {
         let second = self.second.max(now.0 / 1_000);
         for _ in (self.second..second).take(self.bytes.len()) {

@@ -12,7 +12,7 @@ mod backlog;
 mod meter;
 mod reports;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::confirmations::Confirmations;
 use super::context::Context;
@@ -121,8 +121,9 @@ impl Congestion {
             state.reports.update_own(cx.daemon, own_lag, speed, ledger, now);
 
             let mut lagging = state.reports.lagging(ledger, now);
+            let authors = lagging.iter().map(|report| report.author).collect();
             for report in &mut lagging {
-                report.speed = comparable_speed(report, cx.daemon, ledger);
+                report.speed = comparable_speed(report, cx.daemon, &authors, ledger);
             }
             state.lagging = lagging.len();
             let size = MeshSize { reachable: ledger.membership().reachable(), all: ledger.membership().daemons() };
@@ -175,11 +176,12 @@ fn is_crowded_out(cx: &Context, tenant: TenantId, ledger: &Ledger, origin: Incar
     furthest.is_some_and(|offer| offer.have.saturating_sub(have) > offer.have.saturating_sub(offer.base) / 3)
 }
 
-/// A daemon with fewer sessions than this one moves fewer bytes without being slower. That can double its speed at most,
-/// because a slow daemon loses sessions too.
-fn comparable_speed(report: &LagReport, own: Incarnation, ledger: &Ledger) -> u32 {
-    let sessions = ledger.membership().live_sessions(report.author).max(1);
-    let own_sessions = ledger.membership().live_sessions(own).clamp(sessions, 2 * sessions);
+/// A daemon with fewer sessions than this one moves fewer bytes without being slower, and a `lagging` peer has little to
+/// give it. That can double its speed at most, because a slow daemon loses sessions too.
+fn comparable_speed(report: &LagReport, own: Incarnation, lagging: &BTreeSet<Incarnation>, ledger: &Ledger) -> u32 {
+    let suppliers = ledger.membership().live_contacts(report.author).filter(|peer| !lagging.contains(peer));
+    let sessions = suppliers.count().max(1);
+    let own_sessions = ledger.membership().live_contacts(own).count().clamp(sessions, 2 * sessions);
     saturating_u32(u64::from(report.speed) * own_sessions as u64 / sessions as u64)
 }
 

@@ -143,12 +143,8 @@ impl Membership {
         }
     }
 
-    /// How many live sessions an origin has, by its row.
-    pub(in crate::gossip) fn live_sessions(&self, origin: Incarnation) -> usize {
-        self.live_contacts(origin).count()
-    }
-
-    fn live_contacts(&self, origin: Incarnation) -> impl Iterator<Item = Incarnation> {
+    /// The peers with which an origin has a live session, by its row.
+    pub(in crate::gossip) fn live_contacts(&self, origin: Incarnation) -> impl Iterator<Item = Incarnation> {
         let peers = self.row(origin).into_iter().flat_map(|row| &row.peers);
         peers.filter_map(|(_, contact)| if let Contact::Live(peer) = contact { Some(*peer) } else { None })
     }

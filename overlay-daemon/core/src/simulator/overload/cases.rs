@@ -156,6 +156,17 @@ fn publishers_of_large_messages_at_one_daemon_take_turns() {
     scene.judge(Bounds { stall_ms: 15_000, ..Bounds::OVERLOAD });
 }
 
+/// The slow daemon leaves its neighbour one useful session, which must carry the messages of all three publishers.
+#[test]
+fn publishers_in_a_ring_wait_for_the_neighbour_of_a_slow_daemon() {
+    let mut scene = directed(Mesh { fanout: 2, log_bytes: Some(10 << 20), ..Mesh::of(6).with_cap(16) });
+    let ring = scene.chain(6);
+    scene.impair(ring[0], Impairment::Thin { bytes_per_ms: 320 });
+    scene.add_greedy([ring[2], ring[3], ring[5]], &[200_000]);
+    scene.measure(60_000);
+    scene.judge(Bounds::OVERLOAD);
+}
+
 #[test]
 fn publishers_beside_a_frozen_daemon_are_slowed_down() {
     let mut scene = directed(nine());

@@ -27,7 +27,7 @@ pub(super) fn render(view: &MeshView) -> String {
     let ids: BTreeSet<&String> = view.members.iter().map(|member| &member.name.id).collect();
     let mut edges = BTreeMap::<[&String; 2], Edge>::new();
     for member in &view.members {
-        lines.push(node(member, &view.daemon));
+        lines.push(node(member, view));
         for link in member.peers.iter().filter(|link| ids.contains(&link.peer.id)) {
             let mut ends = [&member.name.id, &link.peer.id];
             ends.sort();
@@ -43,8 +43,9 @@ pub(super) fn render(view: &MeshView) -> String {
 }
 
 /// The daemon that was asked has a thick border.
-fn node(member: &Member, asked: &str) -> String {
-    let conditions = Condition::all_of(member);
+fn node(member: &Member, view: &MeshView) -> String {
+    let asked = view.daemon.as_str();
+    let conditions = Condition::all_of(member, view);
     let mut label = escape(&words::name(&member.name));
     for condition in conditions.iter().filter(|condition| **condition != Condition::Alive) {
         label += &format!("\\n{}", condition.word());

@@ -48,7 +48,7 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn new(member: &'a Member, reachable: &BTreeSet<&str>) -> Self {
+    fn new(member: &'a Member, view: &MeshView, reachable: &BTreeSet<&str>) -> Self {
         let mut faults = BTreeSet::new();
         for link in &member.peers {
             let is_reachable = reachable.contains(link.peer.id.as_str());
@@ -57,7 +57,7 @@ impl<'a> Entry<'a> {
         Self {
             member,
             name: words::name(&member.name),
-            conditions: Condition::all_of(member),
+            conditions: Condition::all_of(member, view),
             faults,
             faulty_links: member.peers.iter().filter(|link| Fault::all_of(link).next().is_some()).count(),
         }
@@ -95,7 +95,7 @@ pub(super) fn fit(view: &MeshView, height: usize) -> String {
 pub(super) fn render(view: &MeshView, detail: Detail) -> String {
     let reachable = view.members.iter().filter(|member| is_reachable(member));
     let reachable = reachable.map(|member| member.name.id.as_str()).collect();
-    let mut entries: Vec<Entry<'_>> = view.members.iter().map(|member| Entry::new(member, &reachable)).collect();
+    let mut entries: Vec<Entry<'_>> = view.members.iter().map(|member| Entry::new(member, view, &reachable)).collect();
     entries.sort_by_cached_key(|entry| (entry.group(), Reverse(entry.faulty_links), natural_order(&entry.name)));
 
     let sections = [summary(view, &entries), daemons(&entries, detail), own_links(view, detail), hints(&entries)];

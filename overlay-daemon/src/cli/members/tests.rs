@@ -98,3 +98,11 @@ fn names_stay_text() {
     assert!(table::fit(&view, 24).contains("\n?[2J???\"\\N&lt;-2  alive"));
     assert!(dot::render(&view).contains(r#"label="?[2J???\"\\N&amp;lt;-2""#));
 }
+
+#[test]
+fn a_daemon_is_slow_if_only_its_peers_notice() {
+    let mut view = ring("mesh", 5);
+    view.members[1].peers[1].problems = Some(vec![LinkProblem::LatePings]);
+    view.members[3].peers[0].problems = Some(vec![LinkProblem::LatePings]);
+    assert_eq!(words::Condition::all_of(&view.members[2], &view), [words::Condition::Slow]);
+}

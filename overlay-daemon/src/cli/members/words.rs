@@ -1,6 +1,6 @@
 //! The words in which the table and the graph describe daemons and links.
 
-use overlay_core::members::{LinkProblem, LinkState, Member, MemberLink, MemberName, MemberStatus};
+use overlay_core::members::{LinkProblem, LinkState, Member, MemberLink, MemberName, MemberStatus, MeshView};
 
 /// What can be said about a daemon, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,18 +19,33 @@ pub(super) enum Condition {
     Alive,
 }
 
+/// Whether there are several sessions, of which some work, and none works well.
+fn are_all_late<'a>(links: impl Iterator<Item = &'a MemberLink>) -> bool {
+    let mut late = 0;
+    let mut silent = 0;
+    for link in links {
+        let is_late = link.problems.iter().flatten().any(|problem| *problem != LinkProblem::AtCap);
+        match link.state {
+            LinkState::Up if is_late => late += 1,
+            LinkState::Up => return false,
+            LinkState::Silent => silent += 1,
+            _ => {}
+        }
+    }
+    late > 0 && late + silent > 1
+}
+
 impl Condition {
     /// All that apply, in order. There is at least one.
-    pub(super) fn all_of(member: &Member) -> Vec<Self> {
-        let mut up = member.peers.iter().filter(|link| link.state == LinkState::Up);
-        let silent = member.peers.iter().filter(|link| link.state == LinkState::Silent).count();
-        let has_several = up.clone().next().is_some() && up.clone().count() + silent > 1;
-        let is_late = |link: &MemberLink| link.problems.iter().flatten().any(|problem| *problem != LinkProblem::AtCap);
+    pub(super) fn all_of(member: &Member, view: &MeshView) -> Vec<Self> {
+        // A daemon that stalls does not notice that itself, but its peers do.
+        let links_to_it =
+            view.members.iter().flat_map(|peer| &peer.peers).filter(|link| link.peer.id == member.name.id);
         let candidates = [
             (Self::Unreachable, member.status == MemberStatus::Unreachable),
             (Self::Duplicate, member.duplicate),
             (Self::Lagging, member.lagging == Some(true)),
-            (Self::Slow, has_several && up.all(is_late)),
+            (Self::Slow, are_all_late(member.peers.iter()) || are_all_late(links_to_it)),
             (Self::Throttling, member.throttling == Some(true)),
             (Self::Left, member.status == MemberStatus::Left),
             (Self::Leaving, member.status == MemberStatus::Leaving),
@@ -62,7 +77,7 @@ impl Condition {
             Self::Duplicate => "two running daemons have this name. Stop or rename one.",
             Self::Lagging => "it can't keep up. Unless a link is at cap, check its CPU and network.",
             Self::Slow => "pings are late on all its links. Check its CPU and its node's network.",
-            Self::Throttling => "it answers publishers with 429, as links are full or daemons lag.",
+            Self::Throttling => "publishers lately got 429 there, as links are full or daemons lag.",
             Self::Reachable => "the rest is unknown. It is just starting, or is older than 0.7.",
             Self::Left | Self::Leaving | Self::Unknown | Self::Alive => return None,
         })

@@ -1,5 +1,7 @@
 //! `overlay-daemon pub`: publishes messages and prints their ids.
 
+mod read_ahead;
+
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
@@ -8,15 +10,14 @@ use futures::{FutureExt, StreamExt};
 use overlay_client::{Client, OutgoingMessage, PublishError};
 use overlay_core::message::MessageId;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
 
+use self::read_ahead::ReadAhead;
 use super::args::PublishArgs;
 use super::connect::connect;
 use super::error::CliError;
 use super::input::{Input, Split};
 use crate::stderr;
-
-/// Messages that wait for their answer. The client limits what is in flight.
-const MAX_WAITING: usize = 1_024;
 
 pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
     let split = if args.lines { Split::Lines } else { Split::None };
@@ -30,7 +31,7 @@ pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
             template.headers.insert(name, value);
         }
     }
-    let result = publish(&client, &template, input, report).await;
+    let result = publish(&client, &template, input, ReadAhead::new(args.timeout), report).await;
     client.close().await;
     result.map_err(|error| error.with_token_file(&token_file))
 }
@@ -57,24 +58,29 @@ async fn publish(
     client: &Client,
     template: &OutgoingMessage,
     mut input: Input,
+    mut read_ahead: ReadAhead,
     mut report: Report<impl AsyncWrite + Unpin>,
 ) -> Result<(), CliError> {
     let mut receipts = FuturesOrdered::new();
     let mut has_more = true;
     loop {
         tokio::select! {
-            message = input.next(), if has_more && receipts.len() < MAX_WAITING => match message? {
+            message = input.next(), if has_more && receipts.len() < read_ahead.limit() => match message? {
                 None => has_more = false,
                 Some(message) => {
+                    let sent_at = Instant::now();
                     let sent = match message.payload {
                         Some(payload) => client.send(OutgoingMessage { payload, ..template.clone() }).await,
                         None => Err(PublishError::TooLarge("a message has at most 1 MiB: put what is larger as an object, and publish its name")),
                     };
                     let answer = async { match sent { Ok(receipt) => receipt.await, Err(error) => Err(error) } };
-                    receipts.push_back(answer.map(|result| (message.label, result)));
+                    receipts.push_back(answer.map(move |result| (message.label, sent_at, result)));
                 }
             },
-            Some((label, result)) = receipts.next() => {
+            Some((label, sent_at, result)) = receipts.next() => {
+                if result.is_ok() {
+                    read_ahead.handle_accepted(sent_at.elapsed());
+                }
                 if let Some(rejection) = report.handle_answer(label, result).await? {
                     stderr::print_line(format_args!("error: {rejection}"));
                 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::counts::Serial;
 use crate::frame::CHUNK_BYTES;
 use crate::identity::Incarnation;
 use crate::identity::Topic;
@@ -46,7 +47,7 @@ pub const COMMITS_SINCE: u16 = 5;
 pub const LEASES_SINCE: u16 = 5;
 /// The first version whose daemons know [`Overdue`].
 pub const OVERDUE_SINCE: u16 = 6;
-/// The first version whose daemons know [`Record::Receiving`] and [`Record::Lag`].
+/// The first version whose daemons know [`Record::Receiving`], [`Record::Dropped`] and [`Record::Lag`].
 pub const BACKPRESSURE_SINCE: u16 = 7;
 /// The first version whose daemons know [`Record::Members`].
 pub const MEMBERS_SINCE: u16 = 7;
@@ -87,6 +88,7 @@ const OVERDUE: u8 = 20;
 const RECEIVING: u8 = 21;
 const LAG: u8 = 22;
 const MEMBERS: u8 = 23;
+const DROPPED: u8 = 24;
 
 /// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
 /// and Rodrigues, SRDS 2007).
@@ -166,6 +168,8 @@ pub enum Record {
     Overdue(Overdue),
     /// The chunks that you have sent are still arriving.
     Receiving,
+    /// The sender had no capacity for this message, and will ask for it.
+    Dropped(Serial),
     /// News about daemons that lag, or have caught up.
     Lag(Vec<LagReport>),
     /// What daemons say about themselves.
@@ -210,6 +214,7 @@ impl Record {
             PROGRESS => return Progress::decode(from).map(Self::Progress),
             OVERDUE => return Overdue::decode(from).map(Self::Overdue),
             RECEIVING => Self::Receiving,
+            DROPPED => Self::Dropped(Serial::decode(&mut from)?),
             LAG => {
                 return decode_all(from, LagReport::decode).filter(|all| all.len() <= MAX_LAG_REPORTS).map(Self::Lag);
             }
@@ -291,6 +296,10 @@ impl Record {
                 overdue.encode(&mut out);
             }
             Self::Receiving => out.put_u8(RECEIVING),
+            Self::Dropped(serial) => {
+                out.put_u8(DROPPED);
+                serial.encode(&mut out);
+            }
             Self::Lag(reports) => {
                 out.put_u8(LAG);
                 for report in reports {

@@ -61,7 +61,11 @@ fn record(payload: &[u8]) {
         Record::IHave { messages, .. } => assert!(messages.len() <= MAX_IHAVE_IDS),
         Record::Ack(ids) => assert!((1..=MAX_ACK_IDS).contains(&ids.len())),
         Record::Gap { .. } | Record::Graft { .. } | Record::Prune(_) | Record::GraftAll | Record::History(_) => {}
-        Record::ReadLog { .. } | Record::AnnounceNewest | Record::DialTransfers | Record::Receiving => {}
+        Record::ReadLog { .. }
+        | Record::AnnounceNewest
+        | Record::DialTransfers
+        | Record::Receiving
+        | Record::Dropped(_) => {}
         Record::Lag(reports) => assert!(reports.len() <= overlay_core::record::MAX_LAG_REPORTS),
         Record::Members(infos) => assert!(infos.iter().all(|info| info.name.len() < 64 && info.peers.len() <= 64)),
         Record::LogPage(page) => assert!(page.frames.iter().all(|frame| !frame.record.is_empty())),

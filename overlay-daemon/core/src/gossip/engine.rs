@@ -245,6 +245,7 @@ impl Engine {
             }
             Record::Overdue(record) => overdue::handle_overdue(cx, tenant, record, now),
             Record::Receiving => pipeline.confirmations.handle_receiving(cx, link, now),
+            Record::Dropped(serial) => queued::handle_dropped(cx, link, tenant, serial),
             Record::Lag(reports) => congestion.handle_reports(cx, link, tenant, reports, now),
             Record::Want(ranges) => {
                 for range in &ranges {

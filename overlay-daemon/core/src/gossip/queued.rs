@@ -81,6 +81,16 @@ pub(super) fn handle_pong(cx: &mut Context, link: LinkId, out: &mut impl LinkOut
     }
 }
 
+/// The peer of a link has dropped a message. It must be able to fetch it before it is evicted, which can be sooner than
+/// the pings would end its flight.
+pub(super) fn handle_dropped(cx: &mut Context, link: LinkId, tenant: TenantId, serial: Serial) {
+    if let Some(exchange) = cx.links.exchange_mut(link, tenant)
+        && exchange.in_flight_up_to(serial).is_some()
+    {
+        exchange.handle_withdrawn(serial);
+    }
+}
+
 /// The messages in an outbox, whether they are pushed or are part of an answer.
 #[derive(Default)]
 struct Contents {

@@ -221,6 +221,11 @@ impl Pipeline {
             let is_ahead = cx.ledger(key.tenant).is_some_and(|ledger| ledger.have(serial.origin) + 1 < serial.number);
             if route == Route::Pushed || is_ahead {
                 cx.handle_dropped(from, key, message.published_at, now);
+                if let Some(link) = from
+                    && cx.links.get(link).is_some_and(|link| link.remote.knows_backpressure)
+                {
+                    cx.send_control(link, key.tenant, &Record::Dropped(serial), out);
+                }
                 return Err(Reason::Overflow);
             }
             // This message would be the first to be fetched again, so its flow gives up the wait instead.

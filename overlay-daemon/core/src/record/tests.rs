@@ -107,6 +107,7 @@ fn all() -> Vec<Record> {
         Record::Numbered(label, Record::Begin { origin, envelope: envelope(65_537) }.encode()),
         Record::Sync(3),
         Record::Receiving,
+        Record::Dropped(Serial { origin: Incarnation(1), number: 2 }),
         Record::Members(vec![MemberInfo {
             author: Incarnation(7),
             version: 2,

@@ -251,7 +251,7 @@ impl Exchange {
         if self.has(serial) { None } else { self.in_flight.end_of_run(serial) }
     }
 
-    /// A push was taken out of the outbox again.
+    /// A push was taken out of the outbox again, or the peer has dropped it.
     pub(in crate::gossip) fn handle_withdrawn(&mut self, serial: Serial) {
         self.in_flight.remove(serial);
         if let Some(claim) = self.claims.get_mut(&serial.origin) {

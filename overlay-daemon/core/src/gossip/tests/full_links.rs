@@ -166,3 +166,28 @@ fn a_burst_that_stays_unconfirmed_shrinks_the_window() {
         test.run(CONFIRM_MS);
     }
 }
+
+#[test]
+fn a_push_without_capacity_is_reported_to_peers_that_know_the_record() {
+    let mut test = Scripted::new(2);
+    test.configure(|config| config.store_bytes = 100_000);
+    test.engine.cx_mut().links.get_mut(test.links[LINK_B]).unwrap().remote.knows_backpressure = true;
+    let mut chain = Chain::new(1);
+    chain.next("missing");
+    let second = numbered(label(2).serial, &chain.next(vec![7; 60_000]));
+    for link in [LINK_A, LINK_B] {
+        test.receive(link, second.clone()).unwrap_err();
+        assert_eq!(test.sent(link).contains(&Record::Dropped(label(2).serial)), link == LINK_B);
+    }
+}
+
+#[test]
+fn a_message_that_the_peer_has_dropped_can_be_fetched_at_once() {
+    let mut test = Scripted::new(1);
+    let origin = test.engine.cx().daemon;
+    publish(&mut test, &message(1));
+    assert_eq!(copies(&mut test, LINK_A), 1);
+    test.receive(LINK_A, Record::Dropped(Serial { origin, number: 1 })).unwrap();
+    test.receive(LINK_A, Record::Want(vec![Range { origin, after: 0, last: 1 }])).unwrap();
+    assert_eq!(copies(&mut test, LINK_A), 1);
+}

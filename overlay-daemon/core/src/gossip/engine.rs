@@ -31,7 +31,7 @@ use crate::message::{Envelope, MessageId};
 use crate::record::version1::Received;
 use crate::record::{Name, Progress, Record};
 use crate::status::{Reason, Rejection};
-use crate::time::{Millis, Time};
+use crate::time::{Millis, TICK_MS, Time};
 
 /// The gossip engine of one daemon.
 ///
@@ -315,6 +315,10 @@ impl Engine {
 
     /// Does the work that is due.
     pub fn handle_timeout(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
+        // A daemon that was frozen must find out that it was cut off, before its held messages time out.
+        if now.since(self.next_tick) >= TICK_MS {
+            self.review(now, out);
+        }
         if now >= self.next_tick {
             self.next_tick = now.next_tick();
             self.cx.next_review.by(now);

@@ -4,7 +4,7 @@ use super::scripted::*;
 use super::*;
 use crate::counts::Cause;
 use crate::freshness::Freshness;
-use crate::record::{Label, Overdue, Series};
+use crate::record::{Contact, Item, Label, Name, Overdue, Row, Series};
 
 fn cause(test: &Scripted) -> Option<Cause> {
     test.engine.doubt().map(|doubt| doubt.cause)
@@ -62,4 +62,23 @@ fn a_message_waits_for_a_predecessor_that_a_slow_link_still_offers() {
         test.answer(LINK_A, vec![entry(2, 30_000, &second)]);
         assert_eq!(test.delivered_numbers(), [1, 2, 3], "{third_label:?}");
     }
+}
+
+#[test]
+fn a_message_goes_on_waiting_after_its_daemon_was_frozen() {
+    let mut test = Scripted::new(2);
+    for (link, other) in [(LINK_A, LINK_B), (LINK_B, LINK_A)] {
+        let peers =
+            vec![(Name(1), Contact::Live(Incarnation(1))), (peer(other).name, Contact::Live(peer(other).origin))];
+        test.tell(link, vec![Item::Row(Row { peers, version: 9, ..Row::new(peer(link).origin, peer(link).name) })]);
+        test.engine.set_silence_timeout(test.links[link], 7_000);
+    }
+    let mut chain = Chain::new(1);
+    let [first, second] = ["1", "2"].map(|payload| chain.next(payload));
+    test.push_numbered(LINK_A, 2, &second);
+
+    test.now = test.now.after(30_000);
+    test.run(0);
+    test.push_numbered(LINK_A, 1, &first);
+    assert_eq!(test.delivered_numbers(), [1, 2]);
 }

@@ -34,7 +34,7 @@ those in trouble first. The second has the links of the daemon that you ask.
 Examples:
   overlay-daemon members
   kubectl exec -it mesh-0 -- overlay-daemon members --watch
-  overlay-daemon members --output json | jq '.members[] | select(.lagging) | .name'
+  overlay-daemon members --output json | jq '.members[] | select(.lagging)'
   overlay-daemon members --output dot | dot -Tsvg > mesh.svg
 
 Exit code: 0 the mesh was printed, whether it is healthy or not; 1 the daemon rejected the request, or there is no \

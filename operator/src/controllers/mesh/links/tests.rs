@@ -145,9 +145,10 @@ fn a_failing_pod_hides_no_cut_between_others() {
     let pending = Snapshot { absent: ["z".into()].into(), ..mesh("a b c z", &[1, 2, 1], "") };
     let crashing = unready(&[1, 2, 1]);
     let overloaded = unready(&[2, 3, 2, 3]);
-    for snapshot in [&pending, &crashing, &overloaded] {
+    // A running pod that does not answer may or may not be connected, so the counts leave several candidates.
+    for (snapshot, peers) in [(&pending, "c"), (&crashing, "2 of b, c, z"), (&overloaded, "c")] {
         let reported = after(&[snapshot; 3], &[]);
-        assert!(reported[0].starts_with("links are missing (a cannot reach c"), "{reported:?}");
+        assert!(reported[0].starts_with(&format!("links are missing (a cannot reach {peers};")), "{reported:?}");
         assert!(after(&[&unready(&[2; 3])], &reported).is_empty(), "the cut has healed");
     }
 }

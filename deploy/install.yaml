@@ -6436,6 +6436,8 @@ spec:
             - "--log-level=info"
             - "--log-format=json"
           env:
+            - name: MALLOC_ARENA_MAX
+              value: "1"
             - name: OVERLAY_MAX_CONCURRENT_UPGRADES
               value: "1"
             - name: OVERLAY_TRUST_PROPAGATION

@@ -71,6 +71,9 @@ spec:
             {{- end }}
             {{- end }}
           env:
+            {{- /* By default, glibc has an arena for each thread, and each keeps the memory that was freed in it. */}}
+            - name: MALLOC_ARENA_MAX
+              value: "1"
             - name: OVERLAY_MAX_CONCURRENT_UPGRADES
               value: {{ include "overlay-operator.maxConcurrentUpgrades" . | quote }}
             - name: OVERLAY_TRUST_PROPAGATION

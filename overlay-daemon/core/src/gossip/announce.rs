@@ -182,7 +182,10 @@ pub(super) fn drop_useless_claims(cx: &mut Context) {
     for link in cx.links.values_mut() {
         for (tenant, exchange) in &mut link.exchanges {
             let Some(ledger) = cx.ledgers.get(tenant) else { continue };
-            exchange.retain_claims(|count| ledger.is_of_interest(count.origin, count.have));
+            // This only saves memory, so it can wait until there is a surplus.
+            if exchange.claims().len() > ledger.listed_count() {
+                exchange.retain_claims(|count| ledger.is_of_interest(count.origin, count.have));
+            }
         }
     }
 }

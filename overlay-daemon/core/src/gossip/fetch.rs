@@ -94,8 +94,7 @@ impl Schedule {
 
     /// The numbers of the large messages that are worth waiting for, because their chunks are coming.
     fn arriving(&self, tenant: TenantId, links: &Links, now: Millis) -> Vec<Serial> {
-        let arrivals = links.arriving(now).filter(|arrival| arrival.tenant == tenant);
-        let serials = arrivals.filter_map(|arrival| arrival.label).map(|label| label.serial);
+        let serials = links.arriving(now).filter_map(|arrival| arrival.serial_in(tenant));
         let has_time = |missing: &Missing| now.since(missing.stuck_since) < MAX_ARRIVAL_MS;
         serials.filter(|serial| self.missing.get(&serial.origin).is_some_and(has_time)).collect()
     }
@@ -270,7 +269,7 @@ fn choose_offer<'a>(
         let next_turn = offer.peer.link.next_turn;
         // One request to a fast peer is enough, but slow peers share the work.
         let slow_load = if now < next_turn { planned } else { 0 };
-        // A link that has had its rest, or has never answered, is tried before the fastest of the slow ones.
+        // A link whose turn has come, or that has never answered, is tried before the fastest of the slow ones.
         let slow_rate = if now < next_turn { offer.peer.link.answer_rate.bytes_per_ms().map(Reverse) } else { None };
         let needs_another_request = planned == 0;
         (slow_load, offer.peer.exchange.requester.failures(), slow_rate, next_turn, needs_another_request)

@@ -83,8 +83,8 @@ fn finish_request(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
 
     // An answer leaves out what was in flight, so an empty one need not be a failure.
     let is_served = |&Range { origin, after, .. }: &Range| {
-        let mut arriving = link.assemblies.arrivals().filter_map(|arrival| arrival.label);
-        ledger.have(origin) > after || arriving.any(|label| label.serial == Serial { origin, number: after + 1 })
+        let mut arriving = link.assemblies.arrivals().filter_map(|arrival| arrival.serial_in(tenant));
+        ledger.have(origin) > after || arriving.any(|serial| serial == Serial { origin, number: after + 1 })
     };
     if exchange.requester.requested().iter().any(is_served) {
         exchange.requester.handle_progress(now);

@@ -332,30 +332,31 @@ fn plausible_publication_time(cx: &Context, arrival: &Arrival) -> Millis {
 }
 
 /// Whether a message must not count as new, even if the log does not know its id.
-///
-/// A checksum that differs makes a daemon fetch numbers that it has passed. It may have evicted such a message together
-/// with its id. Or the message is from before the start, and was skipped because another peer had evicted it.
-/// A push can be as old, if it has waited in a link that was cut.
-///
-/// Or a gap was reported for it while it waited in a slow link. Under a new number, the whole mesh would have to fetch it
-/// from this slow daemon. A prompt push does get one, because it shows that the peer which caused the gap has lied.
 fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
     let Some(Label { serial, .. }) = arrival.label else { return false };
     let Some(sequence) = cx.ledger(arrival.tenant).and_then(|ledger| ledger.sequence(serial.origin)) else {
         return false;
     };
-    let is_slow = |link: &Link| link.is_silent || link.ping_ms >= SLOW_MS + link.round_trip.min_ms();
-    let was_given_up =
-        serial.number <= sequence.base() && sequence.summary().covers(&arrival.envelope.topic, serial.number);
-    if arrival.route != Route::Fetched {
-        let has_waited = was_given_up && arrival.from.and_then(|link| cx.links.get(link)).is_some_and(is_slow);
-        return (has_waited || sequence.has_expired(serial.number)) && !cx.log.knows(&arrival.id);
+    let is_passed = serial.number <= sequence.base();
+    let was_given_up = is_passed && sequence.summary().covers(&arrival.envelope.topic, serial.number);
+
+    if arrival.route == Route::Fetched {
+        // A checksum that differs makes a daemon fetch numbers that it has passed, and whose ids it may have evicted.
+        let was_skipped_at_start = is_passed && arrival.published_at < cx.started_at;
+        return sequence.is_gone(serial.number) || was_skipped_at_start || was_given_up;
     }
-    let was_skipped_at_start = serial.number <= sequence.base() && arrival.published_at < cx.started_at;
-    sequence.is_gone(serial.number) || was_skipped_at_start || was_given_up
+
+    // A push can be as old, if it has waited in a link that was cut.
+    let has_expired = sequence.has_expired(serial.number);
+    // Or it was given up while it waited in a slow link. Under a new number, the whole mesh would have to fetch it from
+    // this slow daemon. A prompt push does get one, because it shows that the peer which caused the gap has lied.
+    let is_slow = |link: &Link| link.is_silent || link.ping_ms >= SLOW_MS + link.round_trip.min_ms();
+    let is_too_late = was_given_up && arrival.from.and_then(|link| cx.links.get(link)).is_some_and(is_slow);
+    (has_expired || is_too_late) && !cx.log.knows(&arrival.id)
 }
 
-/// Begins to collect the chunks of a message, if there is memory for them.
+/// Begins to collect the chunks of a message, if there is memory for them. The peer gets no [`Record::Dropped`], since a
+/// prompt second copy would only be dropped too.
 fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis, out: &impl LinkOutboxes) {
     let has_memory = out.has_memory(arrival.envelope.size.into());
     let dropped = match cx.links.get_mut(link) {
@@ -371,10 +372,8 @@ fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis,
 fn postpone_gaps(cx: &mut Context, Provenance { link, tenant, .. }: Provenance, now: Millis) {
     let Some(link) = cx.links.get(link).filter(|link| link.is_silent) else { return };
     let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
-    let arrivals = link.assemblies.arrivals().filter(|arrival| arrival.tenant == tenant);
-    let is_origin_missing =
-        arrivals.filter_map(|arrival| arrival.label).any(|label| !ledger.membership().reaches(label.serial.origin));
-    if is_origin_missing {
+    let mut arriving = link.assemblies.arrivals().filter_map(|arrival| arrival.serial_in(tenant));
+    if arriving.any(|serial| !ledger.membership().reaches(serial.origin)) {
         ledger.handle_old_message(now);
     }
 }

@@ -13,9 +13,13 @@ use super::links::Link;
 use super::liveness::review_contact;
 use super::outboxes::LinkOutboxes;
 use super::overdue::review_deadlines;
+use crate::counts::Cause;
 use crate::identity::TenantId;
 use crate::record::{Contact, Name, Stage};
 use crate::time::Millis;
+
+/// See [`review_delay_ms`].
+const REVIEW_MS_PER_DAEMON: u64 = 2;
 
 /// Reviews one tenant. Its ledger decides from the state of the peers whether the daemon is still starting, and whether
 /// it is current. The history is released if the start has ended, losses are logged, and an announcement is scheduled.
@@ -40,7 +44,7 @@ pub(super) fn review_tenant(
     let is_fetching_history = ledger.is_starting() && snapshot.is_connected;
     let is_catching_up = ledger.doubt().is_some() && !snapshot.offers.is_empty();
     if is_fetching_history || is_catching_up {
-        cx.next_review.by(now.after(ANNOUNCE_MS));
+        cx.next_review.by(now.after(review_delay_ms(ledger)));
     }
     if was_starting && !ledger.is_starting() {
         sequencer.release_history(cx, tenant, now);
@@ -57,9 +61,19 @@ pub(super) fn review_tenant(
 pub(super) fn handle_ledger_change(cx: &mut Context, sequencer: &mut Sequencer, tenant: TenantId, now: Millis) {
     sequencer.log_losses(cx, tenant, now);
     announce::schedule(cx, tenant, now);
-    if cx.ledger(tenant).is_some_and(Ledger::has_changed_members) {
-        cx.next_review.by(now.after(ANNOUNCE_MS));
+    if let Some(ledger) = cx.ledgers.get(&tenant).filter(|ledger| ledger.has_changed_members()) {
+        cx.next_review.by(now.after(review_delay_ms(ledger)));
     }
+}
+
+/// How long changes are collected for a review. Its cost grows with the mesh, and rows change all the time during a start
+/// or a partition. The daemon is not current then, so a longer wait hides nothing.
+fn review_delay_ms(ledger: &Ledger) -> u64 {
+    let cause = ledger.doubt().map(|doubt| doubt.cause);
+    if !matches!(cause, Some(Cause::Starting | Cause::Partition)) {
+        return ANNOUNCE_MS;
+    }
+    ANNOUNCE_MS.max(REVIEW_MS_PER_DAEMON * ledger.membership().daemons() as u64)
 }
 
 /// Collects what the ledger needs to know about the peers for a review.

@@ -68,7 +68,7 @@ pub struct Count {
 }
 
 /// The name of a daemon, which outlasts its processes: the first 8 bytes of the BLAKE3 of its configured name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(pub u64);
 
 impl From<&str> for Name {

@@ -92,7 +92,8 @@ impl EndedOrigins {
         for origin in &reachability.only_named {
             table.sequences.admit(*origin);
         }
-        for (origin, sequence) in table.sequences.listed() {
+        for &origin in table.sequences.listed_origins().difference(&reachability.reachable) {
+            let Some(sequence) = table.sequences.get(origin) else { continue };
             if !has_ended(origin, sequence, table) {
                 continue;
             }

@@ -61,7 +61,7 @@ impl LagTracker {
     ) -> bool {
         let offered = snapshot.offers.keys().filter_map(|origin| Some((*origin, sequences.get(*origin)?)));
         let mut lacking = BTreeMap::new();
-        for (origin, sequence) in sequences.listed().chain(offered) {
+        for (origin, sequence) in sequences.incomplete().chain(offered) {
             let offer = snapshot.offers.get(&origin).copied().unwrap_or(0);
             let mut number = sequence.heard().max(offer);
             if origin == sequences.own() {

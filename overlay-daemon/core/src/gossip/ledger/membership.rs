@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use super::reachability::{Reachability, Rows, distances};
+use super::reachability::{Reachability, Rows, distances, live_contacts};
 use crate::identity::Incarnation;
-use crate::record::{Contact, Name, Row, Stage};
+use crate::record::{Name, Row, Stage};
 
 /// The bytes that all rows may take. A peer's row that does not fit is ignored.
 const MAX_ROW_BYTES: u64 = 4 << 20;
@@ -145,14 +145,13 @@ impl Membership {
 
     /// The peers with which an origin has a live session, by its row.
     pub(in crate::gossip) fn live_contacts(&self, origin: Incarnation) -> impl Iterator<Item = Incarnation> {
-        let peers = self.row(origin).into_iter().flat_map(|row| &row.peers);
-        peers.filter_map(|(_, contact)| if let Contact::Live(peer) = contact { Some(*peer) } else { None })
+        self.row(origin).into_iter().flat_map(live_contacts)
     }
 
     /// Whether the mesh may still reach an origin. A daemon that is cut off with a minority can't tell.
     pub(in crate::gossip) fn may_mesh_reach(&self, origin: Incarnation) -> bool {
         let is_in_minority = self.reachability.is_split && 2 * self.reachable() <= self.daemons();
-        // Their tables are up to date here, even if their rows don't name this daemon yet.
+        // A live peer passes on all that it reaches, even before its row names this daemon.
         let live_peers: Vec<Incarnation> = self.live_contacts(self.own).collect();
         is_in_minority || self.reaches(origin) || distances(&self.rows, &live_peers).contains_key(&origin)
     }

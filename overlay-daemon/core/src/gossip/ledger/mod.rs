@@ -301,6 +301,11 @@ impl Ledger {
         self.table.sequences.listed().map(|(origin, sequence)| Serial { origin, number: sequence.have() }).collect()
     }
 
+    /// How many origins positions list.
+    pub(super) fn listed_count(&self) -> usize {
+        self.table.sequences.listed_origins().len()
+    }
+
     /// Whether positions list this origin.
     pub(super) fn is_listed(&self, origin: Incarnation) -> bool {
         self.table.sequences.is_listed(origin)

@@ -34,12 +34,12 @@ impl OriginTable {
 
     /// Whether an origin is retired, and has not published a row since.
     pub(super) fn is_retired(&self, origin: Incarnation) -> bool {
-        !self.membership.has_row(origin) && self.retirements.has_any_of(origin)
+        self.retirements.has_any_of(origin) && !self.membership.has_row(origin)
     }
 
     /// Whether this daemon waits for the numbers of another known origin up to this one.
     pub(super) fn lacks(&self, series: Series, Serial { origin, number }: Serial) -> bool {
-        if origin == self.sequences.own() {
+        if number == 0 || origin == self.sequences.own() {
             return false;
         }
         let Some(sequence) = self.sequences.get(origin) else { return false };
@@ -57,12 +57,12 @@ impl OriginTable {
 
     /// Leaves the retired origins out of positions, as far as their retirements imply their counts.
     pub(super) fn unlist_retired_origins(&mut self) {
-        let last_numbers =
-            self.sequences.listed().map(|(origin, sequence)| Serial { origin, number: sequence.heard() });
-        let implied: Vec<Serial> =
-            last_numbers.filter(|last| self.is_retired(last.origin) && self.is_implied(*last)).collect();
-        for last in implied {
-            self.sequences.unlist(last.origin);
+        let unreachable = self.sequences.listed_origins() - &self.membership.reachability().reachable;
+        for origin in unreachable {
+            let Some(sequence) = self.sequences.get(origin) else { continue };
+            if self.is_retired(origin) && self.is_implied(Serial { origin, number: sequence.heard() }) {
+                self.sequences.unlist(origin);
+            }
         }
     }
 

@@ -13,8 +13,9 @@
 //!
 //! Two peers that share a node, and say that they don't confirm each other's messages, do not count as such a pair.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+
+use foldhash::fast::RandomState;
 
 use crate::identity::Incarnation;
 use crate::record::{Contact, Name, Row, Stage};
@@ -32,6 +33,9 @@ pub(super) type Rows = BTreeMap<Incarnation, Row>;
 
 /// Rows by the name of their daemon. A name has several rows if its daemon has restarted.
 type RowsByName<'a> = BTreeMap<Name, Vec<&'a Row>>;
+
+/// The names of the reachable origins. Every peer of every row is looked up in them.
+type PresentNames = HashSet<Name, RandomState>;
 
 /// What follows from the rows, as one daemon sees it.
 #[derive(Debug, Default)]
@@ -79,7 +83,7 @@ impl Reachability {
         for row in &unreachable_rows {
             unreachable.entry(row.name).or_default().push(row);
         }
-        let present: BTreeSet<Name> = reachable_rows.iter().map(|row| row.name).collect();
+        let present: PresentNames = reachable_rows.iter().map(|row| row.name).collect();
         let absent = AbsentNames::find(&reachable_rows, &present, &unreachable);
         let has_unknown_daemon = absent.names.iter().any(|name| !unreachable.contains_key(name));
         // A daemon without a row may be a peer of any other absent one, whose row may be from before the mesh grew.
@@ -171,7 +175,7 @@ impl Reachability {
     fn judge_unknown_peers(
         &mut self,
         row: &Row,
-        present: &BTreeSet<Name>,
+        present: &PresentNames,
         absent: &BTreeSet<Name>,
         is_unknown: impl Fn(Incarnation) -> bool,
     ) {
@@ -242,29 +246,47 @@ fn has_older_peer(row: &Row) -> bool {
     row.peers.iter().any(|(_, contact)| *contact == Contact::Older)
 }
 
+/// The peers with which an origin has a live session, by its own row.
+pub(super) fn live_contacts(row: &Row) -> impl Iterator<Item = Incarnation> {
+    row.peers.iter().filter_map(|(_, contact)| match contact {
+        Contact::Live(origin) => Some(*origin),
+        Contact::None | Contact::Older | Contact::Open(_) => None,
+    })
+}
+
+fn has_live_contact(row: &Row, peer: Incarnation) -> bool {
+    live_contacts(row).any(|contact| contact == peer)
+}
+
 /// The peers of an origin whose session with it is live at both ends.
 fn live_peers<'a>(rows: &'a Rows, row: &'a Row) -> impl Iterator<Item = &'a Row> {
-    let live_here = row.peers.iter().filter_map(|(_, contact)| match contact {
-        Contact::Live(origin) => rows.get(origin),
-        Contact::None | Contact::Older | Contact::Open(_) => None,
-    });
-    live_here.filter(|peer| peer.peers.iter().any(|(_, contact)| *contact == Contact::Live(row.origin)))
+    let live_here = live_contacts(row).filter_map(|origin| rows.get(&origin));
+    live_here.filter(|peer| has_live_contact(peer, row.origin))
 }
 
 /// The hops from the nearest of `starts` to each origin that can be reached, by a breadth-first search.
 pub(super) fn distances(rows: &Rows, starts: &[Incarnation]) -> BTreeMap<Incarnation, u32> {
-    let mut distances: BTreeMap<Incarnation, u32> = starts.iter().map(|origin| (*origin, 0)).collect();
-    let mut queue: VecDeque<(&Row, u32)> =
-        starts.iter().filter_map(|origin| rows.get(origin)).map(|row| (row, 0)).collect();
+    // Most sessions lead to a visited origin, and then cost only one lookup in this table.
+    let mut unvisited: HashMap<Incarnation, &Row, RandomState> = rows.values().map(|row| (row.origin, row)).collect();
+    let mut distances = Vec::with_capacity(rows.len());
+    let mut queue = VecDeque::new();
+    for &origin in starts {
+        distances.push((origin, 0));
+        if let Some(row) = unvisited.remove(&origin) {
+            queue.push_back((row, 0));
+        }
+    }
     while let Some((row, distance)) = queue.pop_front() {
-        for peer in live_peers(rows, row) {
-            if let Entry::Vacant(entry) = distances.entry(peer.origin) {
-                entry.insert(distance + 1);
+        for origin in live_contacts(row) {
+            let Some(&peer) = unvisited.get(&origin) else { continue };
+            if has_live_contact(peer, row.origin) {
+                unvisited.remove(&origin);
+                distances.push((origin, distance + 1));
                 queue.push_back((peer, distance + 1));
             }
         }
     }
-    distances
+    distances.into_iter().collect()
 }
 
 fn lacks_session(own: &Row, reachable: &[&Row]) -> bool {
@@ -292,23 +314,21 @@ fn closer_peers(rows: &Rows, own: &Row, running: &[Incarnation]) -> BTreeSet<Inc
     live_peers(rows, own).map(|peer| peer.origin).filter(|peer| distance(*peer) < distance(own.origin)).collect()
 }
 
-/// The reachable origins that are not being removed from the mesh: those that are running, and those that are in the
-/// peers file of a member. If none is running, there is no way to tell, and all count.
-fn members(reachable: &[&Row]) -> BTreeSet<Incarnation> {
+/// The reachable origins that are being removed from the mesh. An origin stays if it is running, or is in the peers file
+/// of one that stays. If none is running, there is no way to tell, and all stay.
+fn being_removed(reachable: &[&Row]) -> BTreeSet<Incarnation> {
     let (mut to_visit, mut stopping): (Vec<&Row>, Vec<&Row>) =
         reachable.iter().partition(|row| row.stage == Stage::Running);
     if to_visit.is_empty() {
         to_visit.append(&mut stopping);
     }
-    let mut members = BTreeSet::new();
     while let Some(member) = to_visit.pop() {
-        members.insert(member.origin);
         let is_its_peer = |row: &Row| member.peers.iter().any(|(name, _)| *name == row.name);
         for peer in stopping.extract_if(.., |row| is_its_peer(row)) {
             to_visit.push(peer);
         }
     }
-    members
+    stopping.iter().map(|row| row.origin).collect()
 }
 
 /// The names that belong to the mesh, although no reachable origin has them. A process may be running under such a name
@@ -322,14 +342,13 @@ struct AbsentNames {
 
 impl AbsentNames {
     /// Begins with the absent peers of the reachable origins, and follows the last known rows of those peers.
-    /// `present` has the names of the reachable origins.
-    fn find(reachable: &[&Row], present: &BTreeSet<Name>, unreachable: &RowsByName<'_>) -> Self {
-        let members = members(reachable);
+    fn find(reachable: &[&Row], present: &PresentNames, unreachable: &RowsByName<'_>) -> Self {
+        let removed = being_removed(reachable);
         let mut to_visit = Vec::new();
         for row in reachable {
             for name in absent_peers(row, present) {
                 // A removed daemon has an outdated peers file, which still names those that were removed with it.
-                let is_removed_too = !members.contains(&row.origin) && has_drained(name, unreachable);
+                let is_removed_too = removed.contains(&row.origin) && has_drained(name, unreachable);
                 if name != REMOVED && !is_removed_too {
                     to_visit.push(name);
                 }
@@ -362,7 +381,7 @@ impl AbsentNames {
 }
 
 /// The counting peers of a row whose names are not `present`.
-fn absent_peers(row: &Row, present: &BTreeSet<Name>) -> impl Iterator<Item = Name> {
+fn absent_peers(row: &Row, present: &PresentNames) -> impl Iterator<Item = Name> {
     let counting = row.peers.iter().filter(|(_, contact)| *contact != Contact::Older).map(|(name, _)| *name);
     counting.filter(|name| *name != row.name && !present.contains(name))
 }

@@ -37,6 +37,8 @@ pub(super) struct Sequences {
     by_origin: BTreeMap<Incarnation, Sequence>,
     /// The origins that a position may have to list. Retired ones drop out of this set after a while.
     listed: BTreeSet<Incarnation>,
+    /// The origins that may have numbers which are not logged. It saves a review from visiting all the others.
+    incomplete: BTreeSet<Incarnation>,
     /// The highest number of this daemon's own origin that a peer has.
     replicated: u64,
     /// The origins whose counts have changed since they were last announced.
@@ -57,6 +59,7 @@ impl Sequences {
             own,
             by_origin: BTreeMap::new(),
             listed: BTreeSet::new(),
+            incomplete: BTreeSet::new(),
             replicated: 0,
             changed: BTreeSet::new(),
             new_writers: BTreeSet::new(),
@@ -93,6 +96,16 @@ impl Sequences {
     /// The origins that a position may have to list.
     pub(super) fn listed(&self) -> impl Iterator<Item = (Incarnation, &Sequence)> {
         self.listed.iter().filter_map(|origin| Some((*origin, self.get(*origin)?)))
+    }
+
+    /// As [`Self::listed`], without their sequences.
+    pub(super) fn listed_origins(&self) -> &BTreeSet<Incarnation> {
+        &self.listed
+    }
+
+    /// The listed origins that may have numbers which are not logged.
+    pub(super) fn incomplete(&self) -> impl Iterator<Item = (Incarnation, &Sequence)> {
+        self.incomplete.intersection(&self.listed).filter_map(|origin| Some((*origin, self.get(*origin)?)))
     }
 
     pub(super) fn is_listed(&self, origin: Incarnation) -> bool {
@@ -171,6 +184,7 @@ impl Sequences {
         if sequence.have() != have_before || sequence.heard() != heard_before {
             self.changed.insert(origin);
             self.listed.insert(origin);
+            self.incomplete.insert(origin);
         }
         self.advance_logged(origin);
         Some(result)
@@ -178,9 +192,11 @@ impl Sequences {
 
     /// Raises [`Sequence::logged`] of every listed origin as far as possible.
     pub(super) fn advance_all_logged(&mut self) {
-        for origin in self.listed.clone() {
+        for origin in &self.incomplete & &self.listed {
             self.advance_logged(origin);
         }
+        let is_incomplete = |sequence: &Sequence| sequence.logged() < sequence.have().max(sequence.heard());
+        self.incomplete.retain(|origin| self.by_origin.get(origin).is_some_and(is_incomplete));
     }
 
     fn advance_logged(&mut self, origin: Incarnation) {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::id::LinkId;
 use super::missing_ids::MessageKey;
+use crate::counts::Serial;
 use crate::frame::CHUNK_BYTES;
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
@@ -39,6 +40,12 @@ pub(in crate::gossip) struct Arrival {
 impl Arrival {
     pub(in crate::gossip) fn key(&self) -> MessageKey {
         MessageKey { tenant: self.tenant, id: self.id }
+    }
+
+    /// The number that its sender gave it. None if it belongs to another tenant, whose numbers are unrelated.
+    pub(in crate::gossip) fn serial_in(&self, tenant: TenantId) -> Option<Serial> {
+        let label = self.label?;
+        (self.tenant == tenant).then_some(label.serial)
     }
 
     /// Whether its chunks have the hash that its envelope names.

@@ -176,7 +176,7 @@ impl Exchange {
     }
 
     /// The last counts that the peer has announced.
-    pub(in crate::gossip) fn claims(&self) -> impl Iterator<Item = &Count> {
+    pub(in crate::gossip) fn claims(&self) -> impl ExactSizeIterator<Item = &Count> {
         self.claims.values().map(|claim| &claim.count)
     }
 

@@ -182,8 +182,8 @@ pub(super) fn drop_useless_claims(cx: &mut Context) {
     for link in cx.links.values_mut() {
         for (tenant, exchange) in &mut link.exchanges {
             let Some(ledger) = cx.ledgers.get(tenant) else { continue };
-            // This only saves memory, so it can wait until there is a surplus.
-            if exchange.claims().len() > ledger.listed_count() {
+            // Usually a peer claims exactly the listed origins. Comparing the two is cheaper than a lookup for each.
+            if exchange.claimed_origins().ne(ledger.listed_origins()) {
                 exchange.retain_claims(|count| ledger.is_of_interest(count.origin, count.have));
             }
         }

@@ -342,8 +342,10 @@ fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
 
     if arrival.route == Route::Fetched {
         // A checksum that differs makes a daemon fetch numbers that it has passed, and whose ids it may have evicted.
+        let is_gone = sequence.is_gone(serial.number);
+        // A starting daemon skips what its first peer has evicted.
         let was_skipped_at_start = is_passed && arrival.published_at < cx.started_at;
-        return sequence.is_gone(serial.number) || was_skipped_at_start || was_given_up;
+        return is_gone || was_skipped_at_start || was_given_up;
     }
 
     // A push can be as old, if it has waited in a link that was cut.
@@ -355,8 +357,8 @@ fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
     (has_expired || is_too_late) && !cx.log.knows(&arrival.id)
 }
 
-/// Begins to collect the chunks of a message, if there is memory for them. The peer gets no [`Record::Dropped`], since a
-/// prompt second copy would only be dropped too.
+/// Begins to collect the chunks of a message, if there is memory for them. If there is none, the peer gets no
+/// [`Record::Dropped`], since a prompt second copy would only be dropped too.
 fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis, out: &impl LinkOutboxes) {
     let has_memory = out.has_memory(arrival.envelope.size.into());
     let dropped = match cx.links.get_mut(link) {

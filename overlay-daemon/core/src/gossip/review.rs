@@ -18,8 +18,8 @@ use crate::identity::TenantId;
 use crate::record::{Contact, Name, Stage};
 use crate::time::Millis;
 
-/// See [`review_delay_ms`].
-const REVIEW_MS_PER_DAEMON: u64 = 2;
+/// How much each daemon of the mesh delays a review during a start or a partition.
+const DELAY_MS_PER_DAEMON: u64 = 2;
 
 /// Reviews one tenant. Its ledger decides from the state of the peers whether the daemon is still starting, and whether
 /// it is current. The history is released if the start has ended, losses are logged, and an announcement is scheduled.
@@ -67,13 +67,13 @@ pub(super) fn handle_ledger_change(cx: &mut Context, sequencer: &mut Sequencer, 
 }
 
 /// How long changes are collected for a review. Its cost grows with the mesh, and rows change all the time during a start
-/// or a partition. The daemon is not current then, so a longer wait hides nothing.
+/// or a partition. Subscriptions know of the doubt then, so the review can wait, at most until the next tick.
 fn review_delay_ms(ledger: &Ledger) -> u64 {
     let cause = ledger.doubt().map(|doubt| doubt.cause);
     if !matches!(cause, Some(Cause::Starting | Cause::Partition)) {
         return ANNOUNCE_MS;
     }
-    ANNOUNCE_MS.max(REVIEW_MS_PER_DAEMON * ledger.membership().daemons() as u64)
+    ANNOUNCE_MS.max(DELAY_MS_PER_DAEMON * ledger.membership().daemons() as u64)
 }
 
 /// Collects what the ledger needs to know about the peers for a review.

@@ -14,6 +14,7 @@ mod calm;
 mod false_claims;
 mod flood;
 mod full_links;
+mod reviews;
 mod hostile;
 mod hostile_members;
 mod older;

@@ -81,7 +81,7 @@ impl EndedOrigins {
     }
 
     /// Finds the origins that have ended. While the mesh is split or has older daemons, there is no way to tell, and
-    /// all waits begin anew.
+    /// all waits begin anew. The reachability must be up to date.
     pub(super) fn update(&mut self, table: &mut OriginTable, snapshot: &PeerSnapshot, now: Millis) {
         let before = std::mem::take(&mut self.origins);
         let reachability = table.membership.reachability();

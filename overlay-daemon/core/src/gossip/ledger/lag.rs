@@ -51,7 +51,8 @@ impl LagTracker {
         self.caught_up_to.is_some_and(|at| now.since(at) <= MAX_LAG_MS)
     }
 
-    /// Calls [`Self::update`] for the messages of a ledger. `reached` says how far the daemon is in a sequence.
+    /// Calls [`Self::update`] for the messages of a ledger. `reached` says how far the daemon is in a sequence,
+    /// which is at least [`Sequence::logged`].
     pub(super) fn update_from(
         &mut self,
         sequences: &Sequences,
@@ -61,7 +62,7 @@ impl LagTracker {
     ) -> bool {
         let offered = snapshot.offers.keys().filter_map(|origin| Some((*origin, sequences.get(*origin)?)));
         let mut lacking = BTreeMap::new();
-        for (origin, sequence) in sequences.incomplete().chain(offered) {
+        for (origin, sequence) in sequences.listed_incomplete().chain(offered) {
             let offer = snapshot.offers.get(&origin).copied().unwrap_or(0);
             let mut number = sequence.heard().max(offer);
             if origin == sequences.own() {

@@ -301,9 +301,9 @@ impl Ledger {
         self.table.sequences.listed().map(|(origin, sequence)| Serial { origin, number: sequence.have() }).collect()
     }
 
-    /// How many origins positions list.
-    pub(super) fn listed_count(&self) -> usize {
-        self.table.sequences.listed_origins().len()
+    /// The origins that positions list.
+    pub(super) fn listed_origins(&self) -> &BTreeSet<Incarnation> {
+        self.table.sequences.listed_origins()
     }
 
     /// Whether positions list this origin.

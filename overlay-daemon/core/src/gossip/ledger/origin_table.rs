@@ -34,11 +34,12 @@ impl OriginTable {
 
     /// Whether an origin is retired, and has not published a row since.
     pub(super) fn is_retired(&self, origin: Incarnation) -> bool {
-        self.retirements.has_any_of(origin) && !self.membership.has_row(origin)
+        !self.membership.has_row(origin) && self.retirements.has_any_of(origin)
     }
 
     /// Whether this daemon waits for the numbers of another known origin up to this one.
     pub(super) fn lacks(&self, series: Series, Serial { origin, number }: Serial) -> bool {
+        // Most origins of a large mesh have published nothing, and need no lookup.
         if number == 0 || origin == self.sequences.own() {
             return false;
         }
@@ -55,7 +56,8 @@ impl OriginTable {
         self.membership.update_reachability(|origin| self.retirements.has_any_of(origin));
     }
 
-    /// Leaves the retired origins out of positions, as far as their retirements imply their counts.
+    /// Leaves the retired origins out of positions, as far as their retirements imply their counts. The reachability
+    /// must be up to date.
     pub(super) fn unlist_retired_origins(&mut self) {
         let unreachable = self.sequences.listed_origins() - &self.membership.reachability().reachable;
         for origin in unreachable {

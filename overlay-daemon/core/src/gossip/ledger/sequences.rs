@@ -104,7 +104,7 @@ impl Sequences {
     }
 
     /// The listed origins that may have numbers which are not logged.
-    pub(super) fn incomplete(&self) -> impl Iterator<Item = (Incarnation, &Sequence)> {
+    pub(super) fn listed_incomplete(&self) -> impl Iterator<Item = (Incarnation, &Sequence)> {
         self.incomplete.intersection(&self.listed).filter_map(|origin| Some((*origin, self.get(*origin)?)))
     }
 
@@ -190,7 +190,7 @@ impl Sequences {
         Some(result)
     }
 
-    /// Raises [`Sequence::logged`] of every listed origin as far as possible.
+    /// Raises [`Sequence::logged`] of every listed origin as far as possible, and notes which are complete then.
     pub(super) fn advance_all_logged(&mut self) {
         for origin in &self.incomplete & &self.listed {
             self.advance_logged(origin);

@@ -176,8 +176,13 @@ impl Exchange {
     }
 
     /// The last counts that the peer has announced.
-    pub(in crate::gossip) fn claims(&self) -> impl ExactSizeIterator<Item = &Count> {
+    pub(in crate::gossip) fn claims(&self) -> impl Iterator<Item = &Count> {
         self.claims.values().map(|claim| &claim.count)
+    }
+
+    /// The origins of [`Self::claims`], in ascending order.
+    pub(in crate::gossip) fn claimed_origins(&self) -> impl Iterator<Item = &Incarnation> {
+        self.claims.keys()
     }
 
     /// The last count of an origin that the peer has announced.

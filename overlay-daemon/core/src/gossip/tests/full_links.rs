@@ -191,3 +191,19 @@ fn a_message_that_the_peer_has_dropped_can_be_fetched_at_once() {
     test.receive(LINK_A, Record::Want(vec![Range { origin, after: 0, last: 1 }])).unwrap();
     assert_eq!(copies(&mut test, LINK_A), 1);
 }
+
+#[test]
+fn only_an_arriving_message_of_the_same_tenant_excuses_an_empty_answer() {
+    for (tenant, failures) in [(TENANT, 0), (OTHER, 1)] {
+        let mut test = Scripted::new(1);
+        test.offer(LINK_A, 1);
+        while test.wants(LINK_A).is_empty() {
+            test.run(10);
+        }
+        let begin = numbered(label(1).serial, &Chain::new(1).next(vec![7; 200_000]));
+        test.receive_for(LINK_A, tenant, begin).unwrap();
+        test.answer(LINK_A, Vec::new());
+        let exchange = test.engine.cx().links.exchange(test.links[LINK_A], TENANT).unwrap();
+        assert_eq!(exchange.requester.failures(), failures);
+    }
+}

@@ -159,6 +159,7 @@ pub(crate) fn errors_have_no_secrets(_: &World) -> Result<()> {
         ("sh", "echo '{status: made-up'", "plugin sh printed no valid"),
         ("sh", fails_to_refresh, "ServiceError: the credential plugin sh failed with exit status: 4"),
         ("absent", "", "plugin absent cannot be started"),
+        ("sh --client-secret=made-up", "", "(its command has a space) cannot be started"),
     ] {
         let exec = json!({
             "apiVersion": "client.authentication.k8s.io/v1beta1", "command": program,

@@ -50,7 +50,13 @@ impl ErrorContext {
         let without_password = authority.rsplit('@').next().unwrap_or_default();
         let exec = config.auth_info.exec.as_ref().and_then(|exec| exec.command.as_ref());
         let provider = config.auth_info.auth_provider.as_ref().and_then(|provider| provider.config.get("cmd-path"));
-        Self { server: without_password.to_owned(), plugin: provider.or(exec).cloned().unwrap_or_default() }
+        let command = provider.or(exec).map_or("", String::as_str);
+        // People put arguments there by mistake.
+        let plugin = match command.split_once(char::is_whitespace) {
+            Some((first_word, _)) => format!("{first_word} … (its command has a space)"),
+            None => command.to_owned(),
+        };
+        Self { server: without_password.to_owned(), plugin }
     }
 
     /// Replaces an error from building a client, which runs the plugin for the first time.

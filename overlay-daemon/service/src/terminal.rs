@@ -5,7 +5,7 @@ use std::{io, process};
 
 use clap::Parser;
 use clap::builder::Styles;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::excerpt::excerpt;
 
@@ -38,6 +38,7 @@ fn controls_terminal(character: char) -> bool {
 pub fn parse_arguments<P: Parser>() -> P {
     P::try_parse().unwrap_or_else(|error| {
         let error = suggest_nested_command(shorten(error), &P::command());
+        let error = suggest_separator(error);
         // Without colours, every control character in the message is the user's.
         let plain = P::command().styles(Styles::plain()).try_get_matches().err();
         let plain = plain.map(|error| shorten(error).render().ansi().to_string()).unwrap_or_default();
@@ -68,9 +69,30 @@ fn suggest_nested_command(mut error: clap::Error, program: &clap::Command) -> cl
     error
 }
 
+/// For `local FILE pytest -q`, clap would advise `-- -q`, which runs a program named `-q`.
+fn suggest_separator(mut error: clap::Error) -> clap::Error {
+    let runs_command = error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains("-- <COMMAND>"));
+    if runs_command && error.kind() == ErrorKind::UnknownArgument {
+        let tip = "if it belongs to your command, write '--' before the name of that command";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_option_may_belong_to_the_users_command() {
+        let plain = clap::Command::new("local").arg(clap::arg!([FILE]));
+        let with_command = plain.clone().arg(clap::arg!([COMMAND]).last(true));
+        for (program, tip) in [(plain, "use '-- -q'"), (with_command, "before the name of that command")] {
+            let error = program.try_get_matches_from(["local", "-q"]).unwrap_err();
+            let message = suggest_separator(error).to_string();
+            assert!(message.contains(tip), "{message}");
+        }
+    }
 
     #[test]
     fn only_what_controls_a_terminal_is_escaped() {

@@ -48,6 +48,8 @@ enum WaitError {
     Value(#[from] ValueError),
     #[error("no OverlayNode of these manifests has ConfigMap {0}: add it to spec.values.configMaps")]
     Unused(String),
+    #[error("no OverlayNode of these manifests is in the namespace {0}: correct --namespace, or leave it out")]
+    EmptyNamespace(String),
     #[error("ConfigMap {0} is not in these manifests: use --file for each one that `overlay-operator local` has")]
     Missing(String),
     #[error(
@@ -96,6 +98,11 @@ impl Wait<'_> {
         let manifests = Inputs::new(self.manifests.to_vec()).load()?;
         let is_in_namespace =
             |node: &&OverlayNode| self.namespace.is_none_or(|namespace| namespace == names::namespace(node));
+        if let Some(namespace) = self.namespace
+            && !manifests.nodes.iter().any(|node| is_in_namespace(&node))
+        {
+            return Err(WaitError::EmptyNamespace(namespace.to_owned()));
+        }
         let mut summaries = Vec::new();
         for node in manifests.nodes.iter().filter(is_in_namespace) {
             let sources = build::config_maps(node).iter().filter(|source| source.name == name);

@@ -145,9 +145,11 @@ impl Kubectl {
         successful_body(self.send("GET", path, "")?)
     }
 
-    /// As `kubectl logs`.
+    /// As `kubectl logs`, without an unfinished last line. The kubelet can read a line while the runtime writes it.
     pub fn logs(&self, namespace: &str, pod: &str, container: &str) -> Result<String> {
-        self.get_raw(&format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={container}"))
+        let mut log = self.get_raw(&format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={container}"))?;
+        log.truncate(log.rfind('\n').map_or(0, |newline| newline + 1));
+        Ok(log)
     }
 
     /// As `kubectl create --dry-run=server`: returns the pod as the API server would store it.

@@ -96,7 +96,7 @@ enum Row {
         #[arg(long, value_enum, value_delimiter = ',', value_name = "MESH,...", default_values_t = gossip::MESHES)]
         only: Vec<gossip::Kind>,
     },
-    /// Meshes of 16, 100 and 500 real daemons, in one round: start, idle cost, and messages while a tenth is killed
+    /// Meshes of 16 to 500 real daemons, in one round: start, idle cost, and messages while a tenth is killed
     Size(size::Options),
     /// From a POST through sidecars to 8 subscribers, beside JetStream and NATS core: latency, throughput, CPU time
     Applications {

@@ -10,12 +10,15 @@ use anyhow::Result;
 use clap::Args;
 use overlay_tests::local_mesh::{Daemon, Mesh, kill};
 use overlay_tests::process::{cpu_time, proc_field};
-use overlay_tests::wait;
+use overlay_tests::wait::{self, Poll};
+use serde_json::json;
 
 use self::clients::{Clients, Delivery, SUBSCRIBERS};
 use crate::Scale;
 use crate::figures::{Grouped, percentile, print_head};
 
+/// A mesh that is not ready by then is too large for the machine.
+const MAX_START: Duration = Duration::from_secs(480);
 /// The time after readiness that still counts as the start, and the time for which the idle mesh is watched.
 const SETTLE: Duration = Duration::from_secs(20);
 const IDLE: Duration = Duration::from_secs(20);
@@ -27,7 +30,7 @@ const PAUSE_PER_DAEMON: Duration = Duration::from_micros(800);
 #[derive(Args, Clone)]
 pub(crate) struct Options {
     /// The sizes of the meshes
-    #[arg(long, value_delimiter = ',', value_name = "N,...", default_value = "16,100,500", value_parser = clap::value_parser!(u16).range(16..=1_000))]
+    #[arg(long, value_delimiter = ',', value_name = "N,...", default_value = "16,100,250,500", value_parser = clap::value_parser!(u16).range(16..=1_000))]
     daemons: Vec<u16>,
 }
 
@@ -46,10 +49,18 @@ pub(crate) fn rows(options: &Options, scale: Scale) -> Result<()> {
 
 fn measure(size: u16, scale: Scale, message_rows: &mut Vec<String>) -> Result<()> {
     let began = wait::now();
+    // The daemons start together and wait for a processor, so their handshakes take longer than the default allows.
+    let spec = json!({
+        "replicas": size,
+        "readiness": { "minPeers": 1 },
+        "limits": { "timeouts": { "handshake": "1m", "idle": "1m" } },
+    });
     let mesh = Mesh::start(&format!(
-        "{{apiVersion: overlay.rustyonions.io/v1alpha1, kind: OverlayNode, metadata: {{name: mesh}}, \
-         spec: {{replicas: {size}, readiness: {{minPeers: 1}}}}}}"
+        "{{apiVersion: overlay.rustyonions.io/v1alpha1, kind: OverlayNode, metadata: {{name: mesh}}, spec: {spec}}}"
     ))?;
+    wait::within(MAX_START, &format!("{size} daemons to be ready"), || {
+        Ok(if mesh.events()?.is_empty() { Poll::Pending(mesh.operator.log_tail()) } else { Poll::Ready(()) })
+    })?;
     let daemons = mesh.ready()?;
     let ready = began.elapsed();
     let mut processes = Vec::new();

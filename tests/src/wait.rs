@@ -31,8 +31,11 @@ pub fn until<T>(what: &str, poll: impl FnMut() -> Result<Poll<T>>) -> Result<T> 
     within(DEADLINE, what, poll)
 }
 
-/// [`until`] with a deadline of its own, for cleaning up: no test may fail by it.
-pub(crate) fn within<T>(limit: Duration, what: &str, mut poll: impl FnMut() -> Result<Poll<T>>) -> Result<T> {
+/// [`until`] with a deadline of its own, for benchmarks and for cleaning up: no test may fail by it.
+///
+/// # Errors
+/// `poll` returned an error, or `limit` has passed.
+pub fn within<T>(limit: Duration, what: &str, mut poll: impl FnMut() -> Result<Poll<T>>) -> Result<T> {
     let start = now();
     let mut pause = FIRST_PAUSE;
     loop {

@@ -15,8 +15,8 @@ use crate::figures::{Figures, print_head};
 
 const PODS: usize = 12;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
-/// A change that has not ended by then needs somebody's help.
-const LIMIT: Duration = Duration::from_secs(75);
+/// A change that has not ended by then needs somebody's help. A good version is observed for two steps of 61 s.
+const LIMIT: Duration = Duration::from_secs(140);
 /// All pods must stay ready for this long, since one in a crash loop is ready at times.
 const CALM: Duration = Duration::from_secs(5);
 const VERSIONS: [(&str, &str); 3] =

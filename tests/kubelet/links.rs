@@ -25,6 +25,8 @@ pub(crate) fn a_partition_degrades_and_a_missing_link_warns(world: &World) -> Re
     wait::until_text("links are missing", || row("pair"))?;
     let report = String::from_utf8(world.operator(&format!("check -n {NAMESPACE}"))?.stdout)?;
     ensure!(report.contains("alone-0 cannot reach harbour"), "{report}");
+    let members = format!("exec -n {NAMESPACE} pair-0 -- overlay-daemon members");
+    wait::until_text("down: harbour", || world.kubectl(&members))?;
 
     apply("alone", "replicas: 1")?;
     apply("pair", "replicas: 2")?;

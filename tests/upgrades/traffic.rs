@@ -39,12 +39,16 @@ struct State {
 }
 
 impl State {
-    /// Every subscriber that runs must get what was accepted by now. That holds when a pod has just become ready: the
-    /// next one to stop still has all of its drain before it.
-    fn checkpoint(&mut self) -> Vec<u64> {
-        let accepted: Vec<u64> = self.runs.iter().map(|run| run.accepted).collect();
-        self.runs.iter_mut().filter(|run| !run.is_over).for_each(|run| run.until.clone_from(&accepted));
-        accepted
+    /// What each run's publisher has been told is accepted.
+    fn accepted(&self) -> Vec<u64> {
+        self.runs.iter().map(|run| run.accepted).collect()
+    }
+
+    /// Every subscriber that runs must get these messages.
+    fn checkpoint(&mut self, accepted: &[u64]) {
+        for run in self.runs.iter_mut().filter(|run| !run.is_over) {
+            run.until = accepted.to_vec();
+        }
     }
 }
 
@@ -63,7 +67,8 @@ pub(crate) fn during(world: &World, unordered: Option<&str>, change: impl FnOnce
     thread::scope(|scope| {
         let threads = PODS.map(|pod| scope.spawn(move || keep_running(world, pod, state)));
         let result = everywhere().and_then(|()| change()).and_then(|()| everywhere()).and_then(|()| {
-            let accepted = lock(state).checkpoint();
+            let accepted = lock(state).accepted();
+            lock(state).checkpoint(&accepted);
             println!("       {} messages of {} publishers", accepted.iter().sum::<u64>(), accepted.len());
             wait::until("the last messages", || check(&lock(state).runs, unordered))
         });
@@ -90,7 +95,12 @@ fn keep_running(world: &World, pod: &'static str, state: &Mutex<State>) -> Resul
     let mut previous = String::new();
     loop {
         let next = wait::until("a new pod to be ready", || {
+            let accepted = lock(state).accepted();
             let new = world.pods(APPS, "mesh")?.into_iter().find(|p| p.name == pod && p.ready && p.uid != previous);
+            // While this pod is being replaced, the next one to stop still has all of its drain before it.
+            if new.is_none() {
+                lock(state).checkpoint(&accepted);
+            }
             Ok(if new.is_some() || lock(state).is_stopping { Poll::Ready(new) } else { Poll::Pending(pod.to_owned()) })
         })?;
         let Some(next) = next else { return Ok(()) };
@@ -109,7 +119,7 @@ fn run(world: &World, pod: &'static str, Pod { uid, image, .. }: &Pod, state: &M
     wait::until_true("a subscription", || Ok(fs::read_to_string(&errors)?.contains("subscribed")))?;
     let index = {
         let mut state = lock(state);
-        let from = state.checkpoint();
+        let from = state.accepted();
         state.runs.push(Run { pod, image, is_over: false, accepted: 0, output, from, until: Vec::new() });
         state.runs.len() - 1
     };
@@ -162,7 +172,8 @@ fn check(runs: &[Run], unordered: Option<&str>) -> Result<Poll<()>> {
             let first = run.from.get(publisher).map_or(1, |accepted| accepted + 2);
             let mut due = first..=last.unwrap_or(0);
             if let Some(lost) = due.find(|number| !numbers.contains(number)) {
-                let fault = format!("{who}: lacks {lost} of {first} to {}", due.end());
+                let fault =
+                    format!("{who}: lacks {lost} of {first} to {}, and ends at {:?}", due.end(), numbers.last());
                 if run.is_over { faults.push(fault) } else { pending = Some(fault) }
             }
         }

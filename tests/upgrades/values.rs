@@ -12,6 +12,8 @@ use serde_json::Value;
 
 const IMAGE: &str = "localhost/value-writer:1";
 const PROGRAM: &str = "value-writer";
+/// The example mesh of every release lets applications write under this prefix.
+const PREFIX: &str = "flags";
 /// A writer never touches a key again after so many steps.
 const LAG: u64 = 5;
 /// What a writer prints as the content of a deletion.
@@ -33,7 +35,7 @@ pub(crate) fn load_image(world: &World) -> Result<()> {
 
 /// Starts a writer of the keys under its name. It gets the sidecar that the mesh has now.
 pub(crate) fn start_writer(world: &World, name: &str) -> Result<()> {
-    let mut pod = applications::pod(PROGRAM, name, name, "");
+    let mut pod = applications::pod(PROGRAM, name, &format!("{PREFIX}/{name}"), "");
     pod["spec"]["containers"][0]["image"] = IMAGE.into();
     world.create_pod(APPS, &pod)?;
     world.kubectl(&format!("wait -n {APPS} --for=condition=Ready --timeout=300s pod/{name}"))?;
@@ -105,7 +107,7 @@ fn writes(world: &World, writer: &str) -> Result<Vec<Write>> {
 }
 
 fn list(world: &World, pod: &str, writer: &str) -> Result<BTreeMap<String, String>> {
-    let mut command = world.exec(APPS, pod, &["value", "list", &format!("{writer}/*"), "-o", "json"]);
+    let mut command = world.exec(APPS, pod, &["value", "list", &format!("{PREFIX}/{writer}/*"), "-o", "json"]);
     let parse = |line: &str| {
         let value: Value = serde_json::from_str(line)?;
         let text = |member: &str| value[member].as_str().map(str::to_owned).with_context(|| format!("{pod}: {line}"));

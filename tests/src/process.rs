@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::time::ClockId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use crate::wait::{self, Poll};
@@ -212,17 +213,14 @@ pub fn proc_field(path: &str, name: &str) -> Result<u64> {
     Ok(value.with_context(|| format!("no {name} in {path}"))?.parse()?)
 }
 
-/// CPU time of all threads of a process, as the scheduler counts it.
+/// CPU time of all threads of a process, including those that have ended.
 ///
 /// # Errors
 /// The process has ended.
 pub fn cpu_time(process: u32) -> Result<Duration> {
-    let mut nanoseconds = 0;
-    for task in fs::read_dir(format!("/proc/{process}/task"))? {
-        let text = fs::read_to_string(task?.path().join("schedstat"))?;
-        nanoseconds += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
-    }
-    Ok(Duration::from_nanos(nanoseconds))
+    let clock = ClockId::pid_cpu_clock_id(nix::unistd::Pid::from_raw(process.try_into()?));
+    let time = clock.and_then(ClockId::now).with_context(|| format!("the CPU time of process {process}"))?;
+    Ok(time.into())
 }
 
 impl Drop for Process {

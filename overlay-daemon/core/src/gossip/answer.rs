@@ -45,6 +45,14 @@ impl Responder {
         out: &mut impl LinkOutboxes,
     ) {
         cx.announcements.handle_disturbance(now);
+        // A daemon reports a lag only for accepted messages. If this link is its only way to the peer that confirms them,
+        // nobody else can tell it of those.
+        if ranges.iter().any(|range| range.origin == cx.daemon)
+            && let Some(ledger) = cx.ledgers.get_mut(&tenant)
+        {
+            ledger.declare_confirmed();
+            cx.announcements.handle_changed_count(now);
+        }
         if let Some(exchange) = cx.links.exchange_mut(link, tenant) {
             exchange.set_peer_want(ranges);
             self.answer(cx, link, tenant, now, out);

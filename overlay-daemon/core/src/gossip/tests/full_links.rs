@@ -207,3 +207,19 @@ fn only_an_arriving_message_of_the_same_tenant_excuses_an_empty_answer() {
         assert_eq!(exchange.requester.failures(), failures);
     }
 }
+
+#[test]
+fn a_peer_that_fetches_hears_what_another_has_confirmed() {
+    let mut test = Scripted::new(2);
+    let origin = test.engine.cx().daemon;
+    let has_heard = |test: &mut Scripted| {
+        test.run(1_000);
+        let is_news = |item: &Item| matches!(item, Item::Count(count) if count.origin == origin && count.heard == 1);
+        test.sent(LINK_A).iter().any(|record| matches!(record, Record::Table(table) if table.items.iter().any(is_news)))
+    };
+    publish(&mut test, &message(1));
+    test.receive(LINK_B, Record::Ack(vec![id_of(&message(1))])).unwrap();
+    assert!(!has_heard(&mut test));
+    test.receive(LINK_A, Record::Want(vec![Range { origin, after: 0, last: 1 }])).unwrap();
+    assert!(has_heard(&mut test));
+}

@@ -159,10 +159,10 @@ impl ReorderBuffer {
         self.lost_at = Some(now);
     }
 
-    /// Whether a loss was logged since the last delivery in this message's flow.
+    /// Whether a loss was logged since the last delivery in this message's flow, or ever if the flow is unknown.
     pub(super) fn follows_loss(&self, message: &Message) -> bool {
         let Some(lost_at) = self.lost_at else { return false };
-        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| last.late_before <= lost_at)
+        self.flows.peek(&FlowKey::of(message)).is_none_or(|last| last.late_before <= lost_at)
     }
 
     /// The origin that counted the previous message, if that one is held or is the last delivered one of its flow.

@@ -42,9 +42,12 @@ pub(super) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &Held, now: 
     }
     if message.label.continues {
         // The previous message has a lower number of the same origin, so it can still come only if such a number is
-        // missing.
+        // missing, or if a dishonest peer has taken it.
         let serial = message.label.serial;
-        return ledger.have(serial.origin) + 1 < serial.number;
+        let is_ahead_of_hole = ledger.have(serial.origin) + 1 < serial.number;
+        let has_evicted = ledger.sequence(serial.origin).is_some_and(|sequence| sequence.base() > 0);
+        let may_be_forgotten = has_evicted && !is_flow_known;
+        return is_ahead_of_hole || !(may_be_forgotten || may_have_lost_previous(cx, ledger, buffer, held));
     }
     // The publisher has moved to another daemon, so the previous message may be with any origin.
     if is_flow_known && !buffer.follows_loss(message) {
@@ -53,6 +56,12 @@ pub(super) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &Held, now: 
     // The previous message may be long evicted, or be among the lost ones. Unless there is a sign that it may still
     // come, the wait is only as long as a push can take.
     may_have_unheard_messages(cx, ledger) || quiet_ms < OLD_MS
+}
+
+/// Whether the previous message may have been given up, or has come too late.
+fn may_have_lost_previous(cx: &Context, ledger: &Ledger, buffer: &ReorderBuffer, held: &Held) -> bool {
+    let knows_all_losses = ledger.is_counting() && held.route != Route::OlderLog;
+    !knows_all_losses || buffer.follows_loss(&held.message) || cx.log.knows(&held.message.envelope.previous)
 }
 
 /// Whether messages may still come that no peer's count shows: the daemon is cut off from a part of the mesh, or an

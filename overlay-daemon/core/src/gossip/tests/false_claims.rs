@@ -83,3 +83,17 @@ fn g1_a_taken_number_hides_no_message() {
         assert_eq!(last.label.serial.origin, test.engine.cx().daemon);
     }
 }
+
+/// A link takes a number with an invention, so the message after it seems to follow no hole.
+#[test]
+fn g1_a_taken_number_lets_no_message_overtake() {
+    let mut test = Scripted::new(2);
+    let mut chain = Chain::new(1);
+    let [first, second, third] = ["1", "2", "3"].map(|payload| chain.next(payload));
+    test.push_numbered(LINK_B, 1, &first);
+    test.push_numbered(LINK_A, 2, &chain.invent(u64::MAX, id_of(&first)));
+    test.push_numbered(LINK_B, 3, &third);
+    test.run(2_000);
+    test.answer(LINK_B, vec![entry(2, 2_000, &second)]);
+    assert_eq!(test.delivered_numbers(), [1, 2, 3]);
+}

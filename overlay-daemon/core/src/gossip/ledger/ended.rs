@@ -92,7 +92,7 @@ impl EndedOrigins {
         for origin in &reachability.only_named {
             table.sequences.admit(*origin);
         }
-        for &origin in table.sequences.listed_origins().difference(&reachability.reachable) {
+        for origin in table.unreachable_listed_origins() {
             let Some(sequence) = table.sequences.get(origin) else { continue };
             if !has_ended(origin, sequence, table) {
                 continue;

@@ -151,7 +151,7 @@ impl Membership {
     /// Whether the mesh may still reach an origin. A daemon that is cut off with a minority can't tell.
     pub(in crate::gossip) fn may_mesh_reach(&self, origin: Incarnation) -> bool {
         let is_in_minority = self.reachability.is_split && 2 * self.reachable() <= self.daemons();
-        // A live peer passes on all that it reaches, even before its row names this daemon.
+        // `reaches` needs the rows of both ends of a session, and the row of a new peer may not name this daemon yet.
         let live_peers: Vec<Incarnation> = self.live_contacts(self.own).collect();
         is_in_minority || self.reaches(origin) || distances(&self.rows, &live_peers).contains_key(&origin)
     }

@@ -56,11 +56,15 @@ impl OriginTable {
         self.membership.update_reachability(|origin| self.retirements.has_any_of(origin));
     }
 
+    /// The origins that positions list, and that are out of reach.
+    pub(super) fn unreachable_listed_origins(&self) -> Vec<Incarnation> {
+        self.sequences.listed_origins().difference(&self.membership.reachability().reachable).copied().collect()
+    }
+
     /// Leaves the retired origins out of positions, as far as their retirements imply their counts. The reachability
     /// must be up to date.
     pub(super) fn unlist_retired_origins(&mut self) {
-        let unreachable = self.sequences.listed_origins() - &self.membership.reachability().reachable;
-        for origin in unreachable {
+        for origin in self.unreachable_listed_origins() {
             let Some(sequence) = self.sequences.get(origin) else { continue };
             if self.is_retired(origin) && self.is_implied(Serial { origin, number: sequence.heard() }) {
                 self.sequences.unlist(origin);

@@ -72,7 +72,8 @@ fn suggest_nested_command(mut error: clap::Error, program: &clap::Command) -> cl
 /// For `local FILE pytest -q`, clap would advise `-- -q`, which runs a program named `-q`.
 fn suggest_separator(mut error: clap::Error) -> clap::Error {
     let runs_command = error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains("-- <COMMAND>"));
-    if runs_command && error.kind() == ErrorKind::UnknownArgument {
+    let is_typo = error.get(ContextKind::SuggestedArg).is_some();
+    if runs_command && !is_typo && error.kind() == ErrorKind::UnknownArgument {
         let tip = "if it belongs to your command, write '--' before the name of that command";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
@@ -92,6 +93,14 @@ mod tests {
             let message = suggest_separator(error).to_string();
             assert!(message.contains(tip), "{message}");
         }
+    }
+
+    #[test]
+    fn a_mistyped_option_is_not_blamed_on_the_users_command() {
+        let program = clap::Command::new("local").arg(clap::arg!(--output)).arg(clap::arg!([COMMAND]).last(true));
+        let error = program.try_get_matches_from(["local", "--ouput"]).unwrap_err();
+        let message = suggest_separator(error).to_string();
+        assert!(message.contains("'--output'") && !message.contains("your command"), "{message}");
     }
 
     #[test]

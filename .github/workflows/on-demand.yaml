@@ -46,6 +46,9 @@ jobs:
         with:
           # The tiers upgrades and library build released commits.
           fetch-depth: 0
+      - name: Pull the base image
+        if: matrix.tier == 'images'
+        run: sudo buildah pull "$(awk '$1 == "FROM" { print $2; exit }' deploy/Dockerfile)"
       - uses: ./.github/actions/tests
         with:
           command: tests/run ${{ matrix.tier }}

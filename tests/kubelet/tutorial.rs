@@ -1,7 +1,6 @@
 //! What the tutorial does on a cluster: every command as it stands there, with the output that it shows.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use overlay_tests::manual::{self, Shell};
@@ -15,16 +14,7 @@ const IMAGE: &str = "docker.io/library/busybox:1.37";
 pub(crate) fn changes_a_file_in_a_pod(world: &World) -> Result<()> {
     world.cluster.load(IMAGE, &["/bin/sh", "/bin/cat", "/bin/sleep"].map(PathBuf::from))?;
     world.restricted_namespace(NAMESPACE)?;
-    let folder = tempfile::tempdir()?;
-    let kubeconfig = folder.path().join("kubeconfig");
-    fs::copy(world.admin().kubeconfig(), &kubeconfig)?;
-    let kubectl = world.cluster.programs().program("kubectl");
-    let programs = kubectl.parent().context("kubectl is in no folder")?;
-
-    let mut shell = Shell::new(&world.cluster.in_network(Path::new("bash")))?;
-    shell.define(&format!("export PATH='{}':\"$PATH\"", programs.display()));
-    shell.define(&format!("export KUBECONFIG='{}'", kubeconfig.display()));
-    shell.define(&format!("export KUBECACHEDIR='{}'", folder.path().join("cache").display()));
+    let mut shell = Shell::on_cluster(&world.cluster)?;
     let choose_namespace = format!("kubectl config set-context --current --namespace {NAMESPACE}");
     shell.run(&manual::Step { command: choose_namespace, shown: Vec::new() })?;
 

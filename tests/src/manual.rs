@@ -12,6 +12,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
+use crate::cluster::Cluster;
 use crate::process::Process;
 use crate::programs;
 use crate::wait::{self, Poll};
@@ -96,6 +97,24 @@ impl Shell {
         let mut words = vec![bash.get_program().to_owned()];
         words.extend(bash.get_args().map(OsString::from));
         Ok(Self { jobs: Vec::new(), folder, bash: words, definitions: String::new() })
+    }
+
+    /// The shell of a cluster's administrator, with kubectl, helm and a kubeconfig of its own.
+    ///
+    /// # Errors
+    /// The programs are not built.
+    pub fn on_cluster(cluster: &Cluster) -> Result<Self> {
+        let mut shell = Self::new(&cluster.in_network(Path::new("bash")))?;
+        let kubeconfig = shell.folder.path().join("kubeconfig");
+        let cache = shell.folder.path().join("cache");
+        fs::copy(cluster.admin().kubeconfig(), &kubeconfig)?;
+        let kubectl = cluster.programs().program("kubectl");
+        let programs = kubectl.parent().context("kubectl is in no folder")?;
+
+        shell.define(&format!("export PATH='{}':\"$PATH\"", programs.display()));
+        shell.define(&format!("export KUBECONFIG='{}'", kubeconfig.display()));
+        shell.define(&format!("export KUBECACHEDIR='{}'", cache.display()));
+        Ok(shell)
     }
 
     /// Keeps an `export` command or a function for all later commands.

@@ -34,6 +34,7 @@ pub mod sandbox;
 pub mod boot;
 mod machines;
 
+use image::Archive;
 use node::Node;
 use record::Record;
 
@@ -242,13 +243,22 @@ impl Cluster {
     /// A program is missing, or containerd rejects the image.
     pub fn load(&self, name: &str, programs: &[PathBuf]) -> Result<()> {
         let archive = image::of(name, programs, "65532:65532", self.folder())?;
+        self.import(&archive)?;
+        fs::remove_file(&archive.path)?;
+        Ok(())
+    }
+
+    /// Loads an image into every node.
+    ///
+    /// # Errors
+    /// containerd rejects the image.
+    pub fn import(&self, archive: &Archive) -> Result<()> {
         for node in self.nodes() {
             let output = self.in_node(node, Path::new("ctr"))?.args(archive.import_arguments()).output()?;
             if !output.status.success() {
-                bail!("loading {name}: {}", String::from_utf8_lossy(&output.stderr).trim());
+                bail!("loading {}: {}", archive.path.display(), String::from_utf8_lossy(&output.stderr).trim());
             }
         }
-        fs::remove_file(&archive.path)?;
         Ok(())
     }
 

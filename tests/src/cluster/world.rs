@@ -30,16 +30,20 @@ impl World {
         Self::start_with_nodes(1)
     }
 
-    /// Starts a cluster with this many nodes. Its name is `OVERLAY_CLUSTER`, or else `tests`.
+    /// Starts a cluster with this many nodes.
     pub fn start_with_nodes(nodes: u8) -> Result<Self> {
-        let name = std::env::var("OVERLAY_CLUSTER").unwrap_or_else(|_| "tests".to_owned());
-        let cluster = Cluster::start_with_nodes(&name, nodes)?;
-        cluster.load_ours()?;
-        let world = Self { cluster };
+        let world = Self::start_empty(nodes)?;
+        world.cluster.load_ours()?;
         for namespace in [SYSTEM, APPS] {
             world.restricted_namespace(namespace)?;
         }
         Ok(world)
+    }
+
+    /// Starts a cluster without our images and namespaces. Its name is `OVERLAY_CLUSTER`, or else `tests`.
+    pub fn start_empty(nodes: u8) -> Result<Self> {
+        let name = std::env::var("OVERLAY_CLUSTER").unwrap_or_else(|_| "tests".to_owned());
+        Ok(Self { cluster: Cluster::start_with_nodes(&name, nodes)? })
     }
 
     /// kubectl as a cluster administrator.

@@ -14,6 +14,7 @@ use lru::LruCache;
 use super::links::Route;
 use super::log::Log;
 use super::message::Message;
+use crate::counts::Serial;
 use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, PublisherId};
 use crate::time::Millis;
@@ -61,8 +62,8 @@ struct LastDelivered {
     id: MessageId,
     /// The number that its publisher gave it.
     number: u64,
-    /// The origin that counted it.
-    origin: Incarnation,
+    /// The number under which it was counted.
+    serial: Serial,
     /// A message with a lower number is too late if it was published before this time. The number alone proves nothing,
     /// because a peer may have invented the last message.
     late_before: Millis,
@@ -159,10 +160,15 @@ impl ReorderBuffer {
         self.lost_at = Some(now);
     }
 
-    /// Whether a loss was logged since the last delivery in this message's flow, or ever if the flow is unknown.
+    /// Whether a loss was logged since the last delivery in this message's flow.
     pub(super) fn follows_loss(&self, message: &Message) -> bool {
         let Some(lost_at) = self.lost_at else { return false };
-        self.flows.peek(&FlowKey::of(message)).is_none_or(|last| last.late_before <= lost_at)
+        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| last.late_before <= lost_at)
+    }
+
+    /// The number under which the last delivered message in the flow of this one was counted.
+    pub(super) fn last_serial_in_flow_of(&self, message: &Message) -> Option<Serial> {
+        self.flows.peek(&FlowKey::of(message)).map(|last| last.serial)
     }
 
     /// The origin that counted the previous message, if that one is held or is the last delivered one of its flow.
@@ -173,7 +179,7 @@ impl ReorderBuffer {
             return Some(held.message.label.serial.origin);
         }
         let last = self.flows.peek(&key)?;
-        (last.id == envelope.previous).then_some(last.origin)
+        (last.id == envelope.previous).then_some(last.serial.origin)
     }
 
     /// A message is delivered, and is now the last of its flow.
@@ -182,7 +188,7 @@ impl ReorderBuffer {
         let mut delivered = LastDelivered {
             id: message.id,
             number: message.envelope.number,
-            origin: message.label.serial.origin,
+            serial: message.label.serial,
             late_before: now.before(LATE_MS),
             skipped_before: Millis(0),
         };

@@ -42,12 +42,9 @@ pub(super) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &Held, now: 
     }
     if message.label.continues {
         // The previous message has a lower number of the same origin, so it can still come only if such a number is
-        // missing, or if a dishonest peer has taken it.
+        // missing or taken.
         let serial = message.label.serial;
-        let is_ahead_of_hole = ledger.have(serial.origin) + 1 < serial.number;
-        let has_evicted = ledger.sequence(serial.origin).is_some_and(|sequence| sequence.base() > 0);
-        let may_be_forgotten = has_evicted && !is_flow_known;
-        return is_ahead_of_hole || !(may_be_forgotten || may_have_lost_previous(cx, ledger, buffer, held));
+        return ledger.have(serial.origin) + 1 < serial.number || is_previous_number_taken(ledger, buffer, held);
     }
     // The publisher has moved to another daemon, so the previous message may be with any origin.
     if is_flow_known && !buffer.follows_loss(message) {
@@ -58,10 +55,17 @@ pub(super) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &Held, now: 
     may_have_unheard_messages(cx, ledger) || quiet_ms < OLD_MS
 }
 
-/// Whether the previous message may have been given up, or has come too late.
-fn may_have_lost_previous(cx: &Context, ledger: &Ledger, buffer: &ReorderBuffer, held: &Held) -> bool {
-    let knows_all_losses = ledger.is_counting() && held.route != Route::OlderLog;
-    !knows_all_losses || buffer.follows_loss(&held.message) || cx.log.knows(&held.message.envelope.previous)
+/// Whether no loss or eviction explains why the previous message is missing from an origin without a hole. A dishonest
+/// peer has then taken its number, and the checksums will reveal that.
+fn is_previous_number_taken(ledger: &Ledger, buffer: &ReorderBuffer, held: &Held) -> bool {
+    let message = &held.message;
+    let origin = message.label.serial.origin;
+    let last_delivered = buffer.last_serial_in_flow_of(message).filter(|last| last.origin == origin);
+    let last_gone = ledger.sequence(origin).map_or(0, Sequence::last_gone);
+    let may_be_gone = last_gone > last_delivered.map_or(0, |last| last.number);
+    // What an older daemon has lost never got a number.
+    let may_be_uncounted = !ledger.is_counting() || held.route == Route::OlderLog;
+    !may_be_gone && !may_be_uncounted
 }
 
 /// Whether messages may still come that no peer's count shows: the daemon is cut off from a part of the mesh, or an

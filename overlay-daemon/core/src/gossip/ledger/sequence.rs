@@ -78,6 +78,7 @@ pub(in crate::gossip) struct Sequence {
     last_evicted: u64,
     /// The highest number whose message has been in the log and has left it.
     last_expired: u64,
+    last_lost: u64,
     skipped: Option<Skipped>,
     slots: VecDeque<SummedSlot>,
     ahead: BTreeMap<u64, Stored>,
@@ -150,6 +151,11 @@ impl Sequence {
     /// never had a slot.
     pub(in crate::gossip) fn last_evicted(&self) -> u64 {
         self.last_evicted
+    }
+
+    /// The highest number whose message is evicted, skipped or lost.
+    pub(in crate::gossip) fn last_gone(&self) -> u64 {
+        self.base.max(self.last_expired).max(self.last_lost)
     }
 
     /// The topics of the messages up to `base`.
@@ -232,6 +238,7 @@ impl Sequence {
     /// Marks the next number as that of a message that nobody has.
     pub(super) fn push_lost(&mut self, topic: Option<Topic>, published_at: Millis) {
         self.push(Slot::Gone { topic, published_at });
+        self.last_lost = self.have();
         self.compact();
     }
 

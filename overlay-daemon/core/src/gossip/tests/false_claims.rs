@@ -6,7 +6,7 @@
 use super::scripted::*;
 use super::*;
 use crate::counts::Serial;
-use crate::record::{Count, Item, PageEntry};
+use crate::record::{Count, Item, PageEntry, Trace};
 
 /// F3: a link answers with a message that it says is very old. A subscriber would not get it, so it counts as no older
 /// than the message before it.
@@ -96,4 +96,14 @@ fn g1_a_taken_number_lets_no_message_overtake() {
     test.run(2_000);
     test.answer(LINK_B, vec![entry(2, 2_000, &second)]);
     assert_eq!(test.delivered_numbers(), [1, 2, 3]);
+}
+
+#[test]
+fn a_lost_number_is_not_mistaken_for_a_taken_one() {
+    let mut test = Scripted::new(1);
+    let mut chain = Chain::new(1);
+    let [first, _, third] = ["1", "2", "3"].map(|payload| chain.next(payload));
+    let lost = PageEntry::Lost(ORIGIN, Trace { topic: None, number: 2, age_ms: 0 });
+    test.answer(LINK_A, vec![entry(1, 0, &first), lost, entry(3, 0, &third)]);
+    assert_eq!(test.delivered_numbers(), [1, 3]);
 }

@@ -167,7 +167,7 @@ impl Mesh {
 
 #[test]
 fn hostile_members_silence_nobody() {
-    for_each_seed(0..3, |seed| {
+    for_each_seed(0..6, |seed| {
         let members = 8 + usize::try_from(seed % 5).unwrap();
         let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
         let hostile_count = 1 + usize::try_from(seed % 3).unwrap();

@@ -106,14 +106,13 @@ impl Shell {
     pub fn on_cluster(cluster: &Cluster) -> Result<Self> {
         let mut shell = Self::new(&cluster.in_network(Path::new("bash")))?;
         let kubeconfig = shell.folder.path().join("kubeconfig");
-        let cache = shell.folder.path().join("cache");
         fs::copy(cluster.admin().kubeconfig(), &kubeconfig)?;
         let kubectl = cluster.programs().program("kubectl");
         let programs = kubectl.parent().context("kubectl is in no folder")?;
 
         shell.define(&format!("export PATH='{}':\"$PATH\"", programs.display()));
         shell.define(&format!("export KUBECONFIG='{}'", kubeconfig.display()));
-        shell.define(&format!("export KUBECACHEDIR='{}'", cache.display()));
+        shell.define(&format!("export HOME='{}'", shell.folder.path().display()));
         Ok(shell)
     }
 

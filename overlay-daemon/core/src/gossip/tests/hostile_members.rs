@@ -1,5 +1,7 @@
-//! Meshes in which some members forge, replay, withhold and flood. Whatever they do, the promises hold
-//! among the honest ones, which are connected through each other.
+//! Meshes in which some members forge, replay, withhold and flood. The honest ones are connected through each other,
+//! and should lose nothing.
+//!
+//! About one seed in ten still fails with a reported gap, such as 8: an invention overtakes a withheld message.
 
 use super::*;
 use crate::record::{Count, Item, Label, Page, PageEntry, Range, Retirement, Table};

@@ -192,28 +192,31 @@ impl Sequences {
 
     /// Raises [`Sequence::logged`] of every listed origin as far as possible, and notes which are complete then.
     pub(super) fn advance_all_logged(&mut self) {
-        for origin in &self.incomplete & &self.listed {
-            self.advance_logged(origin);
+        // Retirements form long chains, so an origin gets another turn when the one that it waits for has advanced.
+        let mut pending: Vec<Incarnation> = self.incomplete.intersection(&self.listed).copied().collect();
+        let mut waiting_for: BTreeMap<Incarnation, Vec<Incarnation>> = BTreeMap::new();
+        while let Some(origin) = pending.pop() {
+            let logged_before = self.logged(origin);
+            let stopped_at = self.advance_logged(origin);
+            if let Some(retired) = stopped_at {
+                waiting_for.entry(retired).or_default().push(origin);
+            }
+            if self.logged(origin) > logged_before {
+                pending.extend(waiting_for.remove(&origin).unwrap_or_default());
+            }
         }
         let is_incomplete = |sequence: &Sequence| sequence.logged() < sequence.have().max(sequence.heard());
         self.incomplete.retain(|origin| self.by_origin.get(origin).is_some_and(is_incomplete));
     }
 
-    fn advance_logged(&mut self, origin: Incarnation) {
-        let Some(sequence) = self.get(origin) else { return };
-        if sequence.logged() >= sequence.have() {
-            return;
-        }
-        let mut limit = u64::MAX;
-        for (number, last) in sequence.pending_retirements() {
-            if !self.may_pass_retirement(Serial { origin, number }, last) {
-                limit = number - 1;
-                break;
-            }
-        }
-        if let Some(sequence) = self.by_origin.get_mut(&origin) {
-            sequence.advance_logged(limit);
-        }
+    /// Returns the retired origin if the count can't pass a retirement.
+    fn advance_logged(&mut self, origin: Incarnation) -> Option<Incarnation> {
+        let sequence = self.get(origin).filter(|sequence| sequence.logged() < sequence.have())?;
+        let blocks = |&(number, last): &(u64, Serial)| !self.may_pass_retirement(Serial { origin, number }, last);
+        let blocking = sequence.pending_retirements().find(blocks);
+        let limit = blocking.map_or(u64::MAX, |(number, _)| number - 1);
+        self.by_origin.get_mut(&origin)?.advance_logged(limit);
+        blocking.map(|(_, last)| last.origin)
     }
 
     /// Whether a count may pass the retirement with the number `entry`, which says that an origin ended at `last`.
@@ -364,5 +367,28 @@ impl Sequences {
     pub(super) fn take_writes(&mut self) -> Vec<(Incarnation, Option<u64>)> {
         let writers = std::mem::take(&mut self.new_writers);
         writers.into_iter().map(|origin| (origin, self.get(origin).map(Sequence::written))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A daemon that starts after many restarts of others gets all their retirements before the first message.
+    #[test]
+    fn one_review_passes_a_whole_chain_of_retirements() {
+        let chain = [5, 4, 3, 6, 7, 8].map(|origin| Serial { origin: Incarnation(origin), number: 1 });
+        let mut sequences = Sequences::new(Incarnation(1));
+        for serial in chain {
+            sequences.admit(serial.origin);
+        }
+        for pair in chain.windows(2) {
+            sequences.insert_retirement(pair[1], pair[0]);
+        }
+        for expected in [0, 1] {
+            sequences.advance_all_logged();
+            assert_eq!(chain.map(|serial| sequences.logged(serial.origin)), [expected; 6]);
+            sequences.skip(chain[0], &[], Millis(0));
+        }
     }
 }

@@ -422,7 +422,7 @@ fn positions_stay_short_through_a_hundred_restarts() {
 }
 
 #[test]
-#[ignore = "takes long without optimisation"]
+#[ignore = "it takes 20 minutes or more"]
 fn a_position_from_before_the_oldest_retirement_gets_a_gap() {
     restart_many_times(4_500);
 }

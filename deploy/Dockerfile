@@ -11,7 +11,7 @@ RUN cargo install --locked --features cli cargo-about@0.9.3
 WORKDIR /src
 COPY . .
 RUN deploy/licences/collect /licences
-# The last step keeps gigabytes out of the layer cache.
+# Removing target/ keeps gigabytes out of the layer cache.
 RUN cargo build --profile lto --locked -p overlay-daemon --features jemalloc \
     && cargo build --release --locked -p overlay-operator \
     && deploy/rootfs /rootfs/overlay-daemon target/lto/overlay-daemon \

@@ -45,8 +45,8 @@ impl Responder {
         out: &mut impl LinkOutboxes,
     ) {
         cx.announcements.handle_disturbance(now);
-        // A daemon reports a lag only for accepted messages. If this link is its only way to the peer that confirms them,
-        // nobody else can tell it of those.
+        // The peer reports a lag only for messages that it knows to be accepted. In a line A-B-C, if C confirms the
+        // messages of B, only B can tell A so.
         if ranges.iter().any(|range| range.origin == cx.daemon)
             && let Some(ledger) = cx.ledgers.get_mut(&tenant)
         {

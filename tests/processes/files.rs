@@ -23,6 +23,7 @@ use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::objects;
 use overlay_tests::process::Process;
 use overlay_tests::programs::built;
+use overlay_tests::sanitizer::clear_environment;
 use overlay_tests::wait::{self, Poll};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -111,7 +112,7 @@ impl Site {
 
     /// Gives a command the environment of an application's pod.
     fn in_pod<'a>(&self, command: &'a mut Command) -> &'a mut Command {
-        command.env_clear().env("PATH", "/usr/bin:/usr/sbin:/bin").current_dir(self.folder.path());
+        clear_environment(command).env("PATH", "/usr/bin:/usr/sbin:/bin").current_dir(self.folder.path());
         command.env("OVERLAY_URL", &self.sidecar_url).env("OVERLAY_TOKEN_FILE", &self.token_file)
     }
 

@@ -5,6 +5,7 @@
 
 pub mod wait;
 pub mod programs;
+pub mod sanitizer;
 pub mod files;
 pub mod process;
 pub mod network;

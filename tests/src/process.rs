@@ -3,6 +3,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use anyhow::{Context, Result};
 use nix::time::ClockId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
+use crate::sanitizer;
 use crate::wait::{self, Poll};
 
 /// Time from SIGTERM to SIGKILL when a process is stopped.
@@ -24,6 +26,8 @@ pub struct Process {
     name: String,
     child: Child,
     log: PathBuf,
+    /// The log of a run under the sanitizer. It is kept open, since a test's folder may be removed before its processes.
+    sanitizer_log: Option<File>,
     status: Option<ExitStatus>,
 }
 
@@ -37,12 +41,13 @@ impl Process {
     /// The process cannot be started.
     pub fn start(name: &str, program: &Path, log: &Path, prepare: impl FnOnce(&mut Command)) -> Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
+        let sanitizer_log = sanitizer::is_active().then(|| File::open(log)).transpose()?;
         let mut command = Command::new("setpriv");
         command.args([OsStr::new("--pdeathsig"), OsStr::new("KILL"), OsStr::new("--"), program.as_os_str()]);
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         prepare(&mut command);
         let child = command.spawn().with_context(|| format!("starting {} through setpriv", program.display()))?;
-        Ok(Self { name: name.to_owned(), child, log: log.to_owned(), status: None })
+        Ok(Self { name: name.to_owned(), child, log: log.to_owned(), sanitizer_log, status: None })
     }
 
     /// The process id.
@@ -195,6 +200,16 @@ impl Process {
         log[from..].to_owned()
     }
 
+    /// A report ends its program. But a test doesn't notice that while it stops the program, or if `local` restarts it.
+    fn assert_no_sanitizer_report(&mut self) {
+        let Some(log) = &mut self.sanitizer_log else { return };
+        let mut output = Vec::new();
+        assert!(log.read_to_end(&mut output).is_ok(), "the log of {} cannot be read", self.name);
+        let output = String::from_utf8_lossy(&output);
+        let report = sanitizer::report_in(&output);
+        assert!(report.is_none(), "{}: {}", self.name, report.unwrap_or_default());
+    }
+
     fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
         if self.status.is_none() {
             self.status = self.child.try_wait()?;
@@ -227,6 +242,9 @@ impl Drop for Process {
     fn drop(&mut self) {
         if let Err(error) = self.stop() {
             eprintln!("stopping {}: {error}", self.name);
+        }
+        if !std::thread::panicking() {
+            self.assert_no_sanitizer_report();
         }
     }
 }

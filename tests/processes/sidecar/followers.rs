@@ -1,5 +1,6 @@
 //! What a sidecar's metrics say about the followers whose sessions pass through it.
 
+use overlay_tests::sanitizer::clear_environment;
 use overlay_tests::{http, objects};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -64,7 +65,7 @@ fn followers_count_for_as_long_as_their_daemon_is_isolated_or_silent() -> Result
             &programs::built("overlay-daemon")?,
             &path.with_extension("log"),
             |command| {
-                command.env_clear().env("OVERLAY_URL", format!("http://{}", sidecar.address));
+                clear_environment(command).env("OVERLAY_URL", format!("http://{}", sidecar.address));
                 command.env("OVERLAY_TOKEN_FILE", own.file("token"));
                 command.args(["value", "follow", "--name", name, "conf"]).arg(&path);
             },

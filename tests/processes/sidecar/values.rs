@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, Result, ensure};
 use overlay_core::config::Profile;
 use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
+use overlay_tests::sanitizer::clear_environment;
 use overlay_tests::{http, programs, wait};
 use serde_json::{Value, json};
 use ureq::Body;
@@ -85,7 +86,7 @@ impl Application {
     fn prepare(&self, arguments: &str) -> Result<Command> {
         let mut command = Command::new(programs::built("overlay-daemon")?);
         command.args(arguments.split(' ')).current_dir(self.mesh.folder()).stdin(Stdio::null());
-        command.env_clear().env("OVERLAY_URL", &self.url).env("OVERLAY_TOKEN_FILE", &self.token_file);
+        clear_environment(&mut command).env("OVERLAY_URL", &self.url).env("OVERLAY_TOKEN_FILE", &self.token_file);
         Ok(command)
     }
 }

@@ -51,21 +51,45 @@ need_rust() {
     need "cc:gcc libc6-dev" make
 }
 
+install_from_conda() { # FOLDER PACKAGE...
+    local conda
+    conda=$(type -P micromamba mamba conda | head -n 1)
+    [ -n "$conda" ] && "$conda" create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
+}
+
 # need_rust_version VERSION: sets `oldest_cargo` to a command that runs this version's cargo. It comes from rustup, or
 # else from conda-forge.
 # shellcheck disable=SC2034 # The caller uses it.
 need_rust_version() {
-    local folder=$cache/rust-$1 conda
+    local folder=$cache/rust-$1
     if [ ! -x "$folder/bin/cargo" ]; then
         oldest_cargo=(rustup run "$1" cargo)
         "${oldest_cargo[@]}" --version >/dev/null 2>&1 && return 0
         rustup toolchain install "$1" --profile minimal --no-self-update && return 0
-        conda=$(type -P micromamba mamba conda | head -n 1)
-        [ -z "$conda" ] || "$conda" create --quiet --yes --prefix "$folder" --override-channels --channel conda-forge "rust=$1"
+        install_from_conda "$folder" "rust=$1"
     fi
     oldest_cargo=(env "PATH=$folder/bin:$PATH" "$folder/bin/cargo")
     [ -x "$folder/bin/cargo" ] && return 0
     fail "$tier: Rust $1 is missing: rustup toolchain install $1"
+    return 1
+}
+
+# Sets `cargo_with_source` to a command that runs a cargo which can compile the standard library. The source comes from
+# rustup, or else from conda-forge, together with its compiler.
+# shellcheck disable=SC2034 # The caller uses it.
+need_rust_source() {
+    local version folder
+    version=$(<"$root/.rust-version")
+    folder=$cache/rust-with-source-$version
+    cargo_with_source=(cargo)
+    [ ! -d "$(rustc --print sysroot)/lib/rustlib/src" ] || return 0
+    if [ ! -d "$folder/lib/rustlib/src" ]; then
+        rustup component add rust-src && return 0
+        install_from_conda "$folder" "rust=$version" "rust-src=$version"
+    fi
+    cargo_with_source=(env "PATH=$folder/bin:$PATH" "$folder/bin/cargo")
+    [ -d "$folder/lib/rustlib/src" ] && return 0
+    fail "$tier: the source of the standard library is missing: rustup component add rust-src"
     return 1
 }
 
@@ -108,11 +132,10 @@ need_cargo_program() { # NAME VERSION
 
 # need_conda_program NAME VERSION: installs a program that Debian lacks from conda-forge.
 need_conda_program() {
-    local folder=$cache/$1-$2 conda
+    local folder=$cache/$1-$2
     PATH=$PATH:$folder/bin
     command -v "$1" >/dev/null && return 0
-    conda=$(type -P micromamba mamba conda | head -n 1)
-    [ -z "$conda" ] || "$conda" create --quiet --yes --prefix "$folder" --override-channels --channel conda-forge "$1=$2"
+    install_from_conda "$folder" "$1=$2"
     command -v "$1" >/dev/null && return 0
     fail "$tier: $1 is missing: put version $2 into the PATH, or install micromamba, which gets it from conda-forge"
     return 1

@@ -132,6 +132,12 @@ fn parse(token: &[u8]) -> Result<(Header, Claims), String> {
     Ok((decode("header", header)?, decode("claims set", claims)?))
 }
 
+/// The id of the key that the token names as its signer.
+pub(super) fn key_id(token: &[u8]) -> Option<String> {
+    let header = token.split(|byte| *byte == b'.').next()?;
+    decode::<Header>("header", header).ok()?.kid
+}
+
 /// Decodes one part of a token. The error may quote a value, which is no secret.
 fn decode<T: for<'a> Deserialize<'a>>(what: &str, part: &[u8]) -> Result<T, String> {
     let json = URL_SAFE_NO_PAD.decode(part).map_err(|_| format!("the token has a {what} that is not base64url"))?;

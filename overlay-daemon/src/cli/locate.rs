@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::args::SocketArgs;
+use super::inspect::key_id;
 use overlay_client::{TokenFile, UnverifiedClaims};
 use overlay_core::grant::LOCAL_SUBJECT;
 use overlay_transport::credentials::KmsError;
@@ -131,9 +132,16 @@ impl Environment {
 
     /// Whether the token of the variable is for the mesh of this daemon.
     fn is_in_own_mesh(&self, socket: &Path) -> bool {
-        let audience = |path| UnverifiedClaims::of(&TokenFile { label: TOKEN_NAME, path }.read().ok()?).aud;
-        let own = self.token_file.as_ref().and_then(|path| audience(path.into()));
-        own.is_some() && own == audience(socket.with_file_name(TOKEN_NAME))
+        let read = |path| TokenFile { label: TOKEN_NAME, path }.read().ok();
+        let Some(own) = self.token_file.as_ref().and_then(|path| read(path.into())) else { return false };
+        let Some(beside) = read(socket.with_file_name(TOKEN_NAME)) else { return false };
+        // The URL may lead to a mesh of the same name, such as a cluster's through a forwarded port. Only the keys differ.
+        // Without a URL there is no other mesh to mean, so a token of an earlier run may choose by its name alone.
+        if self.url.is_some() && key_id(&own) != key_id(&beside) {
+            return false;
+        }
+        let audience = UnverifiedClaims::of(&own).aud;
+        audience.is_some() && audience == UnverifiedClaims::of(&beside).aud
     }
 
     /// The folders in which `overlay-operator local` keeps its daemons. Both are searched, since it may

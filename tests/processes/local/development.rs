@@ -35,6 +35,23 @@ fn a_command_gets_the_default_mesh_and_its_exit_code_is_passed_on() -> Result<()
 }
 
 #[test]
+fn a_command_does_not_take_a_local_mesh_for_the_sidecars_mesh_of_the_same_name() -> Result<()> {
+    let manifest = one_mesh("mesh", Profile::Micronode, "replicas: 1, sidecar: {values: {write: [flag]}}");
+    let remote = Mesh::start(&manifest)?;
+    let namesake = Mesh::start(&manifest)?;
+    let remote_daemons = remote.ready()?;
+    namesake.ready()?;
+    let sidecar = remote.event("ready")?["sidecars"][0].take();
+    let text = |key: &str| sidecar[key].as_str().context("no sidecar");
+
+    let mut set = Command::new(programs::built("overlay-daemon")?);
+    set.args(["value", "set", "flag", "on"]).env("XDG_RUNTIME_DIR", namesake.folder()).env_remove("OVERLAY_SOCKET");
+    objects::output(set.env("OVERLAY_URL", text("url")?).env("OVERLAY_TOKEN_FILE", text("token_file")?))?;
+    assert_eq!(objects::output(&mut objects::command(&remote_daemons[0].socket, &["value", "get", "flag"])?)?, "on");
+    Ok(())
+}
+
+#[test]
 fn a_folder_may_have_other_objects_and_a_command_needs_one_sidecar() -> Result<()> {
     let folder = runtime_folder()?;
     fs::write(folder.path().join("app.yaml"), "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: app}\n")?;

@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use overlay_core::identity::TopicFilter;
+
 use super::events::{ReadyDaemon, ReadySidecar};
 use super::members::Member;
 use super::plan::{Daemon, Sidecar};
 use super::table::{self, Row};
+use crate::api::Permissions;
 
 const FIRST_MESSAGE: &str = "Subscribe in another shell, then publish in a third:";
 
@@ -24,7 +27,7 @@ pub(super) fn next_steps(members: &[Member], daemon_program: &Path) -> Vec<Strin
         let publisher = daemons.rfind(|daemon| daemon.node == first.node).unwrap_or(first);
         first_message_by_socket(daemon_program, first, publisher)
     } else {
-        first_message_after_export(daemon_program)
+        first_message_after_export(daemon_program, members)
     };
 
     let mut lines = vec![String::new()];
@@ -56,18 +59,40 @@ fn first_message_by_socket(program: &Path, subscriber: &Daemon, publisher: &Daem
     vec![FIRST_MESSAGE.to_owned(), format!("  {subscribe}"), format!("  {publish}")]
 }
 
-fn first_message_after_export(program: &Path) -> Vec<String> {
+/// The commands for a first message. Those with curl are left out unless a sidecar's permissions allow both.
+fn first_message_after_export(program: &Path, members: &[Member]) -> Vec<String> {
     let program = table::shell_quote(program);
-    // With http_proxy set, curl would send the token there.
-    let curl = "curl --noproxy '*' -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
-    vec![
-        FIRST_MESSAGE.to_owned(),
-        format!("  {program} sub news"),
-        format!("  {program} pub news hello"),
-        "Or over HTTP, like an application:".to_owned(),
-        format!("  {curl} -N \"$OVERLAY_URL/messages?topic=news\""),
-        format!("  {curl} -d hello $OVERLAY_URL/topics/news"),
-    ]
+    let mut lines =
+        vec![FIRST_MESSAGE.to_owned(), format!("  {program} sub news"), format!("  {program} pub news hello")];
+    lines.push(
+        "These commands use a daemon's own token, so the permissions of spec.sidecar don't limit them.".to_owned(),
+    );
+    let example = members.iter().find_map(|member| {
+        let topic = example_topic(&member.program.sidecar()?.permissions)?;
+        Some((&member.label, topic))
+    });
+    if let Some((sidecar, topic)) = example {
+        // With http_proxy set, curl would send the token there.
+        let curl = "curl --noproxy '*' -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
+        lines.push(format!("Or over HTTP, like an application of {sidecar}:"));
+        lines.push(format!("  {curl} -N \"$OVERLAY_URL/messages?topic={topic}\""));
+        lines.push(format!("  {curl} -d hello $OVERLAY_URL/topics/{topic}"));
+    }
+    lines
+}
+
+/// A topic that is allowed for both publishing and subscribing: `news`, or else one that is made from a permission.
+fn example_topic(Permissions { publish, subscribe, .. }: &Permissions) -> Option<String> {
+    let is_allowed =
+        |topic: TopicFilter| [publish, subscribe].iter().all(|list| list.iter().any(|filter| filter.covers(&topic)));
+    let patterns = std::iter::once("*").chain(publish.iter().chain(subscribe).map(TopicFilter::as_str));
+    let mut candidates = patterns.map(|pattern| pattern.replace('*', "news"));
+    candidates.find(|topic| needs_no_escape(topic) && topic.parse().is_ok_and(is_allowed))
+}
+
+/// Whether the topic can stand as it is in a shell's command and in a URL.
+fn needs_no_escape(topic: &str) -> bool {
+    topic.chars().all(|character| character.is_ascii_alphanumeric() || "._-/:".contains(character))
 }
 
 fn ready_daemon(daemon: &Daemon) -> ReadyDaemon<'_> {
@@ -98,4 +123,25 @@ pub(super) fn rows(members: &[Member]) -> Vec<Row<'_>> {
         rows.push(Row { name: label, lifecycle, address, admin, socket });
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_example_has_a_topic_that_the_sidecar_allows() {
+        let filters = |list: &str| list.split_whitespace().map(|filter| filter.parse().unwrap()).collect();
+        for (publish, subscribe, expected) in [
+            ("orders news", "*", Some("news")),
+            ("orders.*", "*", Some("orders.news")),
+            ("audit orders.*", "orders.paid", Some("orders.paid")),
+            ("$(id) a&b orders", "*", Some("orders")),
+            ("news", "orders", None),
+        ] {
+            let permissions =
+                Permissions { publish: filters(publish), subscribe: filters(subscribe), ..Permissions::default() };
+            assert_eq!(example_topic(&permissions).as_deref(), expected, "{publish}; {subscribe}");
+        }
+    }
 }

@@ -17,7 +17,6 @@ mod link;
 mod links;
 mod machine;
 mod nats_cluster;
-mod nginx;
 mod objects;
 mod operator;
 mod servers;

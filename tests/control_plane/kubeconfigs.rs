@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::process::Process;
-use overlay_tests::programs;
 use overlay_tests::wait::{self, Poll};
+use overlay_tests::{nginx, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -88,15 +88,18 @@ impl Folder {
     /// Checks that each command prints `expected` with this kubeconfig, and no secret.
     fn all_commands_say(&self, kubeconfig: &Value, expected: &str) -> Result<()> {
         self.write("config", kubeconfig)?;
-        for words in COMMANDS {
-            let mut process = self.start(&programs::built("overlay-operator")?, |command| {
-                command.args(words.split(' ')).env("KUBECONFIG", "config");
-            })?;
-            wait::until_true(words, || Ok(process.check().is_err() || process.log().contains(expected)))?;
-            process.kill()?;
-            let said = process.log();
-            ensure!(said.contains(expected) && !said.contains("made-up"), "{words}: expected {expected:?} in {said}");
-        }
+        COMMANDS.into_iter().try_for_each(|words| self.command_says(words, expected))
+    }
+
+    /// The same for one command, with the kubeconfig in the file `config`.
+    fn command_says(&self, words: &str, expected: &str) -> Result<()> {
+        let mut process = self.start(&programs::built("overlay-operator")?, |command| {
+            command.args(words.split(' ')).env("KUBECONFIG", "config");
+        })?;
+        wait::until_true(words, || Ok(process.check().is_err() || process.log().contains(expected)))?;
+        process.kill()?;
+        let said = process.log();
+        ensure!(said.contains(expected) && !said.contains("made-up"), "{words}: expected {expected:?} in {said}");
         Ok(())
     }
 }
@@ -107,6 +110,10 @@ fn kubeconfig(name: &str, cluster: &Value, user: &Value) -> Value {
         "clusters": [{ "name": name, "cluster": cluster }], "users": [{ "name": name, "user": user }],
         "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
     })
+}
+
+fn real_server(world: &World) -> Result<String> {
+    world.admin().run(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])
 }
 
 pub(crate) fn every_command_asks_the_same_cluster_as_kubectl(world: &World) -> Result<()> {
@@ -175,7 +182,7 @@ pub(crate) fn errors_have_no_secrets(_: &World) -> Result<()> {
 pub(crate) fn a_failed_connection_names_its_cause(world: &World) -> Result<()> {
     let folder = Folder::new()?;
     let [closed] = free_ports()?;
-    let real = world.admin().run(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
+    let real = real_server(world)?;
     for (server, cause) in
         [(format!("https://127.0.0.1:{closed}"), "Connection refused"), (real, "invalid peer certificate")]
     {
@@ -183,4 +190,27 @@ pub(crate) fn a_failed_connection_names_its_cause(world: &World) -> Result<()> {
         folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), cause)?;
     }
     Ok(())
+}
+
+pub(crate) fn check_tells_a_wrong_context_from_a_wrong_token(world: &World) -> Result<()> {
+    let folder = Folder::new()?;
+    let cluster = json!({ "server": real_server(world)?, "insecure-skip-tls-verify": true });
+    folder.write("config", &kubeconfig("a", &cluster, &json!({ "token": "made-up" })))?;
+    folder.command_says("check", "your credentials are refused: Unauthorized")?;
+    folder.command_says("check --context absent", r#"cannot use the kubeconfig: there is no context "absent""#)
+}
+
+pub(crate) fn an_error_of_a_proxy_is_explained(_: &World) -> Result<()> {
+    let folder = Folder::new()?;
+    let page = "location / { default_type text/html; return 403 '<p>made-up</p>'; }";
+    let other_json = "location /json/ { default_type application/json; return 502 '{}'; }";
+    let server = |address| format!("listen {address}; {page} {other_json}");
+    let (_proxy, address) = nginx::start(folder.0.path(), server)?;
+    let cluster = json!({ "server": format!("http://{address}") });
+    folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), "403 Forbidden, as a web page")?;
+
+    let cluster = json!({ "server": format!("http://{address}/json") });
+    folder.write("config", &kubeconfig("a", &cluster, &json!({})))?;
+    folder.command_says("check", "an error without a message")?;
+    folder.command_says("wait configmap/a --timeout 30s", "an error without a message")
 }

@@ -179,6 +179,11 @@ const CASES: &[Case<World>] = &[
     ),
     ("kubeconfigs_errors_have_no_secrets", kubeconfigs::errors_have_no_secrets),
     ("kubeconfigs_a_failed_connection_names_its_cause", kubeconfigs::a_failed_connection_names_its_cause),
+    (
+        "kubeconfigs_check_tells_a_wrong_context_from_a_wrong_token",
+        kubeconfigs::check_tells_a_wrong_context_from_a_wrong_token,
+    ),
+    ("kubeconfigs_an_error_of_a_proxy_is_explained", kubeconfigs::an_error_of_a_proxy_is_explained),
     ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
     ("status_helm_waits_for_the_first_one", status::helm_waits_for_the_first_one),
     ("status_a_switch_without_a_value_gets_a_warning", status::a_switch_without_a_value_gets_a_warning),

@@ -9,6 +9,7 @@ pub mod sanitizer;
 pub mod files;
 pub mod process;
 pub mod network;
+pub mod nginx;
 pub mod http;
 pub mod profile;
 pub mod trust;

@@ -6,10 +6,18 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+use http_body_util::{BodyExt, Full};
+use hyper::Response;
+use hyper::body::Bytes;
+use hyper::header::CONTENT_TYPE;
 use kube::Config;
-use kube::client::AuthError;
+use kube::client::{AuthError, DynBody};
 use kube::config::KubeconfigError;
+use kube::core::Status;
 use tower::BoxError;
+
+/// The end of the message that replaces an error page.
+pub(crate) const ERROR_PAGE: &str = "as a web page: a proxy may have answered for the API server";
 
 /// Why there is no client for a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +33,9 @@ pub enum ConnectError {
     /// A kubeconfig cannot be read, or lacks an entry.
     #[error(transparent)]
     Kubeconfig(#[from] KubeconfigError),
+    /// The chosen context is in no kubeconfig.
+    #[error("there is no context {0:?}: `kubectl config get-contexts` lists them")]
+    NoContext(String),
     /// Nothing names a cluster. The text says why the pod's own cluster can't be used.
     #[error(
         "no file in KUBECONFIG or ~/.kube/config chooses a cluster, and this is no pod with a ServiceAccount ({0})"
@@ -95,6 +106,27 @@ impl ErrorContext {
         };
         Some(format!("the credential plugin {} {outcome}", self.plugin))
     }
+}
+
+/// Replaces an error page in HTML with one line. kube would make the whole page its message.
+pub(super) fn replace_error_page(response: Response<Box<DynBody>>) -> Response<Box<DynBody>> {
+    let status = response.status();
+    let is_error = status.is_client_error() || status.is_server_error();
+    let is_page = response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
+    if !is_error || !is_page {
+        return response;
+    }
+    let message = Bytes::from(format!("{status}, {ERROR_PAGE}"));
+    let body: Box<DynBody> = Box::new(Full::new(message).map_err(BoxError::from));
+    response.map(|_| body)
+}
+
+/// The message of an error response. kube takes any JSON object for a `Status`, which then has neither message nor code.
+pub(crate) fn status_message(status: &Status) -> String {
+    if status.message.is_empty() {
+        return "an error without a message: a proxy may have answered for the API server".to_owned();
+    }
+    status.message.clone()
 }
 
 /// `error`, its source, and so on.

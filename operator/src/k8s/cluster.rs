@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use hyper::{Request, Response, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::client::{Body, ClientBuilder, DynBody};
-use kube::config::{Cluster, KubeConfigOptions};
+use kube::config::{Cluster, KubeConfigOptions, KubeconfigError};
 use kube::{Client, Config};
 use tower::BoxError;
-use tower::util::{BoxService, MapErrLayer};
+use tower::util::{BoxService, MapErrLayer, MapResponseLayer};
 
-use super::client_error::{ConnectError, ErrorContext};
+use super::client_error::{ConnectError, ErrorContext, replace_error_page};
 use super::kubeconfig;
 
 /// The options that choose a cluster, as for kubectl.
@@ -45,7 +45,10 @@ impl ClusterArgs {
             return Config::incluster().map_err(|error| ConnectError::NoCluster(error.to_string()));
         }
         let cluster = kubeconfig::current_cluster(&kubeconfig);
-        let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        let mut config = match Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await {
+            Err(KubeconfigError::LoadContext(name)) => return Err(ConnectError::NoContext(name)),
+            other => other?,
+        };
         config.proxy_url = cluster.and_then(|cluster| proxy(cluster, &config.cluster_url));
         Ok(config)
     }
@@ -58,7 +61,8 @@ pub(crate) fn client_builder(config: Config) -> Result<ClientBuilder<HttpService
     let context = ErrorContext::new(&config);
     let builder = ClientBuilder::try_from(config).map_err(|error| context.build_error(&error))?;
     let replace_errors = MapErrLayer::new(move |error| context.request_error(error));
-    Ok(builder.with_layer(&replace_errors).with_layer(&BoxService::layer()))
+    let replace_pages = MapResponseLayer::new(replace_error_page);
+    Ok(builder.with_layer(&replace_errors).with_layer(&replace_pages).with_layer(&BoxService::layer()))
 }
 
 /// The proxy of the kubeconfig, or else that of the environment.

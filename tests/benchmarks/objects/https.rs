@@ -5,11 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use anyhow::Result;
+use overlay_tests::nginx;
 use overlay_tests::process::Process;
 use overlay_tests::{local_mesh, objects};
 use tempfile::TempDir;
-
-use crate::nginx;
 
 pub(super) struct Server {
     _process: Process,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::try_join_all;
 use overlay_tests::local_mesh;
+use overlay_tests::nginx;
 use overlay_tests::process::cpu_time;
 use overlay_tests::wait::now;
 use tokio::runtime::Runtime;
@@ -13,11 +14,11 @@ use tokio::time::sleep;
 
 use super::etcd::Etcd;
 use super::{BYTES, fill, values};
+use crate::Scale;
 use crate::figures::{Figures, percentile, print_head};
 use crate::fleet::Fleet;
 use crate::nats_cluster::{NatsCluster, Security};
 use crate::wire::{Http, MARKER, Sender, payload};
-use crate::{Scale, nginx};
 
 const KEYS: usize = 10_000;
 const CALLERS: usize = 16;

@@ -20,7 +20,7 @@ use super::autoscalers::Autoscaler;
 use super::daemons;
 use super::facts::{Facts, Operator, PodFacts, Workloads};
 use super::permissions::{self, Account, Subject};
-use super::request::{Known, Unknown, get, list, send, untyped};
+use super::request::{Known, Unknown, get, list, send, server_version, untyped};
 use super::templates::templates;
 use crate::api::{API_VERSION, KIND, OverlayNode, TlsSource};
 use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_ROOT_KEY, labels, names};
@@ -51,7 +51,7 @@ pub(super) struct Scope {
 
 /// Reads all facts. Fails only if the API server doesn't even return its version.
 pub(super) async fn gather(client: &Client, scope: Scope) -> Known<Facts> {
-    let kubernetes = send(client.apiserver_version()).await?.git_version;
+    let kubernetes = server_version(client).await?;
     let given_namespace = scope.operator_namespace.as_deref();
     let listed = list(api(client, given_namespace), CHART_LABELS, Operator::new).await;
     let may_lack_operators = given_namespace.is_none() && matches!(listed, Err(Unknown::Forbidden));

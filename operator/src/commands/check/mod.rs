@@ -43,6 +43,7 @@ use serde_json::json;
 use self::facts::Facts;
 use self::gather::Scope;
 use self::report::Report;
+use self::request::Unknown;
 use crate::k8s::cluster::ClusterArgs;
 use crate::k8s::namespace;
 
@@ -78,18 +79,7 @@ enum Format {
 
 /// Runs the command to its end, and prints the report to standard output.
 pub async fn run(Args { namespace, operator_namespace, as_operator, output, cluster }: Args) -> ExitCode {
-    let facts = match cluster.client().await {
-        Ok(client) => gather::gather(&client, Scope { namespace, operator_namespace, as_operator }).await,
-        Err(error) => Err(request::Unknown::Failed(error.to_string())),
-    };
-    let mut report = Report::default();
-    match facts {
-        Ok(facts) => judge(&facts, &mut report),
-        Err(unknown) => report.section("cluster").error(
-            format!("cannot reach the API server: {unknown}"),
-            "see whether `kubectl version` works, and whether KUBECONFIG names the right file",
-        ),
-    }
+    let report = examine(&cluster, Scope { namespace, operator_namespace, as_operator }).await;
     let text = match output {
         Format::Text => report.to_string(),
         // `format` is the version of this JSON output.
@@ -100,6 +90,29 @@ pub async fn run(Args { namespace, operator_namespace, as_operator, output, clus
         return ExitCode::FAILURE;
     }
     if report.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Gathers the facts and judges them, or reports why there are none.
+async fn examine(cluster: &ClusterArgs, scope: Scope) -> Report {
+    const TRY_KUBECTL: &str =
+        "see whether `kubectl version` works, whether KUBECONFIG names the right file, and whether you are logged in";
+    let mut report = Report::default();
+    let client = match cluster.client().await {
+        Ok(client) => client,
+        Err(error) => {
+            report.section("cluster").error(format!("cannot use the kubeconfig: {error}"), TRY_KUBECTL);
+            return report;
+        }
+    };
+    match gather::gather(&client, scope).await {
+        Ok(facts) => judge(&facts, &mut report),
+        Err(Unknown::Unauthorized(refusal)) => report.section("cluster").error(
+            format!("your credentials are refused: {refusal}"),
+            "log in to the cluster again, and see whether `kubectl version` works",
+        ),
+        Err(unknown) => report.section("cluster").error(format!("cannot reach the API server: {unknown}"), TRY_KUBECTL),
+    }
+    report
 }
 
 /// Runs all checks. The installation comes first, so that the report lists causes before their effects.

@@ -8,6 +8,7 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use serde::de::DeserializeOwned;
 
+use crate::k8s::client_error::{ERROR_PAGE, status_message};
 use crate::k8s::paging::Pages;
 
 /// The timeout of one request. Each page of a list is a request of its own.
@@ -24,6 +25,8 @@ pub(super) enum Unknown {
     #[error("the API server does not have it")]
     NotFound,
     #[error("{0}")]
+    Unauthorized(String),
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -33,9 +36,10 @@ pub(super) type Known<T> = Result<T, Unknown>;
 impl From<kube::Error> for Unknown {
     fn from(error: kube::Error) -> Self {
         match error {
+            kube::Error::Api(status) if status.code == 401 => Self::Unauthorized(status_message(&status)),
             kube::Error::Api(status) if status.code == 403 => Self::Forbidden,
             kube::Error::Api(status) if status.code == 404 => Self::NotFound,
-            kube::Error::Api(status) => Self::Failed(status.message.clone()),
+            kube::Error::Api(status) => Self::Failed(status_message(&status)),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -45,6 +49,15 @@ impl From<kube::Error> for Unknown {
 pub(super) async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Known<T> {
     let timed_out = |_| Unknown::Failed(format!("no answer within {TIMEOUT:?}"));
     Ok(tokio::time::timeout(TIMEOUT, request).await.map_err(timed_out)??)
+}
+
+/// Asks for the API server's version. Everybody may read that, so an error page means that a proxy bars the way.
+pub(super) async fn server_version(client: &Client) -> Known<String> {
+    let answer = send(async { Ok(client.apiserver_version().await) }).await?;
+    match answer {
+        Err(kube::Error::Api(status)) if status.message.ends_with(ERROR_PAGE) => Err(Unknown::Failed(status.message)),
+        other => Ok(other?.git_version),
+    }
 }
 
 /// Builds a GET request for a path of the API server.

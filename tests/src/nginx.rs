@@ -5,11 +5,15 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use overlay_tests::process::Process;
-use overlay_tests::wait;
+
+use crate::process::Process;
+use crate::wait;
 
 /// Starts it in a folder. `server` gets the address, and returns the content of the block `server`.
-pub(crate) fn start(folder: &Path, server: impl FnOnce(SocketAddr) -> String) -> Result<(Process, SocketAddr)> {
+///
+/// # Errors
+/// nginx is not installed, or refuses the configuration.
+pub fn start(folder: &Path, server: impl FnOnce(SocketAddr) -> String) -> Result<(Process, SocketAddr)> {
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let temporary =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path temp;")).concat();
@@ -18,10 +22,10 @@ pub(crate) fn start(folder: &Path, server: impl FnOnce(SocketAddr) -> String) ->
         server(address)
     );
     fs::write(folder.join("nginx.conf"), config)?;
-    let mut process = Process::start("nginx", Path::new("nginx"), &folder.join("log"), |command| {
+    let mut process = Process::start("nginx", Path::new("nginx"), &folder.join("nginx.log"), |command| {
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder);
     })?;
     let listens = || process.check().map(|()| TcpStream::connect(address).is_ok());
-    wait::until_true("nginx to listen", listens).context("this benchmark needs nginx")?;
+    wait::until_true("nginx to listen", listens).context("this needs nginx")?;
     Ok((process, address))
 }

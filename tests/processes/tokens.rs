@@ -191,12 +191,14 @@ fn streams_outlive_their_first_tokens(profile: Profile) -> Result<()> {
         replace(&file, &client)?;
         target.daemons.iter().try_for_each(|daemon| replace(&daemon.file("trust/peer"), &peer))
     };
+    // These come first, because creating them can take much of the lifetime of the others.
+    let lasting = create("1h")?;
     let tokens = create(TTL)?;
     replace(&expiring, &tokens.0)?;
     write(tokens)?;
     let subscriber = Subscriber::start(target.subscribe(second, &file, &["--count", "2"])?)?;
     target.mesh.publish(first, "news", &["before"])?;
-    write(create("1h")?)?;
+    write(lasting)?;
     wait::until_true("the first token to expire", || Ok(inspect(&expiring, &[])?.1.contains("expired")))?;
     target.mesh.publish(first, "news", &["after"])?;
     ensure!(subscriber.finish()? == b"before\nafter\n");

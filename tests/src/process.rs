@@ -200,7 +200,8 @@ impl Process {
         log[from..].to_owned()
     }
 
-    /// A report ends its program. But a test doesn't notice that while it stops the program, or if `local` restarts it.
+    /// Fails the test if the log has a report. A report also ends its program, but a test doesn't notice that while it
+    /// stops the program, or if `local` restarts it.
     fn assert_no_sanitizer_report(&mut self) {
         let Some(log) = &mut self.sanitizer_log else { return };
         let mut output = Vec::new();

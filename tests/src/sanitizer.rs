@@ -6,7 +6,7 @@ use std::process::Command;
 const OPTIONS: &str = "TSAN_OPTIONS";
 const REPORT_HEADING: &str = "WARNING: ThreadSanitizer:";
 
-/// Whether the programs run under the sanitizer.
+/// Whether the programs run under the sanitizer. It inflates their resident memory, so tests then skip limits for that.
 pub fn is_active() -> bool {
     env::var_os(OPTIONS).is_some()
 }

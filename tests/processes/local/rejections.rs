@@ -99,7 +99,7 @@ fn all_errors_are_reported_at_once() -> Result<()> {
 
 /// A folder that holds the operator's program and not the daemon's.
 fn operator_alone() -> Result<(tempfile::TempDir, PathBuf)> {
-    let operator = programs::built("overlay-operator")?;
+    let operator = programs::built("overlay-operator")?.canonicalize()?;
     let folder = tempfile::tempdir_in(operator.parent().context("a folder")?)?;
     let alone = folder.path().join("overlay-operator");
     fs::hard_link(&operator, &alone)?;

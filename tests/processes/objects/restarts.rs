@@ -8,7 +8,7 @@ use overlay_core::config::{FORMAT, Peer, PeersConfig, Profile};
 use overlay_core::grant::Claims;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::trust::{Authority, NODE};
-use overlay_tests::{daemon, http, objects, probe, wait};
+use overlay_tests::{daemon, http, objects, probe, sanitizer, wait};
 use rustix::process::{Signal, kill_process};
 
 fn restart(mesh: &Mesh, daemon: &Daemon, signal: Signal) -> Result<()> {
@@ -82,7 +82,7 @@ fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Re
         "{:.0?}, at most {peak} MiB resident; messages: p50 {p50:.1} ms, p99 {p99:.1} ms, longest {max:.0} ms",
         started.elapsed()
     );
-    ensure!(peak <= 128, "{peak} MiB");
+    ensure!(peak <= 128 || sanitizer::is_active(), "{peak} MiB");
     Ok(())
 }
 

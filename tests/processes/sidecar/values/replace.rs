@@ -3,6 +3,7 @@
 use std::fs;
 
 use overlay_tests::process::Process;
+use overlay_tests::sanitizer;
 
 use super::*;
 use crate::sidecar::Target;
@@ -235,6 +236,6 @@ fn several_of_the_largest_requests_fit_into_a_sidecar() -> Result<()> {
     let is_refused = |status: &Option<u16>| matches!(status, Some(429 | 503));
     ensure!(statuses.contains(&Some(429)) && statuses.iter().all(is_refused), "{statuses:?}");
     let peak_mib = sidecar.process.peak_kib()? >> 10;
-    ensure!(peak_mib < 96, "{peak_mib} MiB");
+    ensure!(peak_mib < 96 || sanitizer::is_active(), "{peak_mib} MiB");
     Ok(())
 }

@@ -296,11 +296,12 @@ fn commands_need_only_the_two_variables_and_tell_absent_from_unknown() -> Result
         ("value list revoked/* -o json", 0, r#""data":9999}"#),
         ("value get revoked/none", 3, "has no value"),
     ] {
-        // On a busy machine, a peer may take too long for 10,000 keys. The command says so, and may be repeated.
+        // On a busy machine, a daemon may take too long for 10,000 keys. The command says so, and may be repeated.
         let (status, output) = wait::until(arguments, || {
             let Output { status, stdout, stderr } = app.command(arguments)?;
             let output = String::from_utf8([stdout, stderr].concat())?;
-            let is_unconfirmed = output.contains("no peer has confirmed the write in time");
+            let timeouts = ["no peer has confirmed the write in time", "the daemon did not answer a write within"];
+            let is_unconfirmed = timeouts.iter().any(|timeout| output.contains(timeout));
             Ok(if is_unconfirmed { wait::Poll::Pending(output) } else { wait::Poll::Ready((status, output)) })
         })?;
         ensure!(status.code() == Some(code) && output.contains(text), "{arguments}: {status}: {output:.2000}");

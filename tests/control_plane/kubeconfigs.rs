@@ -204,13 +204,17 @@ pub(crate) fn an_error_of_a_proxy_is_explained(_: &World) -> Result<()> {
     let folder = Folder::new()?;
     let page = "location / { default_type text/html; return 403 '<p>made-up</p>'; }";
     let other_json = "location /json/ { default_type application/json; return 502 '{}'; }";
-    let server = |address| format!("listen {address}; {page} {other_json}");
+    let empty = "location /empty/ { default_type text/plain; return 502 ' '; }";
+    let server = |address| format!("listen {address}; {page} {other_json} {empty}");
     let (_proxy, address) = nginx::start(folder.0.path(), server)?;
     let cluster = json!({ "server": format!("http://{address}") });
     folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), "403 Forbidden, as a web page")?;
 
-    let cluster = json!({ "server": format!("http://{address}/json") });
-    folder.write("config", &kubeconfig("a", &cluster, &json!({})))?;
-    folder.command_says("check", "an error without a message")?;
-    folder.command_says("wait configmap/a --timeout 30s", "an error without a message")
+    for (path, message) in [("json", "an error without a message"), ("empty", "the error 502 without a message")] {
+        let cluster = json!({ "server": format!("http://{address}/{path}") });
+        folder.write("config", &kubeconfig("a", &cluster, &json!({})))?;
+        folder.command_says("check", message)?;
+        folder.command_says("wait configmap/a --timeout 30s", message)?;
+    }
+    Ok(())
 }

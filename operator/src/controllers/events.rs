@@ -15,8 +15,9 @@ use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use tokio::time::Instant;
 
-use super::problem::{describe, truncate};
+use super::problem::truncate;
 use crate::build::labels;
+use crate::k8s::client_error::describe;
 use crate::k8s::foreign_text::clean;
 use crate::k8s::scope::is_deleted;
 use crate::log_target;

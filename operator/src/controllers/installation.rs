@@ -28,11 +28,12 @@ use kube::ResourceExt;
 use tokio::time::{Instant, sleep};
 
 use super::dereference::Reader;
-use super::problem::{Problem, Reason, describe};
+use super::problem::{Problem, Reason};
 use super::writer::Writer;
 use crate::api::{OverlayNode, TlsSource};
 use crate::build::labels;
 use crate::build::names::{self, TRUST_SECRET};
+use crate::k8s::client_error::describe;
 use crate::k8s::time::whole_seconds;
 use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
 use crate::log_target;

@@ -11,6 +11,7 @@
 use serde::Deserialize;
 
 use crate::daemon_admin::values::Trouble;
+use crate::k8s::client_error::describe;
 
 /// The reasons of an OverlayNode's conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -231,15 +232,6 @@ impl Problem {
         let rejected = matches!(error, kube::Error::Api(status) if status.is_invalid());
         let reason = if rejected { Reason::Rejected } else { Reason::ApplyFailed };
         Self { reason, message: format!("{kind} {name}: {}", describe(error)) }
-    }
-}
-
-/// The API server's message, or why there is none.
-#[must_use]
-pub(crate) fn describe(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),
-        other => other.to_string(),
     }
 }
 

@@ -13,11 +13,10 @@ use hyper::header::CONTENT_TYPE;
 use kube::Config;
 use kube::client::{AuthError, DynBody};
 use kube::config::KubeconfigError;
-use kube::core::Status;
 use tower::BoxError;
 
-/// The end of the message that replaces an error page.
-pub(crate) const ERROR_PAGE: &str = "as a web page: a proxy may have answered for the API server";
+/// The end of the message for an error response that is not in the API server's format.
+pub(crate) const PROXY_HINT: &str = "a proxy may have answered for the API server";
 
 /// Why there is no client for a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -116,17 +115,23 @@ pub(super) fn replace_error_page(response: Response<Box<DynBody>>) -> Response<B
     if !is_error || !is_page {
         return response;
     }
-    let message = Bytes::from(format!("{status}, {ERROR_PAGE}"));
+    let message = Bytes::from(format!("{status}, as a web page: {PROXY_HINT}"));
     let body: Box<DynBody> = Box::new(Full::new(message).map_err(BoxError::from));
     response.map(|_| body)
 }
 
-/// The message of an error response. kube takes any JSON object for a `Status`, which then has neither message nor code.
-pub(crate) fn status_message(status: &Status) -> String {
-    if status.message.is_empty() {
-        return "an error without a message: a proxy may have answered for the API server".to_owned();
+/// The API server's message, or why there is none.
+#[must_use]
+pub(crate) fn describe(error: &kube::Error) -> String {
+    let kube::Error::Api(status) = error else { return error.to_string() };
+    if !status.message.is_empty() {
+        return status.message.clone();
     }
-    status.message.clone()
+    // kube takes any JSON object for a `Status`, which then has no code either.
+    match status.code {
+        0 => format!("an error without a message: {PROXY_HINT}"),
+        code => format!("the error {code} without a message: {PROXY_HINT}"),
+    }
 }
 
 /// `error`, its source, and so on.

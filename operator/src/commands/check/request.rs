@@ -8,7 +8,7 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use serde::de::DeserializeOwned;
 
-use crate::k8s::client_error::{ERROR_PAGE, status_message};
+use crate::k8s::client_error::{PROXY_HINT, describe};
 use crate::k8s::paging::Pages;
 
 /// The timeout of one request. Each page of a list is a request of its own.
@@ -35,12 +35,11 @@ pub(super) type Known<T> = Result<T, Unknown>;
 
 impl From<kube::Error> for Unknown {
     fn from(error: kube::Error) -> Self {
-        match error {
-            kube::Error::Api(status) if status.code == 401 => Self::Unauthorized(status_message(&status)),
+        match &error {
+            kube::Error::Api(status) if status.code == 401 => Self::Unauthorized(describe(&error)),
             kube::Error::Api(status) if status.code == 403 => Self::Forbidden,
             kube::Error::Api(status) if status.code == 404 => Self::NotFound,
-            kube::Error::Api(status) => Self::Failed(status_message(&status)),
-            other => Self::Failed(other.to_string()),
+            _ => Self::Failed(describe(&error)),
         }
     }
 }
@@ -55,7 +54,7 @@ pub(super) async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> K
 pub(super) async fn server_version(client: &Client) -> Known<String> {
     let answer = send(async { Ok(client.apiserver_version().await) }).await?;
     match answer {
-        Err(kube::Error::Api(status)) if status.message.ends_with(ERROR_PAGE) => Err(Unknown::Failed(status.message)),
+        Err(kube::Error::Api(status)) if status.message.ends_with(PROXY_HINT) => Err(Unknown::Failed(status.message)),
         other => Ok(other?.git_version),
     }
 }

@@ -30,7 +30,7 @@ use self::leader::Leader;
 use self::pods::RunningPods;
 use self::verdict::{Goal, Verdict};
 use crate::api::{OverlayNode, mistyped};
-use crate::k8s::client_error::{ConnectError, status_message};
+use crate::k8s::client_error::{ConnectError, describe};
 use crate::k8s::cluster::ClusterArgs;
 use crate::k8s::config_map;
 use crate::k8s::namespace;
@@ -248,10 +248,7 @@ impl Waiter<'_> {
         let (found, nodes) = match tokio::try_join!(config_maps.get_opt(&name), nodes.list(&all)) {
             Ok((Some(found), nodes)) => (found, nodes),
             Ok((None, _)) => return Err(WaitError::Missing { namespace, name }),
-            Err(kube::Error::Api(status)) => {
-                return Err(WaitError::Request { namespace, name, reason: status_message(&status) });
-            }
-            Err(error) => return Err(WaitError::Request { namespace, name, reason: error.to_string() }),
+            Err(error) => return Err(WaitError::Request { namespace, name, reason: describe(&error) }),
         };
         let resource_version = found.resource_version().unwrap_or_default();
         self.warnings = mistyped(found.annotations()).collect();

@@ -12,7 +12,8 @@ use crate::build::{Objects, names};
 use crate::controllers::apply::apply_changes;
 use crate::controllers::dereference::PodCounts;
 use crate::controllers::diff::DesiredObject;
-use crate::controllers::problem::{Problem, describe};
+use crate::controllers::problem::Problem;
+use crate::k8s::client_error::describe;
 use crate::k8s::kind::ObjectKind;
 use crate::log_target;
 

@@ -15,7 +15,8 @@ use super::trust::tls_source;
 use crate::api::{OverlayNode, TlsSource};
 use crate::build::{self, Layout};
 use crate::controllers::diff::is_subset;
-use crate::controllers::problem::{Problem, Reason, describe};
+use crate::controllers::problem::{Problem, Reason};
+use crate::k8s::client_error::describe;
 
 /// The chosen image and user id of a mesh's pods. With these, it can tell whether applying the spec restarts the pods.
 pub(super) struct TemplateChoice<'a> {

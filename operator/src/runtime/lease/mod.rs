@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::election::{Election, Step};
 use self::fence::WriteFence;
 use crate::build::labels;
-use crate::controllers::problem::describe;
+use crate::k8s::client_error::describe;
 use crate::log_target;
 use crate::telemetry::health::Health;
 

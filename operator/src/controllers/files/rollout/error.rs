@@ -12,7 +12,7 @@ use overlay_files::source::SyncError;
 
 use crate::api::SKIP_ROLLOUT;
 use crate::controllers::files::sync::source::MISSING;
-use crate::controllers::problem::describe;
+use crate::k8s::client_error::describe;
 
 /// Which of the operator's two ConfigMaps for a rollout is meant.
 #[derive(Clone, Copy, Debug)]

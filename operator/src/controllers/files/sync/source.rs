@@ -31,7 +31,8 @@ use super::watches::ConfigMapChanges;
 use crate::controllers::files::observed::{Observed, Written};
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};
 use crate::controllers::files::timing::{ACCEPTANCE_TIMEOUT, REFUSED_PAUSE};
-use crate::controllers::problem::{describe, quote};
+use crate::controllers::problem::quote;
+use crate::k8s::client_error::describe;
 use crate::k8s::config_map;
 use crate::log_target;
 

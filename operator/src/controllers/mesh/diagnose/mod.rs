@@ -21,7 +21,8 @@ use self::schedule::{Next, Schedule};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::controllers::dereference::{PodCounts, Reader, belongs_to};
-use crate::controllers::problem::{Problem, describe};
+use crate::controllers::problem::Problem;
+use crate::k8s::client_error::describe;
 use crate::log_target;
 
 /// The most pods whose events are read. Usually all pods have the same problem.

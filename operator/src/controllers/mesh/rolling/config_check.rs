@@ -21,9 +21,9 @@ use crate::api::{OverlayNode, Release};
 use crate::build::{Inputs, labels, names};
 use crate::controllers::dereference::{PodCounts, Reader};
 use crate::controllers::mesh::daemons;
-use crate::controllers::problem::describe;
 use crate::controllers::writer::Writer;
 use crate::k8s::backoff::Backoff;
+use crate::k8s::client_error::describe;
 use crate::k8s::pods::is_terminating;
 use crate::log_target;
 

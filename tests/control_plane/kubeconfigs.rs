@@ -174,6 +174,9 @@ pub(crate) fn errors_have_no_secrets(_: &World) -> Result<()> {
         });
         folder.all_commands_say(&kubeconfig("a", &cluster, &json!({ "exec": exec })), expected)?;
     }
+    let provider =
+        json!({ "auth-provider": { "name": "gcp", "config": { "cmd-path": "sh --client-secret=made-up" } } });
+    folder.all_commands_say(&kubeconfig("a", &cluster, &provider), "(its command has a space) cannot be started")?;
     folder.all_commands_say(&kubeconfig("a", &cluster, &json!({ "token": ["made-up"] })), "is invalid near line")?;
     cluster["proxy-url"] = format!("ftp://user:made-up@{}", server.local_addr()?).into();
     folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), "the proxy's URL")

@@ -101,6 +101,8 @@ impl ErrorContext {
             AuthError::AuthExecStart(error) => format!("cannot be started: {error}"),
             AuthError::AuthExecRun { out, .. } => format!("failed with {}", out.status),
             AuthError::AuthExecParse(_) => "printed no valid ExecCredential".to_owned(),
+            // Only auth providers have this error, and its text may quote their whole `cmd-path`.
+            AuthError::AuthExec(_) if !self.plugin.is_empty() => "cannot be started, or printed no token".to_owned(),
             _ => return None,
         };
         Some(format!("the credential plugin {} {outcome}", self.plugin))

@@ -177,6 +177,9 @@ pub(crate) fn errors_have_no_secrets(_: &World) -> Result<()> {
     let provider =
         json!({ "auth-provider": { "name": "gcp", "config": { "cmd-path": "sh --client-secret=made-up" } } });
     folder.all_commands_say(&kubeconfig("a", &cluster, &provider), "(its command has a space) cannot be started")?;
+    let config = json!({ "cmd-path": "echo", "cmd-args": "made-up", "token-key": "{.token}" });
+    let provider = json!({ "auth-provider": { "name": "gcp", "config": config } });
+    folder.all_commands_say(&kubeconfig("a", &cluster, &provider), "plugin echo printed no valid JSON")?;
     folder.all_commands_say(&kubeconfig("a", &cluster, &json!({ "token": ["made-up"] })), "is invalid near line")?;
     cluster["proxy-url"] = format!("ftp://user:made-up@{}", server.local_addr()?).into();
     folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), "the proxy's URL")
@@ -204,20 +207,20 @@ pub(crate) fn check_tells_a_wrong_context_from_a_wrong_token(world: &World) -> R
 }
 
 pub(crate) fn an_error_of_a_proxy_is_explained(_: &World) -> Result<()> {
-    let folder = Folder::new()?;
-    let page = "location / { default_type text/html; return 403 '<p>made-up</p>'; }";
-    let other_json = "location /json/ { default_type application/json; return 502 '{}'; }";
-    let empty = "location /empty/ { default_type text/plain; return 502 ' '; }";
-    let server = |address| format!("listen {address}; {page} {other_json} {empty}");
-    let (_proxy, address) = nginx::start(folder.0.path(), server)?;
-    let cluster = json!({ "server": format!("http://{address}") });
-    folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), "403 Forbidden, as a web page")?;
-
-    for (path, message) in [("json", "an error without a message"), ("empty", "the error 502 without a message")] {
-        let cluster = json!({ "server": format!("http://{address}/{path}") });
-        folder.write("config", &kubeconfig("a", &cluster, &json!({})))?;
-        folder.command_says("check", message)?;
-        folder.command_says("wait configmap/a --timeout 30s", message)?;
+    let cases = [
+        ("text/html", "403 '<p>made-up</p>'", "403 Forbidden, as a web page"),
+        ("text/html", "200 '<p>made-up</p>'", "200 OK, as a web page"),
+        ("text/html", "302 /login", "302 Found, as a web page"),
+        ("application/json", "502 '{}'", "an error without a message"),
+        ("text/plain", "502 ' '", "the error 502 without a message"),
+        ("text/html", "503 '<p>made-up</p>'", "503 Service Unavailable"),
+    ];
+    for (content_type, response, expected) in cases {
+        let folder = Folder::new()?;
+        let server = |address| format!("listen {address}; default_type {content_type}; return {response};");
+        let (_proxy, address) = nginx::start(folder.0.path(), server)?;
+        let cluster = json!({ "server": format!("http://{address}") });
+        folder.all_commands_say(&kubeconfig("a", &cluster, &json!({})), expected)?;
     }
     Ok(())
 }

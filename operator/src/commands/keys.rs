@@ -13,7 +13,7 @@ use overlay_service::stdout::write_text;
 
 use crate::api::{KeyStatus, RotationPhase};
 use crate::build::{TLS_CERTIFICATE, names};
-use crate::k8s::client_error::ConnectError;
+use crate::k8s::client_error::{self, ConnectError};
 use crate::k8s::cluster::ClusterArgs;
 use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
 use crate::trust::{Ca, TrustError};
@@ -66,7 +66,7 @@ enum Command {
 enum RotateError {
     #[error("cannot connect to a cluster: {0}")]
     Client(#[source] ConnectError),
-    #[error("Secret {0}: {1}")]
+    #[error("Secret {0}: {cause}", cause = client_error::describe(.1))]
     Request(&'static str, #[source] kube::Error),
     #[error(
         "Secret {0} does not exist: --namespace must be that of an operator of version 0.2 or later, which creates it with the first OverlayNode"

@@ -7,9 +7,9 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use http_body_util::{BodyExt, Full};
-use hyper::Response;
 use hyper::body::Bytes;
 use hyper::header::CONTENT_TYPE;
+use hyper::{Response, StatusCode};
 use kube::Config;
 use kube::client::{AuthError, DynBody};
 use kube::config::KubeconfigError;
@@ -101,6 +101,7 @@ impl ErrorContext {
             AuthError::AuthExecStart(error) => format!("cannot be started: {error}"),
             AuthError::AuthExecRun { out, .. } => format!("failed with {}", out.status),
             AuthError::AuthExecParse(_) => "printed no valid ExecCredential".to_owned(),
+            AuthError::ParseTokenKey(_) => "printed no valid JSON".to_owned(),
             // Only auth providers have this error, and its text may quote their whole `cmd-path`.
             AuthError::AuthExec(_) if !self.plugin.is_empty() => "cannot be started, or printed no token".to_owned(),
             _ => return None,
@@ -109,13 +110,15 @@ impl ErrorContext {
     }
 }
 
-/// Replaces an error page in HTML with one line. kube would make the whole page its message.
-pub(super) fn replace_error_page(response: Response<Box<DynBody>>) -> Response<Box<DynBody>> {
-    let status = response.status();
-    let is_error = status.is_client_error() || status.is_server_error();
+/// Replaces a web page with an error of one line. kube would make an error page its message, and parse a login page as JSON.
+pub(super) fn replace_web_page(mut response: Response<Box<DynBody>>) -> Response<Box<DynBody>> {
     let is_page = response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
-    if !is_error || !is_page {
+    if !is_page {
         return response;
+    }
+    let status = response.status();
+    if !status.is_client_error() && !status.is_server_error() {
+        *response.status_mut() = StatusCode::BAD_GATEWAY;
     }
     let message = Bytes::from(format!("{status}, as a web page: {PROXY_HINT}"));
     let body: Box<DynBody> = Box::new(Full::new(message).map_err(BoxError::from));

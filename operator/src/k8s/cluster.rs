@@ -3,17 +3,25 @@
 use std::env;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Once;
 
-use hyper::{Request, Response, Uri};
+use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
+use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ClientBuilder, DynBody};
 use kube::config::{Cluster, KubeConfigOptions, KubeconfigError};
 use kube::{Client, Config};
+use overlay_service::stderr::print_line;
 use tower::BoxError;
+use tower::buffer::BufferLayer;
+use tower::retry::RetryLayer;
 use tower::util::{BoxService, MapErrLayer, MapResponseLayer};
 
-use super::client_error::{ConnectError, ErrorContext, replace_error_page};
+use super::client_error::{ConnectError, ErrorContext, replace_web_page};
 use super::kubeconfig;
+
+/// Further requests of a command wait for capacity. kube's own queue has the same size.
+const MAX_QUEUED_REQUESTS: usize = 1024;
 
 /// The options that choose a cluster, as for kubectl.
 #[derive(Clone, Debug, clap::Args)]
@@ -27,10 +35,16 @@ pub(crate) struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// A client with kube's defaults, for commands such as `check` and `wait`. `overlay-operator run` builds its own
-    /// clients from `config`.
+    /// A client for commands such as `check` and `wait`. `overlay-operator run` builds its own clients from `config`.
     pub(crate) async fn client(&self) -> Result<Client, ConnectError> {
-        Ok(client_builder(self.config().await?)?.build())
+        let mut config = self.config().await?;
+        // kube's retries take minutes, and hide the responses. So they move outside of the layer that warns.
+        config.default_retry = false;
+        let retry = RetryLayer::new(RetryPolicy::server_retry());
+        // Retries need a service that can be cloned.
+        let buffer = BufferLayer::new(MAX_QUEUED_REQUESTS);
+        let warn = MapResponseLayer::new(warn_of_outage);
+        Ok(client_builder(config)?.with_layer(&warn).with_layer(&buffer).with_layer(&retry).build())
     }
 
     /// The configuration, with the cluster and the proxy that kubectl would use.
@@ -54,6 +68,16 @@ impl ClusterArgs {
     }
 }
 
+/// Says once why a command waits. A 429 is no outage: a healthy API server sends it while it fills a cache.
+fn warn_of_outage(response: Response<Box<DynBody>>) -> Response<Box<DynBody>> {
+    static WARNING: Once = Once::new();
+    let status = response.status();
+    if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) {
+        WARNING.call_once(|| print_line(format_args!("warning: the cluster answers with {status}: trying again")));
+    }
+    response
+}
+
 type HttpService = BoxService<Request<Body>, Response<Box<DynBody>>, BoxError>;
 
 /// Every client is built with this, so that its errors [have their causes and no secrets](super::client_error).
@@ -61,7 +85,7 @@ pub(crate) fn client_builder(config: Config) -> Result<ClientBuilder<HttpService
     let context = ErrorContext::new(&config);
     let builder = ClientBuilder::try_from(config).map_err(|error| context.build_error(&error))?;
     let replace_errors = MapErrLayer::new(move |error| context.request_error(error));
-    let replace_pages = MapResponseLayer::new(replace_error_page);
+    let replace_pages = MapResponseLayer::new(replace_web_page);
     Ok(builder.with_layer(&replace_errors).with_layer(&replace_pages).with_layer(&BoxService::layer()))
 }
 

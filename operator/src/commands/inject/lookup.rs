@@ -15,7 +15,7 @@ use overlay_service::stderr::print_line;
 
 use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus};
 use crate::build::{config_maps, labels};
-use crate::k8s::client_error::ConnectError;
+use crate::k8s::client_error::{ConnectError, describe};
 use crate::k8s::cluster::ClusterArgs;
 
 /// How many times an OverlayNode without `status.sidecar` is read, once a second.
@@ -26,7 +26,7 @@ const ATTEMPTS: u32 = 120;
 pub(super) enum LookupError {
     #[error("cannot connect to a cluster: {0}")]
     Client(#[source] ConnectError),
-    #[error("cannot read OverlayNode {mesh} in namespace {namespace}: {source}")]
+    #[error("cannot read OverlayNode {mesh} in namespace {namespace}: {}", describe(.source))]
     Request { namespace: String, mesh: String, source: kube::Error },
     #[error(
         "OverlayNode {mesh} does not exist in namespace {namespace}: correct the label {}, or use --namespace. The label's value is the name of an OverlayNode",

@@ -25,6 +25,7 @@ use self::error::option;
 use crate::api::OverlayNode;
 use crate::build::{TOKEN_ROOT_KEY, names};
 use crate::commands::local;
+use crate::k8s::client_error::describe;
 use crate::k8s::cluster::ClusterArgs;
 use crate::manifest::{self, Manifest};
 use crate::trust::{TokenRoot, Zeroizing};
@@ -218,7 +219,7 @@ async fn cluster_token_root(cluster: &ClusterArgs, namespace: &str) -> Result<To
     let wrong = |message: String| TokenError::Cluster { namespace: namespace.to_owned(), message };
     let client = cluster.client().await.map_err(|error| wrong(format!("cannot connect to a cluster: {error}")))?;
     let secret = Api::<Secret>::namespaced(client, namespace).get_opt(names::TOKEN_ROOT_SECRET).await;
-    let secret = secret.map_err(|error| wrong(format!("cannot be read: {error}")))?;
+    let secret = secret.map_err(|error| wrong(format!("cannot be read: {}", describe(&error))))?;
     let secret =
         secret.ok_or_else(|| wrong("does not exist: is the operator installed in this namespace?".to_owned()))?;
     let key = secret.data.as_ref().and_then(|data| data.get(TOKEN_ROOT_KEY));

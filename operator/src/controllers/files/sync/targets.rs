@@ -21,11 +21,12 @@ use super::source::Feed;
 use super::stable_copy::state_of;
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::timing::{SHORTEST_RENEWAL, TARGET_BATCH_TIME, WARN_AFTER_FAILURES};
+use crate::k8s::client_error::describe;
 use crate::log_target;
 
 #[derive(Debug, thiserror::Error)]
 enum TargetError {
-    #[error(transparent)]
+    #[error("{}", describe(.0))]
     Cluster(#[from] kube::Error),
     #[error(transparent)]
     Mesh(#[from] ValueError),

@@ -7,14 +7,16 @@ mod table;
 mod container;
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use overlay_core::config::Profile;
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::objects;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat, open};
 use serde_json::Value;
 
 use container::{BROKEN_VERSION, Container};
@@ -43,6 +45,39 @@ fn nginx() -> Result<()> {
 #[test]
 fn haproxy() -> Result<()> {
     run(&table::HAPROXY)
+}
+
+/// HAProxy ignores its signal during a reload. One of its lists is a named pipe here, so the test decides when that ends.
+#[test]
+fn haproxy_gets_a_change_that_comes_during_a_reload() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, "replicas: 1"))?;
+    let mut pair = Pair::start(&table::HAPROXY, mesh.ready()?.remove(0).socket)?;
+    let pipe = pair.ours.root.path().join("pipe");
+    mkfifoat(CWD, &pipe, Mode::RUSR | Mode::WUSR)?;
+    let mut files = pair.ours.files(1);
+    let (_, config) = files.last_mut().context("no configuration")?;
+    config.push_str(&format!("acl slow path -f {}\n", pipe.display()));
+
+    let content = pair.key.sync(&files)?;
+    let check = await_reader(&pipe)?;
+    drop(check);
+    pair.key.wait_for(&content, "applied")?;
+
+    let reload = await_reader(&pipe)?;
+    pair.key.sync(&pair.ours.files(2))?;
+    wait::until_true("the next version's files", || Ok(pair.ours.live.join("only2.list").exists()))?;
+    drop(reload);
+    pair.ours.wait_for(&mut pair.our_program, 2)
+}
+
+/// Opens a named pipe once a program reads from it. That program is blocked until the result is dropped.
+fn await_reader(pipe: &Path) -> Result<OwnedFd> {
+    wait::until("a reader of the pipe", || {
+        Ok(match open(pipe, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
+            Ok(writer) => Poll::Ready(writer),
+            Err(error) => Poll::Pending(error.to_string()),
+        })
+    })
 }
 
 fn run(program: &'static Program) -> Result<()> {

@@ -276,7 +276,9 @@ fn a_large_value_is_an_object_without_any_right_for_objects() -> Result<()> {
 fn commands_need_only_the_two_variables_and_tell_absent_from_unknown() -> Result<()> {
     let app = Application::start("")?;
     let file = app.mesh.folder().join("keys.json");
-    let keys: serde_json::Map<_, _> = (0..10_000).map(|key| (format!("revoked/{key}"), json!(key))).collect();
+    // Under the sanitizer, 10,000 keys keep a daemon busy beyond its timeouts. 2,000 still take several batches.
+    let count = if overlay_tests::sanitizer::is_active() { 2_000 } else { 10_000 };
+    let keys: serde_json::Map<_, _> = (0..count).map(|key| (format!("revoked/{key}"), json!(key))).collect();
     std::fs::write(&file, Value::Object(keys).to_string())?;
     for (arguments, code, text) in [
         ("pub news hello", 0, ""),
@@ -293,10 +295,10 @@ fn commands_need_only_the_two_variables_and_tell_absent_from_unknown() -> Result
         ("value get revoked/none", 1, "unknown until"),
         ("value watch revoked/* --until unknown", 0, r#""complete":false"#),
         (&format!("value fill {} --complete revoked/*", file.display()), 0, ""),
-        ("value list revoked/* -o json", 0, r#""data":9999}"#),
+        ("value list revoked/* -o json", 0, &format!(r#""data":{}}}"#, count - 1)),
         ("value get revoked/none", 3, "has no value"),
     ] {
-        // On a busy machine, a daemon may take too long for 10,000 keys. The command says so, and may be repeated.
+        // On a busy machine, a daemon may take too long for all keys. The command says so, and may be repeated.
         let (status, output) = wait::until(arguments, || {
             let Output { status, stdout, stderr } = app.command(arguments)?;
             let output = String::from_utf8([stdout, stderr].concat())?;

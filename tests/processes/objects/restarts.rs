@@ -37,6 +37,13 @@ fn peak_mib(mesh: &Mesh, daemon: &Daemon) -> Result<u64> {
     Ok(kib.context("no VmHWM")?.parse::<u64>()? / 1_024)
 }
 
+/// Whether a daemon is current, and has a session with each of its peers. It is ready with fewer.
+fn has_joined(daemon: &Daemon) -> Result<bool> {
+    let metrics = daemon.metrics()?;
+    let sum = |name| http::metric_sum(&metrics, name).with_context(|| format!("no {name}"));
+    Ok(sum("overlay_peers_connected")? == sum("overlay_peers_configured")? && sum("overlay_not_current")? == 0.0)
+}
+
 /// `tests/run soak-objects` runs it with 12 daemons and 1 GiB. The last two daemons carry the messages, and aren't killed.
 #[test]
 fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Result<()> {
@@ -65,6 +72,8 @@ fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Re
             for daemon in killed {
                 peak = peak.max(peak_mib(&mesh, daemon)?);
                 restart(&mesh, daemon, Signal::KILL)?;
+                // If a peer crashes before it has met the new process, the two have ended together, which causes a gap.
+                wait::until_true("the new process to meet its peers", || has_joined(daemon))?;
             }
             println!(
                 "{} gets were still under way after the last restart",

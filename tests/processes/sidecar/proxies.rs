@@ -1,26 +1,10 @@
 //! The sidecar behind nginx, with nothing configured but `proxy_pass`.
 
-use std::os::unix::net::UnixStream;
+use std::net::TcpStream;
+
+use overlay_tests::nginx;
 
 use super::*;
-
-/// nginx in one process, with all its files in a folder, so that it needs no root.
-fn start_nginx(folder: &Path, socket: &Path, sidecar: SocketAddr) -> Result<Process> {
-    let temporary =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
-    let server =
-        format!("server {{ listen unix:{}; location / {{ proxy_pass http://{sidecar}; }} }}", socket.display());
-    let http = format!("http {{ access_log off; {} {server} }}", temporary.concat());
-    let main = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}";
-    fs::write(folder.join("nginx.conf"), format!("{main} {http}"))?;
-    // Debian has it in a folder that is only in the PATH of root.
-    let program = Some(Path::new("/usr/sbin/nginx")).filter(|path| path.exists()).unwrap_or(Path::new("nginx"));
-    let mut nginx = Process::start("nginx", program, &folder.join("nginx.log"), |command| {
-        command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder);
-    })?;
-    wait::until_true("nginx to listen", || nginx.check().map(|()| UnixStream::connect(socket).is_ok()))?;
-    Ok(nginx)
-}
 
 /// If nginx buffered, the events would never fill its buffer, and the test would wait until its deadline.
 #[test]
@@ -28,11 +12,12 @@ fn start_nginx(folder: &Path, socket: &Path, sidecar: SocketAddr) -> Result<Proc
 fn events_pass_nginx_as_they_come_and_resume_by_a_parameter() -> Result<()> {
     let target = Target::start(Profile::Micronode)?;
     let folder = tempfile::tempdir()?;
-    let socket = folder.path().join("socket");
     let token = target.token()?;
-    let _nginx = start_nginx(folder.path(), &socket, target.sidecar.address)?;
+    let sidecar = target.sidecar.address;
+    let server = |address| format!("listen {address}; location / {{ proxy_pass http://{sidecar}; }}");
+    let (_nginx, address) = nginx::start(folder.path(), server)?;
     let send = |request: &str, rest: &str| -> Result<_> {
-        let mut stream = UnixStream::connect(&socket)?;
+        let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(wait::DEADLINE))?;
         write!(stream, "{request} HTTP/1.1\r\nhost: a\r\nauthorization: {token}\r\n{rest}")?;
         let mut lines = BufReader::new(stream).lines();

@@ -37,7 +37,7 @@ fn peak_mib(mesh: &Mesh, daemon: &Daemon) -> Result<u64> {
     Ok(kib.context("no VmHWM")?.parse::<u64>()? / 1_024)
 }
 
-/// Whether a daemon is current, and has a session with each of its peers. It is ready with fewer.
+/// Whether a daemon is current, and has a session with each of its peers. Readiness implies neither.
 fn has_joined(daemon: &Daemon) -> Result<bool> {
     let metrics = daemon.metrics()?;
     let sum = |name| http::metric_sum(&metrics, name).with_context(|| format!("no {name}"));

@@ -164,6 +164,7 @@ pub(crate) fn errors_have_no_secrets(_: &World) -> Result<()> {
     for (program, script, expected) in [
         ("sh", "echo made-up; exit 3", "plugin sh failed with exit status: 3"),
         ("sh", "echo '{status: made-up'", "plugin sh printed no valid"),
+        ("sh", "echo {}", "plugin sh printed no valid"),
         ("sh", fails_to_refresh, "ServiceError: the credential plugin sh failed with exit status: 4"),
         ("absent", "", "plugin absent cannot be started"),
         ("sh --client-secret=made-up", "", "(its command has a space) cannot be started"),
@@ -174,6 +175,8 @@ pub(crate) fn errors_have_no_secrets(_: &World) -> Result<()> {
         });
         folder.all_commands_say(&kubeconfig("a", &cluster, &json!({ "exec": exec })), expected)?;
     }
+    // The cause comes before the advice.
+    folder.command_says("wait configmap/a", "error: cannot connect to a cluster: the credential plugin")?;
     let provider =
         json!({ "auth-provider": { "name": "gcp", "config": { "cmd-path": "sh --client-secret=made-up" } } });
     folder.all_commands_say(&kubeconfig("a", &cluster, &provider), "(its command has a space) cannot be started")?;

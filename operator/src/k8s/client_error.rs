@@ -100,7 +100,7 @@ impl ErrorContext {
         let outcome = match causes(error).find_map(|cause| cause.downcast_ref::<AuthError>())? {
             AuthError::AuthExecStart(error) => format!("cannot be started: {error}"),
             AuthError::AuthExecRun { out, .. } => format!("failed with {}", out.status),
-            AuthError::AuthExecParse(_) => "printed no valid ExecCredential".to_owned(),
+            AuthError::AuthExecParse(_) | AuthError::ExecPluginFailed => "printed no valid ExecCredential".to_owned(),
             AuthError::ParseTokenKey(_) => "printed no valid JSON".to_owned(),
             // Only auth providers have this error, and its text may quote their whole `cmd-path`.
             AuthError::AuthExec(_) if !self.plugin.is_empty() => "cannot be started, or printed no token".to_owned(),

@@ -27,6 +27,7 @@ const MAX_LEASE_AGE: SignedDuration = SignedDuration::from_secs(60);
 /// How long before its expiry a CA should be replaced. cert-manager does so 30 days before, by default.
 const CA_NOTICE: SignedDuration = SignedDuration::from_hours(21 * 24);
 const REINSTALL: &str = "run `helm upgrade --install` with your values, or apply install.yaml";
+const AFTER_AN_EDIT: &str = "if a role was edited, helm 4 needs --force-conflicts";
 
 pub(super) fn cluster(facts: &Facts, report: &mut Report) {
     let version = &facts.kubernetes;
@@ -161,7 +162,7 @@ pub(super) fn permissions(facts: &Facts, report: &mut Report) {
         Some(missing) if missing.is_empty() => report.ok("the operator has the permissions that it needs"),
         Some(missing) => report.error(
             format!("the operator may not {}", short_list(missing)),
-            format!("{REINSTALL}; with rbac.create=false, add them to your roles"),
+            format!("{REINSTALL}; {AFTER_AN_EDIT}; with rbac.create=false, add them to your roles"),
         ),
     }
 }

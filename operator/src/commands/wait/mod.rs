@@ -103,8 +103,8 @@ fn config_map_name(text: &str) -> Result<String, &'static str> {
 #[derive(Debug, thiserror::Error)]
 enum WaitError {
     #[error(
-        "cannot connect to a cluster: see whether KUBECONFIG names the right file. With `overlay-operator local`, name \
-         its manifests with --file\n{0}"
+        "cannot connect to a cluster: {0}\nSee whether kubectl works with the same kubeconfig. With \
+         `overlay-operator local`, name its manifests with --file"
     )]
     Client(#[source] ConnectError),
     #[error("cannot read ConfigMap {name} and the OverlayNodes in namespace {namespace}: {reason}")]

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::operator::NAMESPACE as OPERATOR_NAMESPACE;
-use overlay_tests::wait;
+use overlay_tests::{http, wait};
 use serde_json::{Value, json};
 
 use crate::takeover;
@@ -10,6 +10,7 @@ use crate::world::{World, find_condition};
 
 /// An output format of kubectl, with one line for each OverlayNode.
 const STATUS_LINES: &str = r#"jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name} {.status}{"\n"}{end}"#;
+const WRITES: &str = "overlay_operator_writes_total";
 
 pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
     let namespace = "restart";
@@ -27,10 +28,12 @@ pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
     wait::until_true("every OverlayNode to be reconciled", || {
         Ok(operator.metric("overlay_operator_reconciles_total")? >= nodes as f64)
     })?;
-    let writes = operator.metric("overlay_operator_writes_total")?;
+    let metrics = operator.get("/metrics")?.body;
+    let writes = http::metric_sum(&metrics, WRITES).context("no metric of writes")?;
+    let kinds: Vec<_> = metrics.lines().filter(|line| line.starts_with(WRITES) && !line.ends_with(" 0")).collect();
     let statuses_after = statuses()?;
     let changed = statuses_before.lines().zip(statuses_after.lines()).find(|(before, after)| before != after);
-    ensure!(writes == 0.0, "{writes} writes; the first changed status: {changed:?}");
+    ensure!(writes == 0.0, "writes: {kinds:?}; the first changed status: {changed:?}");
     assert_eq!(world.versions(namespace, name)?, before);
     Ok(())
 }

@@ -9,6 +9,7 @@ mod contexts;
 mod kubeconfigs;
 mod faults;
 mod files;
+mod first_lists;
 mod takeover;
 mod autoscaling;
 mod injection;
@@ -125,6 +126,11 @@ const CASES: &[Case<World>] = &[
     ("trust_stored_keys_sign_only_while_they_should", trust::stored_keys_sign_only_while_they_should),
     ("trust_keys_are_restored_into_a_new_cluster_and_rotated", trust::keys_are_restored_into_a_new_cluster_and_rotated),
     ("faults_a_restarted_operator_writes_nothing", faults::a_restarted_operator_writes_nothing),
+    ("first_lists_a_late_one_changes_no_status", first_lists::a_late_one_changes_no_status),
+    (
+        "first_lists_a_failing_one_hides_no_daemon_and_lifts_no_block",
+        first_lists::a_failing_one_hides_no_daemon_and_lifts_no_block,
+    ),
     ("mesh_an_outdated_status_is_recognisable", mesh::an_outdated_status_is_recognisable),
     ("mesh_kubectl_scale_works", mesh::kubectl_scale_works),
     ("mesh_only_some_changes_restart_pods", mesh::only_some_changes_restart_pods),

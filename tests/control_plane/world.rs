@@ -48,12 +48,17 @@ impl World {
 
     /// Applies an OverlayNode, and waits until its status is about the new generation.
     pub(crate) fn apply_node(&self, namespace: &str, name: &str, spec: &str) -> Result<Value> {
+        self.apply_spec(namespace, name, spec)?;
+        self.observed(namespace, name)
+    }
+
+    /// Applies an OverlayNode, and waits for no operator.
+    pub(crate) fn apply_spec(&self, namespace: &str, name: &str, spec: &str) -> Result<()> {
         self.namespace(namespace)?;
         let manifest = format!(
             "{{apiVersion: overlay.rustyonions.io/v1alpha1, kind: OverlayNode, metadata: {{name: {name}}}, spec: {spec}}}"
         );
-        self.admin().apply(namespace, &manifest)?;
-        self.observed(namespace, name)
+        self.admin().apply(namespace, &manifest).map(drop)
     }
 
     /// Waits until the status is about the current generation. Returns the OverlayNode.

@@ -171,8 +171,8 @@ impl Reader {
         Ok(existing.config_map.is_some() && replicas == Some(node.spec.replicas))
     }
 
-    /// Confirms a cache miss with a live read, if the operator has created the objects of `node`
-    /// before: right after a start, caches may still be incomplete.
+    /// Confirms a cache miss with a live read, if the operator has created the objects of `node` before. The cache may
+    /// lag, or its first list may have failed.
     async fn cached_or_live<K>(
         &self,
         node: &OverlayNode,
@@ -191,6 +191,15 @@ impl Reader {
         live.map(|object| object.map(Arc::new)).map_err(|error| Problem::request_failed(&K::kind(&()), name, &error))
     }
 
+    /// The PodDisruptionBudget that has the name of `node`.
+    pub(crate) async fn disruption_budget(
+        &self,
+        node: &OverlayNode,
+    ) -> Result<Option<Arc<PodDisruptionBudget>>, Problem> {
+        let name = names::name(node);
+        self.cached_or_live(node, name, self.caches.disruption_budget(names::namespace(node), name)).await
+    }
+
     /// Confirms with a live read that `node` has the latest spec. An outdated cache must not undo a change, so
     /// the apply step calls this before it writes.
     ///
@@ -207,11 +216,11 @@ impl Reader {
         }
     }
 
-    /// The pods of `node`, as the cached StatefulSet counts them.
-    #[must_use]
-    pub(crate) fn pod_counts(&self, node: &OverlayNode) -> PodCounts {
-        let set = self.caches.stateful_set(names::namespace(node), names::name(node));
-        set.map(|set| PodCounts::new(node, &set)).unwrap_or_default()
+    /// The pods of `node`, as its StatefulSet counts them.
+    pub(crate) async fn pod_counts(&self, node: &OverlayNode) -> Result<PodCounts, Problem> {
+        let name = names::name(node);
+        let set = self.cached_or_live(node, name, self.caches.stateful_set(names::namespace(node), name)).await?;
+        Ok(set.map(|set| PodCounts::new(node, &set)).unwrap_or_default())
     }
 
     /// The name of somebody else's PodDisruptionBudget that is called NAME, or covers pods with `pod_labels`. The mesh

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::api::{LAST_APPLIED, NullSwitch, OverlayNode, OverlayNodeSpec};
 use crate::build::{SidecarUser, labels, names, sidecar_users};
@@ -29,6 +29,7 @@ use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;
 use crate::k8s::retry::{LONGEST_RETRY, watch};
 use crate::k8s::scope::Scope;
+use crate::k8s::time_limit::REQUEST_TIMEOUT;
 use crate::log_target;
 use crate::telemetry::health::{Health, Watch};
 use crate::telemetry::metrics::Metrics;
@@ -36,6 +37,9 @@ use crate::telemetry::metrics::Metrics;
 /// How long a failed watch makes the operator unready, unless an object arrives. This is longer than
 /// any retry takes, so a watch that keeps failing keeps the operator unready.
 const UNREADY_FOR: Duration = LONGEST_RETRY.saturating_mul(3);
+/// How long the first reconciliations wait for the first lists. That leaves time to retry a list that got no response.
+/// The wait has a limit because one list that keeps failing must not stop the renewal of all certificates.
+const FIRST_LISTS_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_mul(2);
 
 /// A stream of changed objects.
 type Changes<K> = BoxStream<'static, Result<K, watcher::Error>>;
@@ -57,6 +61,44 @@ pub(crate) struct Watches {
     pub listed: Arc<Notify>,
 }
 
+impl Watches {
+    /// Polls the watches until each has listed its objects into `caches`, or for [`FIRST_LISTS_TIMEOUT`].
+    ///
+    /// An empty cache looks as if no such objects existed, so a reconciliation would report a running mesh without
+    /// pods. A chosen namespace that refuses a list counts as listed, so that it delays no other.
+    ///
+    /// The changes that arrive meanwhile are dropped. `listed` keeps its notification, which triggers all OverlayNodes.
+    pub(crate) async fn wait_for_first_lists(&mut self, caches: &Caches) {
+        let Self {
+            nodes,
+            stateful_sets,
+            config_maps,
+            services,
+            service_accounts,
+            disruption_budgets,
+            applications,
+            listed: _,
+        } = self;
+        let changes = stream::select_all([
+            nodes.map(drop).boxed(),
+            stateful_sets.map(drop).boxed(),
+            config_maps.map(drop).boxed(),
+            services.map(drop).boxed(),
+            service_accounts.map(drop).boxed(),
+            disruption_budgets.map(drop).boxed(),
+            applications.map(drop).boxed(),
+        ]);
+        let filled = changes.take_until(caches.wait_until_filled()).for_each(std::future::ready);
+        if timeout(FIRST_LISTS_TIMEOUT, filled).await.is_err() {
+            tracing::warn!(
+                target: log_target::WATCH,
+                "not all watches have listed their objects after {FIRST_LISTS_TIMEOUT:?}, so statuses may be \
+                 incomplete: /readyz names these watches"
+            );
+        }
+    }
+}
+
 /// The watched objects, as the API server last sent them. They lag behind the operator's own
 /// writes. There is no cache of Secrets: the operator may only read them by name.
 #[derive(Clone)]
@@ -73,6 +115,22 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
+    /// Completes when each cache has its first list.
+    async fn wait_until_filled(&self) {
+        let Self { nodes, stateful_sets, config_maps, services, service_accounts, disruption_budgets, applications } =
+            self;
+        // A wait fails only if its watch was dropped, and no list can come then.
+        let _ = futures::join!(
+            nodes.wait_until_ready(),
+            stateful_sets.wait_until_ready(),
+            config_maps.wait_until_ready(),
+            services.wait_until_ready(),
+            service_accounts.wait_until_ready(),
+            disruption_budgets.wait_until_ready(),
+            applications.wait_until_ready(),
+        );
+    }
+
     /// An owned object; always None for Secrets and NetworkPolicies.
     #[must_use]
     pub(crate) fn object(&self, kind: ObjectKind, namespace: &str, name: &str) -> Option<Value> {
@@ -94,6 +152,11 @@ impl Caches {
     #[must_use]
     pub(crate) fn config_map(&self, namespace: &str, name: &str) -> Option<Arc<ConfigMap>> {
         self.config_maps.get(&ObjectRef::new(name).within(namespace))
+    }
+
+    #[must_use]
+    pub(crate) fn disruption_budget(&self, namespace: &str, name: &str) -> Option<Arc<PodDisruptionBudget>> {
+        self.disruption_budgets.get(&ObjectRef::new(name).within(namespace))
     }
 
     /// The running pods with a label that asks for the sidecar of `node`, in the namespaces that it serves.
@@ -334,7 +397,29 @@ fn is_not_served(error: &watcher::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+    use hyper::{Request, Response};
+    use kube::client::Body;
+    use tower::BoxError;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_ends_with_the_first_lists() {
+        let empty_cluster = tower::service_fn(|request: Request<Body>| async move {
+            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+                std::future::pending::<()>().await;
+            }
+            let list = br#"{"metadata": {"resourceVersion": "1"}, "items": []}"#;
+            Ok::<_, BoxError>(Response::new(Body::from(list.to_vec())))
+        });
+        let client = Client::new(empty_cluster, "default");
+        let health = Arc::new(Health::new(Instant::now()));
+        let metrics = Arc::new(Metrics::new().unwrap());
+        let (mut watches, caches) = start(&client, &Scope::new(&[]), &health, &metrics);
+        timeout(FIRST_LISTS_TIMEOUT / 2, watches.wait_for_first_lists(&caches)).await.unwrap();
+        assert!(watches.listed.notified().now_or_never().is_some(), "nothing would trigger the meshes");
+    }
 
     /// An OverlayNode that the CRD lets pass, but that this version can't read, is left out. When it is deleted, so
     /// is its last readable version.

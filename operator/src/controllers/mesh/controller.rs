@@ -51,9 +51,13 @@ pub(crate) struct Triggers {
 
 /// Reconciles OverlayNodes until `stop` is triggered, and then finishes the reconciliations that have begun.
 pub(crate) async fn run(context: Context, triggers: Triggers, stop: CancellationToken) {
-    let Triggers { watches, key_changes, file_changes } = triggers;
+    let Triggers { mut watches, key_changes, file_changes } = triggers;
+    // kube's controller waits only for the list of OverlayNodes.
+    if stop.run_until_cancelled(watches.wait_for_first_lists(&context.reader.caches)).await.is_none() {
+        return;
+    }
     let nodes = context.reader.caches.nodes.clone();
-    // If it is stopped before its first list, kube's controller would wait for that list for ever.
+    // That wait may time out. If it is then stopped before its first list, kube's controller would wait for ever.
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     // No event reports an object that was deleted while a watch was broken. So each new list triggers all meshes.

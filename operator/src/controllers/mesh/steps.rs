@@ -47,7 +47,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     // which such an application has its last valid files. Only the warnings use `stored`.
     let node = &*build::with_last_valid_files(stored);
 
-    let mut partial = PartialResults::new(context, node);
+    let mut partial = PartialResults::new(node);
     let mut spec = match apply_spec(context, node, &mut partial).await {
         Ok(spec) => spec,
         Err(problem) => {
@@ -91,6 +91,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut PartialResults) -> Result<SpecState, Problem> {
     // Dereference: read the mesh as it is.
     let reader = &context.reader;
+    partial.pods.counts = reader.pod_counts(node).await?;
     // The daemons are polled first, because the status needs the answers of a held mesh too.
     partial.answers = context.polls.answers(reader, node, partial.pods.counts).await?;
     let existing = reader.existing(node).await?;
@@ -157,13 +158,13 @@ struct PartialResults {
 }
 
 impl PartialResults {
-    /// Before the first step, only the cached StatefulSet and the previous status are known.
-    fn new(context: &Context, node: &OverlayNode) -> Self {
+    /// Before the first step, only the previous status is known.
+    fn new(node: &OverlayNode) -> Self {
         Self {
             answers: Answers::default(),
             upgrade: node.status.as_ref().and_then(|status| status.upgrade.clone()),
             built: None,
-            pods: PodReport { counts: context.reader.pod_counts(node), ..PodReport::default() },
+            pods: PodReport::default(),
             distributed: None,
         }
     }

@@ -37,7 +37,7 @@ use super::survey;
 use super::survey::Member;
 use super::value_gate::ValueSettings;
 use crate::api::OverlayNode;
-use crate::build::{Objects, labels, names};
+use crate::build::{Objects, labels};
 use crate::controllers::dereference::{PodCounts, Reader};
 use crate::controllers::diff::digest;
 use crate::controllers::mesh::poll::Answers;
@@ -84,7 +84,7 @@ pub(crate) async fn pace(
         renewal,
         values,
         value_settings: ValueSettings::of(node),
-        blocked_evictions: budget_blocks_evictions(reader, node),
+        blocked_evictions: reader.disruption_budget(node).await?.is_some_and(|budget| is_blocking(&budget)),
     };
     let plan = pacer.plan(cached).await?;
     pacer.write_stateful_set(&plan, &mut objects.stateful_set);
@@ -291,10 +291,9 @@ fn template_digest(set: &StatefulSet) -> Result<String, Problem> {
     Ok(digest(&template))
 }
 
-/// Whether the cached disruption budget has the block that `write_budget` sets.
-fn budget_blocks_evictions(reader: &Reader, node: &OverlayNode) -> bool {
-    let budget = reader.caches.object(ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
-    budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0)
+/// Whether `budget` has the block that `write_budget` sets.
+fn is_blocking(budget: &PodDisruptionBudget) -> bool {
+    budget.spec.as_ref().is_some_and(|spec| spec.max_unavailable == Some(IntOrString::Int(0)))
 }
 
 /// Whether a restart is under way, or has left a raised partition or its annotation, which must be reset.

@@ -57,7 +57,8 @@ pub(crate) async fn run(context: Context, triggers: Triggers, stop: Cancellation
         return;
     }
     let nodes = context.reader.caches.nodes.clone();
-    // That wait may time out. If it is then stopped before its first list, kube's controller would wait for ever.
+    // After a timeout above, the list of OverlayNodes may still be missing. kube's controller would wait for that list
+    // for ever, even when it is stopped.
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     // No event reports an object that was deleted while a watch was broken. So each new list triggers all meshes.

@@ -6,6 +6,7 @@
 mod adoption;
 mod eviction;
 mod growth;
+mod removal;
 mod restarts;
 mod returns;
 mod unheard;

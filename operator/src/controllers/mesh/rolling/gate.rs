@@ -14,7 +14,7 @@ use overlay_core::topology;
 use super::survey::Member;
 use super::value_gate::Risk;
 
-/// Why a daemon may not be stopped yet. The gate's callers make the checks that result in `Pod` and `Values`.
+/// Why a daemon may not be stopped yet. The gate itself checks only for `Answer`, `Sessions` and `Objects`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Wait {
     #[error("{0} is stopping, or is not ready yet")]
@@ -27,6 +27,16 @@ pub(super) enum Wait {
     Objects { name: String, count: usize },
     #[error("{0}")]
     Values(Risk),
+    #[error("{0} does not run, and the smaller mesh would not be current until it does. Bring it back")]
+    MissingReplica(String),
+    #[error(
+        "{0} is not known to be connected, and the smaller mesh would not be current without it. Start it, or remove it from spec.peers.static"
+    )]
+    MissingStaticPeer(String),
+    #[error(
+        "{peer} still lists {replica}, so the smaller mesh would go on missing that daemon. Take the surplus replicas out of its peers file"
+    )]
+    ListedByStaticPeer { peer: String, replica: String },
 }
 
 /// Checks the objects and sessions of a mesh.
@@ -35,6 +45,8 @@ pub(super) struct Gate<'a> {
     members: &'a [Member],
     /// For each member, the ordinals of the peers in its peers file.
     topology: Vec<BTreeSet<u32>>,
+    /// Whether the daemons stop for good. Static peers drop such daemons beforehand.
+    is_removal: bool,
 }
 
 impl<'a> Gate<'a> {
@@ -42,7 +54,16 @@ impl<'a> Gate<'a> {
     pub(super) fn new(members: &'a [Member], fanout: u32, first_newcomer: Option<u32>) -> Self {
         let size = u32::try_from(members.len()).unwrap_or(u32::MAX);
         // While a mesh grows, its daemons keep their earlier peers until those from `first_newcomer` on have joined.
-        Self { members, topology: topology::plan_with_newcomers(size, fanout, first_newcomer) }
+        Self { members, topology: topology::plan_with_newcomers(size, fanout, first_newcomer), is_removal: false }
+    }
+
+    /// The gate for a scale-down.
+    pub(super) fn for_removal(self) -> Self {
+        Self { is_removal: true, ..self }
+    }
+
+    pub(super) fn topology(&self) -> &[BTreeSet<u32>] {
+        &self.topology
     }
 
     /// Returns what to wait for before the daemons with these ordinals are stopped, or None if they may be stopped now.
@@ -87,7 +108,9 @@ impl<'a> Gate<'a> {
         let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
         // Daemons of version 0.1 don't report sessions. Waiting for that would block their upgrade for ever.
         let sessions = report.sessions?;
-        let expects_session = |peer: &usize| !stopping.contains(peer) || self.has_all_sessions(*peer, static_peers);
+        let static_peers_of_stopping = if self.is_removal { 0 } else { static_peers };
+        let expects_session =
+            |peer: &usize| !stopping.contains(peer) || self.has_all_sessions(*peer, static_peers_of_stopping);
         let peers = static_peers + self.live_peers(ordinal).filter(expects_session).count();
         (sessions < peers).then(|| Wait::Sessions { name: member.name.clone(), sessions, peers })
     }

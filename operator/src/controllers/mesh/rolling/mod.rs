@@ -18,6 +18,7 @@
 //! | --- | --- |
 //! | `stateful_set`, `survey` | What state is the mesh in? |
 //! | `value_gate`, `gate` | May these daemons be stopped now? |
+//! | `removal` | Will the others stop missing these daemons? |
 //! | `notes`, `loss` | What is the user told about a wait or a loss? |
 //! | `growth`, `scale` | How does the mesh grow and shrink? |
 //! | `restart` | Which pod is replaced next? |
@@ -29,6 +30,7 @@ mod stateful_set;
 mod survey;
 mod value_gate;
 mod gate;
+mod removal;
 mod notes;
 pub(crate) mod loss;
 pub(crate) mod growth;

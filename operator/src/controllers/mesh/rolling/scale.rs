@@ -14,10 +14,11 @@ use super::gate::{Gate, Wait};
 use super::growth;
 use super::loss;
 use super::notes::Notes;
+use super::removal::Removal;
 use super::stateful_set;
 use super::survey::{self, Member};
 use super::value_gate::{ValueGate, ValueSettings};
-use crate::api::OverlayNode;
+use crate::api::{OverlayNode, StaticPeer};
 use crate::build::names;
 use crate::controllers::dereference::Reader;
 use crate::controllers::problem::Problem;
@@ -48,6 +49,7 @@ pub(crate) async fn step(
         target,
         fanout: node.spec.gossip.fanout,
         first_newcomer: live.as_ref().and_then(growth::stored_first_newcomer),
+        static_peers: &node.spec.peers.static_peers,
         value_settings: &value_settings,
     };
     let step = if node.spec.stop_regardless { scale_down.stop_at_once() } else { scale_down.next_step() };
@@ -67,6 +69,7 @@ struct ScaleDown<'a> {
     target: usize,
     fanout: u32,
     first_newcomer: Option<u32>,
+    static_peers: &'a [StaticPeer],
     value_settings: &'a ValueSettings,
 }
 
@@ -84,9 +87,18 @@ impl ScaleDown<'_> {
         }
         let size = self.next_size();
         let stopping = size..self.current;
-        // If none of the stopping daemons is alive, the gate has nothing to protect.
+        let gate = Gate::new(self.mesh(), self.fanout, self.first_newcomer).for_removal();
+        let removal = Removal {
+            members: self.mesh(),
+            topology: gate.topology(),
+            first_newcomer: self.first_newcomer,
+            static_peers: self.static_peers,
+            removed: stopping.clone(),
+        };
+        // If none of the stopping daemons is alive, the gate has nothing to protect. But one of them may only be
+        // restarting, which must not end a wait for its peers.
         let Some(highest_alive) = self.mesh().iter().skip(size).rfind(|member| member.is_alive()) else {
-            return self.shrink_to(size);
+            return if removal.check().is_some() { self.stay(Notes::poll_again()) } else { self.shrink_to(size) };
         };
 
         // A pod that is starting, or that the previous step has stopped, may still be copying objects.
@@ -95,11 +107,12 @@ impl ScaleDown<'_> {
             return self.stay(Notes::poll_again());
         }
 
-        // The first obstacle counts: too few daemons, then objects and sessions, then values. The message names
-        // `highest_alive` as the daemon that is not stopped yet.
+        // The first obstacle counts: too few daemons, then objects and sessions, then peers, then values. The message
+        // names `highest_alive` as the daemon that is not stopped yet.
         let wait = self
             .check_enough_remain(size)
-            .or_else(|| Gate::new(self.mesh(), self.fanout, self.first_newcomer).check(&stopping))
+            .or_else(|| gate.check(&stopping))
+            .or_else(|| removal.check())
             .or_else(|| self.value_gate().check_stop(&stopping).map(Wait::Values));
         match wait {
             Some(wait) => self.stay(Notes::waiting(highest_alive, &wait)),
@@ -135,8 +148,6 @@ impl ScaleDown<'_> {
 
     /// Checks that two of the first `size` daemons are alive, since a mesh needs two to accept anything. A mesh of one
     /// needs only that one.
-    ///
-    /// Further daemons may be down. Their pods may be waiting for the very resources that the scale-down frees.
     fn check_enough_remain(&self, size: usize) -> Option<Wait> {
         let remaining = self.mesh().get(..size)?;
         let alive = remaining.iter().filter(|member| member.is_alive()).count();

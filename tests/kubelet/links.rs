@@ -25,11 +25,17 @@ pub(crate) fn a_partition_degrades_and_a_missing_link_warns(world: &World) -> Re
     wait::until_text("links are missing", || row("pair"))?;
     let report = String::from_utf8(world.operator(&format!("check -n {NAMESPACE}"))?.stdout)?;
     ensure!(report.contains("alone-0 cannot reach harbour"), "{report}");
+    ensure!(report.contains("readers are not current whenever a replica restarts"), "{report}");
     let members = format!("exec -n {NAMESPACE} pair-0 -- overlay-daemon members");
     wait::until_text("down: harbour", || world.kubectl(&members))?;
 
+    apply("pair", &format!("replicas: 1, {ABSENT_PEER}"))?;
+    world.wait_for_message(NAMESPACE, "pair", "Ready", "the static peer harbour is not known to be connected")?;
+    ensure!(world.pods(NAMESPACE, "pair")?.iter().filter(|pod| pod.ready).count() == 2);
+
     apply("alone", "replicas: 1")?;
-    apply("pair", "replicas: 2")?;
+    apply("pair", "replicas: 1")?;
+    world.wait_ready(NAMESPACE, "pair")?;
     wait::until_true("both to recover", || Ok(!is_degraded("alone")? && !row("pair")?.contains("missing")))?;
     world.kubectl(&format!("delete -n {NAMESPACE} overlaynode --all")).map(drop)
 }

@@ -8,6 +8,7 @@ pub mod names;
 pub mod labels;
 mod layout;
 mod config;
+mod static_peers;
 mod write_warnings;
 mod warnings;
 mod inputs;

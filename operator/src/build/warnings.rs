@@ -13,6 +13,7 @@ use super::image::{image, is_tagged_before};
 use super::layout::Layout;
 use super::names;
 use super::objects::pod_template;
+use super::static_peers;
 use super::storage::{DISK, volume_size};
 use super::write_warnings::write_warnings;
 use crate::api::{
@@ -42,6 +43,7 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         disk(node),
         shut_out(node),
         too_few_peers(node),
+        static_peers::readiness_warning(node),
         rounded_fanout(node),
         image_without_files(node),
     ];

@@ -163,6 +163,7 @@ async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mu
     let mut snapshot = Snapshot {
         absent: replicas.filter(|name| !running.contains(name)).collect(),
         unready: pods.iter().filter(is_running).filter(|pod| !is_ready(pod)).map(Pod::name_any).collect(),
+        static_peers: node.spec.peers.static_peers.iter().map(|peer| peer.name.clone()).collect(),
         ..Snapshot::default()
     };
     for (name, response) in responses.into_iter().filter(|(name, _)| running.contains(name)) {

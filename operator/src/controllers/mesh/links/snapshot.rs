@@ -60,6 +60,8 @@ pub(crate) struct Snapshot {
     pub absent: BTreeSet<String>,
     /// The running replicas that are not ready.
     pub unready: BTreeSet<String>,
+    /// The names in `spec.peers.static`.
+    pub static_peers: BTreeSet<String>,
     /// Whether a running daemon has not answered.
     pub has_silent_daemon: bool,
 }
@@ -105,6 +107,18 @@ impl Snapshot {
         let incomplete: Vec<_> = running.clone().filter(|peer| self.may_miss_peers(peer)).collect();
         // The two ends of a link disagree until both have noticed that it is broken.
         if incomplete.len() < broken { running.collect() } else { incomplete }
+    }
+
+    /// Whether the counts fit a static peer that is off, which every daemon would miss.
+    pub(super) fn may_miss_static_peer(&self) -> bool {
+        self.reports.values().all(|report| {
+            self.broken_links(report) > 0 && self.suspects(report).iter().any(|peer| self.static_peers.contains(*peer))
+        })
+    }
+
+    /// Whether every daemon has all of its links, some of which lead to static peers.
+    pub(super) fn is_whole_with_static_peers(&self) -> bool {
+        !self.static_peers.is_empty() && self.reports.values().all(|report| report.missing() == 0)
     }
 
     /// The peers that didn't answer this poll, if they alone can explain the broken links of every daemon. An absent

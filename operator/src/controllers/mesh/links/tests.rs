@@ -163,3 +163,25 @@ fn two_distant_polls_are_not_enough() {
         assert_eq!(verdicts.troubles(None).len(), troubles, "{seconds}");
     }
 }
+
+#[test]
+fn a_missing_static_peer_is_reported_with_its_effect_and_remedy() {
+    let message = |snapshot| {
+        let snapshot = Snapshot { static_peers: ["far".into(), "new".into()].into(), ..snapshot };
+        after(&[&snapshot; 3], &[]).concat()
+    };
+    for (snapshot, expected) in [
+        (mesh("a b c far", &[2; 3], ""), "readers are not current whenever a replica restarts"),
+        (mesh("a b c far new", &[3; 3], ""), "has not started: start each static peer or remove it"),
+        (mesh("a b c far new", &[2; 3], PARTITION), "probably far, new): start each static peer or remove it"),
+        (mesh("a b c far", &[3; 3], PARTITION), "static peers list only daemons that run"),
+    ] {
+        let found = message(snapshot);
+        assert!(found.contains(expected), "{found}");
+    }
+    // The static peer runs in each of these.
+    for connected in [[3, 3, 3], [2, 3, 2], [2, 2, 0]] {
+        let found = message(mesh("a b c far", &connected, ""));
+        assert!(!found.contains("static peer"), "{found}");
+    }
+}

@@ -8,6 +8,8 @@ use crate::controllers::problem::Reason;
 
 /// The most daemons whose links a message describes, and the most names in a list.
 const MAX_LISTED: usize = 3;
+const STATIC_PEER_REMEDY: &str =
+    "start each static peer or remove it from spec.peers.static, and check DNS and network policies";
 
 /// A partition sets the condition `Degraded`. Argo CD acts on that, so the other kinds are only warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +67,19 @@ impl LinkTrouble {
     pub(super) fn message(self, daemons: &[&str], snapshot: &Snapshot) -> String {
         let headline = self.headline();
         match self {
+            Self::Partitioned if snapshot.may_miss_static_peer() => {
+                format!("{headline} ({}): {STATIC_PEER_REMEDY}", describe_links(daemons, snapshot))
+            }
+            Self::Partitioned if snapshot.is_whole_with_static_peers() => format!(
+                "{headline} ({}): check that the static peers list only daemons that run",
+                describe_links(daemons, snapshot)
+            ),
             Self::Partitioned => format!("{headline} ({})", describe_links(daemons, snapshot)),
+            // One missing daemon harms nobody yet, but it is a peer of whichever goes missing next.
+            Self::LinksMissing if snapshot.may_miss_static_peer() => format!(
+                "{headline} ({}), and while a static peer is off, readers are not current whenever a replica restarts or a second static peer has not started: {STATIC_PEER_REMEDY}",
+                describe_links(daemons, snapshot)
+            ),
             Self::LinksMissing => format!(
                 "{headline} ({}): check DNS, network policies and spec.peers.static",
                 describe_links(daemons, snapshot)

@@ -1,6 +1,7 @@
 //! What two daemons report of each other: who they are, why they have no session, and when they lose it.
 
 use std::fs;
+use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -9,6 +10,7 @@ use overlay_core::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::on_both_profiles;
+use overlay_tests::programs;
 use overlay_tests::trust::{Authority, NODE};
 use overlay_tests::wait::{self, Poll};
 use serde_json::Value;
@@ -16,6 +18,7 @@ use serde_json::Value;
 on_both_profiles!(
     peers_find_each_other_by_address_and_report_their_loss,
     a_refused_certificate_is_reported_by_the_daemon_that_dialed,
+    a_removed_peer_counts_as_disconnected_but_can_publish_until_the_keys_change,
 );
 
 /// A daemon without peers, which listens for QUIC too.
@@ -25,6 +28,8 @@ fn start(profile: Profile, authority: &Arc<Authority>, name: &str) -> Result<Dae
         config.overlay.listen_quic = Some(([127, 0, 0, 1], 0).into());
         // An attempt whose answer is lost must end, so that another one follows.
         config.overlay.handshake_timeout_ms = 30_000;
+        // The session of a removed peer stays open for as long as a drain may take.
+        config.drain.timeout_ms = 5_000;
     })
 }
 
@@ -105,4 +110,29 @@ fn a_refused_certificate_is_reported_by_the_daemon_that_dialed(profile: Profile)
     wait_for_problem(&dialer, "WARN", "tcp", "refuses this daemon's certificate")?;
     // Over QUIC the alert may come in time for the handshake, which then quotes it.
     wait_for_problem(&dialer, "WARN", "quic", "certificate")
+}
+
+/// The operator relies on the count before a scale-down, and the manual warns of the credentials.
+fn a_removed_peer_counts_as_disconnected_but_can_publish_until_the_keys_change(profile: Profile) -> Result<()> {
+    let authority = Arc::new(Authority::new()?);
+    let staying = start(profile, &authority, "staying")?;
+    let removed = start(profile, &authority, "removed")?;
+    let has_peers = |count| Ok(removed.metric("overlay_peers_connected")? == count);
+    add_peers(&removed, "removed", &[("staying", &staying, Transport::Tcp)])?;
+    add_peers(&staying, "staying", &[("removed", &removed, Transport::Tcp)])?;
+    wait::until_true("the two to connect", || has_peers(1.0))?;
+    add_peers(&staying, "staying", &[])?;
+    wait::until_true("the session to end", || has_peers(0.0))?;
+
+    let mut publish = Command::new(programs::built("overlay-daemon")?);
+    publish.current_dir(removed.folder()).args(["pub", "news", "hello", "--connect", &staying.address.to_string()]);
+    publish.args(["--certificate", "tls.crt", "--key", "tls.key", "--ca", "ca.crt", "--token-file", "peer"]);
+    let output = publish.output()?;
+    ensure!(output.status.success(), "{output:?}");
+
+    replace(&staying.folder().join("keys.json"), Authority::new()?.jwks())?;
+    wait::until_true("the keys to be reloaded", || Ok(staying.metric("overlay_key_reloads_total")? > 0.0))?;
+    let output = publish.output()?;
+    ensure!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("token"), "{output:?}");
+    Ok(())
 }

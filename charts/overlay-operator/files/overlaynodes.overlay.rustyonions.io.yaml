@@ -1032,10 +1032,12 @@ spec:
                 properties:
                   static:
                     description: >-
-                      Daemons outside this OverlayNode that are peers of every replica. They need
-                      certificates with this OverlayNode's identity from the same CA, tokens from the same
-                      token root, and this mesh's replicas in their own configuration. A daemon has at
-                      most 64 peers, counting the other replicas. A change applies without a restart.
+                      Daemons outside this OverlayNode that are peers of every replica. They are full
+                      members, and must always run. For an application elsewhere, use auth.clients
+                      instead. Static peers need certificates with this OverlayNode's identity from the
+                      same CA, tokens from the same token root, and this mesh's replicas in their own
+                      configuration. A daemon has at most 64 peers, counting the other replicas. A change
+                      applies without a restart.
                     items:
                       description: A peer outside the OverlayNode.
                       properties:

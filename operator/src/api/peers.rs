@@ -15,7 +15,8 @@ pub struct Peers {
     /// The transport with which the replicas dial each other: TCP, or QUIC if transports.quic.enabled is
     /// true. Default: TCP. A change applies to new sessions, without a restart.
     pub transport: PeerTransport,
-    /// Daemons outside this OverlayNode that are peers of every replica. They need certificates with this
+    /// Daemons outside this OverlayNode that are peers of every replica. They are full members, and must always run.
+    /// For an application elsewhere, use auth.clients instead. Static peers need certificates with this
     /// OverlayNode's identity from the same CA, tokens from the same token root, and this mesh's replicas in
     /// their own configuration. A daemon has at most 64 peers, counting the other replicas. A change
     /// applies without a restart.

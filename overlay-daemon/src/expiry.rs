@@ -60,19 +60,23 @@ fn warn(credential: &str, expires_ms: u64, unix_ms: u64) {
 
 /// Decides when to warn of one credential: once a day, when an hour is left, and when it has expired.
 #[derive(Debug, Default)]
-struct Warnings {
+pub(crate) struct Warnings {
     expires_ms: u64,
     /// When the next warning is due.
     next_ms: Option<u64>,
 }
 
 impl Warnings {
+    /// The warnings for a credential that is valid from `since_ms`, or was first seen then.
+    pub(crate) fn new(since_ms: u64, expires_ms: u64) -> Self {
+        let notice = (expires_ms.saturating_sub(since_ms) / 4).clamp(HOUR_MS, FIRST_WARNING_MS);
+        Self { expires_ms, next_ms: Some(expires_ms.saturating_sub(notice)) }
+    }
+
     /// Whether a warning is due at `unix_ms`. The next one is due later.
-    fn is_due(&mut self, expires_ms: u64, unix_ms: u64) -> bool {
+    pub(crate) fn is_due(&mut self, expires_ms: u64, unix_ms: u64) -> bool {
         if self.expires_ms != expires_ms {
-            let left = expires_ms.saturating_sub(unix_ms);
-            self.expires_ms = expires_ms;
-            self.next_ms = Some(expires_ms - (left / 4).clamp(HOUR_MS, FIRST_WARNING_MS).min(expires_ms));
+            *self = Self::new(unix_ms, expires_ms);
         }
         if self.next_ms.is_none_or(|next| unix_ms < next) {
             return false;

@@ -17,6 +17,7 @@ use ureq::{Agent, Body};
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
 mod copy;
+mod credentials;
 mod current;
 mod followers;
 mod large_values;
@@ -92,10 +93,15 @@ impl Sidecar {
 
     fn with_variables(socket: &Path, log: &Path, variables: &[(&str, &str)]) -> Result<Self> {
         let program = programs::built("overlay-daemon")?;
-        let mut process = Process::start("overlay-daemon sidecar", &program, log, |command| {
+        let process = Process::start("overlay-daemon sidecar", &program, log, |command| {
             command.args(["sidecar", "--listen", "127.0.0.1:0", "--socket"]).arg(socket);
             command.env("OVERLAY_METRICS_LISTEN", "127.0.0.1:0").envs(variables.iter().copied());
         })?;
+        Self::of(process)
+    }
+
+    /// Waits until a sidecar listens.
+    fn of(mut process: Process) -> Result<Self> {
         let address = wait::until("the sidecar to listen", || {
             process.check()?;
             let log = process.log();

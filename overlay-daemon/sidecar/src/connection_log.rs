@@ -40,7 +40,7 @@ impl Log {
             self.logged = Some(failure.is_refusal);
             match failure {
                 FailedAttempt { is_refusal: true, reason, .. } => format!(
-                    "warning: the daemons refuse this sidecar, so see whether spec.sidecar still has an entry for its pod: {reason}"
+                    "warning: the daemons refuse this sidecar, so see whether spec.sidecar or spec.auth.clients still has an entry for it: {reason}"
                 ),
                 FailedAttempt { reason, .. } => format!("warning: the sidecar has no session: {reason}"),
             }

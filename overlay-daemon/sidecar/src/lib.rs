@@ -57,11 +57,13 @@ mod objects;
 mod values;
 mod session_health;
 mod session;
+mod credentials;
 mod metrics;
 mod readiness;
 mod routes;
 mod connection_log;
 
+pub use credentials::CredentialFiles;
 pub use event::OctetStream;
 use feed::Feeds;
 use idempotency::Idempotency;
@@ -90,7 +92,7 @@ const LIMITS: Limits = Limits {
 };
 
 /// What an administrator chooses.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// The address for applications.
     pub listen: SocketAddr,
@@ -100,6 +102,8 @@ pub struct Options {
     pub octet_stream: OctetStream,
     /// Idempotency keys that are remembered at once. The default depends on the memory limit.
     pub max_idempotency_keys: Option<NonZeroUsize>,
+    /// The files whose expiry the metrics show. None on a Unix socket.
+    pub credentials: Option<CredentialFiles>,
 }
 
 /// What all requests share.
@@ -127,7 +131,7 @@ struct Sidecar {
 /// # Errors
 /// An address cannot be used, or signals cannot be caught.
 pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
-    let Options { listen, metrics_listen, octet_stream, max_idempotency_keys } = options;
+    let Options { listen, metrics_listen, octet_stream, max_idempotency_keys, credentials } = options;
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
     // Raises the limit on open files, which is often 1,024.
     let _ = DescriptorLimit::from_system();
@@ -161,7 +165,8 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     let routes = routes::all(&sidecar, &drained);
     let serving = http::serve(listener, routes, LIMITS, |_| {}, cancel.clone());
     let metrics = metrics_listener.map(|listener| {
-        http::serve(listener, sidecar.metrics.router(client.clone()), Limits::default(), |_| {}, cancel.clone())
+        let router = sidecar.metrics.router(client.clone(), credentials);
+        http::serve(listener, router, Limits::default(), |_| {}, cancel.clone())
     });
     let serving = join(serving, OptionFuture::from(metrics));
     tokio::pin!(serving);

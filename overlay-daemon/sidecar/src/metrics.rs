@@ -17,6 +17,7 @@ use prometheus::{
     Error, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+use super::credentials::CredentialFiles;
 use super::feed::Item;
 use crate::format::doubt::CURRENT;
 use crate::session_health::Monitor;
@@ -79,11 +80,31 @@ fn session_metrics(sessions: &Monitor) -> Result<Registry, Error> {
     Ok(registry)
 }
 
-fn render(metrics: &Metrics, client: &Client) -> Result<String, Error> {
+/// The files are read for each scrape, so that a new copy shows at once.
+fn credential_metrics(credentials: &CredentialFiles) -> Result<Registry, Error> {
+    let registry = Registry::new();
+    let help = "When the sidecar's credentials expire. 0 if they cannot be read.";
+    let expiry = IntGauge::new("overlay_sidecar_credentials_expiry_timestamp_seconds", help)?;
+    let seconds = credentials.validity().map_or(0, |validity| validity.not_after_ms / 1_000);
+    register(&registry, expiry)?.set(seconds.try_into().unwrap_or(i64::MAX));
+    Ok(registry)
+}
+
+/// Everything that a scrape reads.
+struct Sources {
+    metrics: Arc<Metrics>,
+    client: Client,
+    credentials: Option<CredentialFiles>,
+}
+
+fn render(Sources { metrics, client, credentials }: &Sources) -> Result<String, Error> {
     metrics.log_dropped.inc_by(stderr::take_dropped());
     let mut families = metrics.registry.gather();
     families.extend(session_metrics(&metrics.sessions)?.gather());
     families.extend(value_metrics(client)?.gather());
+    if let Some(credentials) = credentials {
+        families.extend(credential_metrics(credentials)?.gather());
+    }
     TextEncoder::new().encode_to_string(&families)
 }
 
@@ -159,12 +180,13 @@ impl Metrics {
     }
 
     /// Serves `/metrics`.
-    pub(super) fn router(self: &Arc<Self>, client: Client) -> Router {
-        let answer = async |State((metrics, client)): State<(Arc<Self>, Client)>| match render(&metrics, &client) {
+    pub(super) fn router(self: &Arc<Self>, client: Client, credentials: Option<CredentialFiles>) -> Router {
+        let answer = async |State(sources): State<Arc<Sources>>| match render(&sources) {
             Ok(text) => Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text)),
             Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
         };
-        Router::new().route("/metrics", get(answer)).with_state((Arc::clone(self), client))
+        let sources = Sources { metrics: Arc::clone(self), client, credentials };
+        Router::new().route("/metrics", get(answer)).with_state(Arc::new(sources))
     }
 }
 

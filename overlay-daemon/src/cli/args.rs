@@ -81,6 +81,8 @@ read again for each connection, so they may appear or change later.
 
 Examples:
   overlay-daemon sidecar --socket /run/overlay/overlay.sock
+  overlay-daemon sidecar --connect mesh.example.org:9500 \\
+      --credentials /etc/overlay
   overlay-daemon sidecar --connect mesh.default.svc:9500 \\
       --certificate tls.crt --key tls.key --ca ca.crt \\
       --identity spiffe://overlay.local/ns/default/overlaynode/mesh
@@ -249,11 +251,14 @@ pub struct TargetArgs {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Daemon on another machine (TLS)")]
 pub struct RemoteArgs {
-    /// The daemon's address. Needs --certificate, --key and --ca. May be given several times, for the
-    /// daemons of a mesh
+    /// The daemon's address. Needs --credentials, or else --certificate, --key and --ca. May be given several times,
+    /// for the daemons of a mesh
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket", requires_all = ["certificate", "key", "ca"],
           value_parser = address, group = "target")]
     pub connect: Vec<String>,
+    /// Folder with the files of a client's Secret: tls.crt, tls.key, ca.crt and token. They may be replaced at any time
+    #[arg(long, value_name = "FOLDER", requires = "connect", conflicts_with_all = ["socket", "certificate", "key", "ca"])]
+    pub credentials: Option<PathBuf>,
     /// Use QUIC instead of TCP
     #[arg(long, requires = "connect")]
     pub quic: bool,
@@ -267,7 +272,7 @@ pub struct RemoteArgs {
     #[arg(long, value_name = "PATH", requires = "connect")]
     pub ca: Option<PathBuf>,
     /// The identity that the daemon must have, or a prefix of it in whole path segments [default:
-    /// the audience of the token; a sidecar has no token, and needs this]
+    /// the audience of the token; a sidecar needs this unless it has --credentials]
     #[arg(long, value_name = "SPIFFE-ID", requires = "connect")]
     pub identity: Option<SpiffeId>,
     /// The key exchange [default: require-hybrid]
@@ -348,6 +353,8 @@ mod tests {
             "status",
             "status -o json --socket s",
             "sidecar --socket s",
+            "sidecar --connect h:1 --credentials d",
+            "value follow k p --connect h:1 --credentials d",
             "sidecar --probe --listen 127.0.0.1:80",
             "sidecar --connect a:1 --connect b:1 --certificate c --key k --ca a --identity spiffe://o/ns/a/overlaynode/m",
         ] {
@@ -382,6 +389,9 @@ mod tests {
             ("sub news --timeout 0s", "1ms"),
             ("sub news --timeout 9000h", "a year"),
             ("sidecar", "--connect"),
+            ("sidecar --credentials d", "--connect"),
+            ("sidecar --credentials d --socket s", "--socket"),
+            ("sidecar --connect h:1 --credentials d --key k", "--key"),
             ("sidecar --connect h:1 --certificate c --key k --ca a --listen 80", "--listen"),
             ("status --connect h:1", "--connect"),
             ("status --output yaml", "--output"),

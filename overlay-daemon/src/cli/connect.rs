@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use overlay_client::{Client, Endpoint, MeshEndpoint, TokenFile, UnverifiedClaims};
 use overlay_core::config::{KeyExchange, Tls};
+use overlay_sidecar::CredentialFiles;
 
 use super::args::{RemoteArgs, SocketArgs, TargetArgs};
 use super::error::CliError;
@@ -39,7 +40,7 @@ pub(super) fn locate(args: &TargetArgs) -> Result<(Client, TokenFile), CliError>
             (located, _) => Ok(located?),
         };
     }
-    let token_file = environment.token_file(&args.local, None)?;
+    let token_file = args.remote_token_file()?;
     let audience = UnverifiedClaims::of(&read_token(&token_file)?).aud;
     let endpoint = Endpoint::Mesh(mesh(&args.remote, audience)?);
     Ok((Client::new(endpoint, token_file.clone()), token_file))
@@ -69,10 +70,42 @@ pub(super) fn mesh(
             "the token names no audience, so the daemon's identity is unknown: pass --identity SPIFFE-ID".to_owned(),
         ));
     };
-    let path = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
-    let key_exchange = args.key_exchange.map_or(KeyExchange::RequireHybrid, Into::into);
-    let tls = Tls { certificate: path(&args.certificate), key: path(&args.key), ca: path(&args.ca), key_exchange };
-    Ok(MeshEndpoint { addresses: args.connect.clone(), tls, identity, quic: args.quic })
+    Ok(MeshEndpoint { addresses: args.connect.clone(), tls: args.tls(), identity, quic: args.quic })
+}
+
+impl RemoteArgs {
+    fn tls(&self) -> Tls {
+        let path = |option: &Option<PathBuf>, name: &str| match &self.credentials {
+            Some(folder) => folder.join(name),
+            None => option.clone().unwrap_or_default(),
+        };
+        Tls {
+            certificate: path(&self.certificate, "tls.crt"),
+            key: path(&self.key, "tls.key"),
+            ca: path(&self.ca, "ca.crt"),
+            key_exchange: self.key_exchange.map_or(KeyExchange::RequireHybrid, Into::into),
+        }
+    }
+
+    /// The token in the folder of `--credentials`.
+    pub(super) fn token_file(&self) -> Option<TokenFile> {
+        Some(TokenFile { label: "--credentials", path: self.credentials.as_ref()?.join("token") })
+    }
+
+    /// The certificate, with the `token` that is used beside it. None without `--connect`.
+    pub(super) fn expiring_files(&self, token: Option<TokenFile>) -> Option<CredentialFiles> {
+        (!self.connect.is_empty()).then(|| CredentialFiles { certificate: self.tls().certificate, token })
+    }
+}
+
+impl TargetArgs {
+    /// The first of `--token-file`, `--credentials` and `OVERLAY_TOKEN_FILE`.
+    fn remote_token_file(&self) -> Result<TokenFile, LocateError> {
+        match self.remote.token_file() {
+            Some(file) if self.local.token_file.is_none() => Ok(file),
+            _ => Environment::of_process().token_file(&self.local, None),
+        }
+    }
 }
 
 #[cfg(test)]

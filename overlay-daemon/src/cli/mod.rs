@@ -15,6 +15,7 @@ mod args;
 mod locate;
 mod error;
 mod connect;
+mod expiry_log;
 
 mod stable_file;
 mod input;

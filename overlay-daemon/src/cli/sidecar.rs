@@ -4,16 +4,19 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_client::{ConnectError, Endpoint};
+use overlay_client::{ConnectError, Endpoint, UnverifiedClaims};
+use overlay_core::identity::SpiffeId;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::ClientKeys;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::args::SidecarArgs;
+use super::args::{RemoteArgs, SidecarArgs};
 use super::connect::mesh;
 use super::error::CliError;
+use super::expiry_log;
+use super::locate::read_token;
 use crate::{sidecar, stderr};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,19 +32,28 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     stderr::start_queue(stderr::print_dropped);
     let endpoint = match args.socket {
         Some(socket) => Endpoint::Unix(socket),
-        None if args.remote.identity.is_none() => {
-            return Err(CliError::Failed("the daemons' identity is unknown: pass --identity SPIFFE-ID".to_owned()));
-        }
-        None => Endpoint::Mesh(mesh(&args.remote, None)?),
+        None => Endpoint::Mesh(mesh(&args.remote, identity(&args.remote)?)?),
     };
+    let credentials = args.remote.expiring_files(args.remote.token_file());
+    let expiry_log = expiry_log::run(credentials.clone());
     let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, .. } = args;
-    let options = sidecar::Options { listen, metrics_listen, octet_stream, max_idempotency_keys };
+    let options = sidecar::Options { listen, metrics_listen, octet_stream, max_idempotency_keys, credentials };
     tokio::select! {
         biased;
         result = sidecar::run(options, endpoint.clone()) => {
             result.map_err(|error| CliError::Failed(format!("{error:#}")))
         }
         never = report_missing_files(&endpoint) => match never {},
+        never = expiry_log => match never {},
+    }
+}
+
+/// Who the daemons must be. With `--identity`, the sidecar starts even before its files exist.
+fn identity(args: &RemoteArgs) -> Result<Option<SpiffeId>, CliError> {
+    match (&args.identity, args.token_file()) {
+        (Some(identity), _) => Ok(Some(identity.clone())),
+        (None, Some(file)) => Ok(UnverifiedClaims::of(&read_token(&file)?).aud),
+        (None, None) => Err(CliError::Failed("the daemons' identity is unknown: pass --identity SPIFFE-ID".to_owned())),
     }
 }
 

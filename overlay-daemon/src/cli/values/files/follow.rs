@@ -11,6 +11,7 @@ use super::args::FollowArgs;
 use super::context::{catch_termination, log, note_path_as_key};
 use super::entries::Entry;
 use crate::cli::error::CliError;
+use crate::cli::expiry_log;
 use crate::stderr;
 
 pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
@@ -43,7 +44,13 @@ pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     let name = args.name.clone().unwrap_or_else(host_name);
     let report = ReportOptions { name, token: token_file.clone().into(), ttl: args.report_ttl };
     let followers = followers(&args, &entries, &values)?;
-    Follower::run_all(&followers, &report, signals.next()).await.map_err(|error| explain(error, &token_file))
+    let credentials = args.mesh.target.remote.expiring_files(Some(token_file.clone()));
+    tokio::select! {
+        ended = Follower::run_all(&followers, &report, signals.next()) => {
+            ended.map_err(|error| explain(error, &token_file))
+        }
+        never = expiry_log::run(credentials) => match never {},
+    }
 }
 
 /// Fails unless each entry that is not optional has a version on the disk.

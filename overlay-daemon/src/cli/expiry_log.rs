@@ -1,0 +1,91 @@
+//! Warns before the credentials of a sidecar or a follower expire. Outside the cluster, nothing renews them by itself.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use overlay_sidecar::CredentialFiles;
+use overlay_sidecar::format::time::{duration, rfc3339};
+use overlay_transport::clock::Clock;
+use overlay_transport::credentials::Validity;
+use tokio::time::sleep;
+
+use crate::expiry::Warnings;
+use crate::stderr;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Logs each warning when it is due. Unreadable files are left to whatever needs them to connect.
+pub(super) async fn run(files: Option<CredentialFiles>) -> Infallible {
+    let Some(files) = files else { return std::future::pending().await };
+    let clock = Clock::start();
+    let mut log = Log::default();
+    loop {
+        if let Some(validity) = files.validity()
+            && let Some(line) = log.handle_validity(validity, clock.unix_ms())
+        {
+            stderr::print_line(line);
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+#[derive(Default)]
+struct Log {
+    validity: Option<Validity>,
+    warnings: Warnings,
+    has_warned: bool,
+}
+
+impl Log {
+    /// The line that is due, if any.
+    fn handle_validity(&mut self, validity: Validity, unix_ms: u64) -> Option<String> {
+        let Validity { not_before_ms, not_after_ms } = validity;
+        let expiry = rfc3339(not_after_ms)?;
+        let mut ends_warning = false;
+        if self.validity != Some(validity) {
+            ends_warning = self.has_warned;
+            // Counted from the start of the validity, so that a restart doesn't postpone the first warning.
+            let warnings = Warnings::new(not_before_ms, not_after_ms);
+            *self = Self { validity: Some(validity), warnings, has_warned: false };
+        }
+        if !self.warnings.is_due(not_after_ms, unix_ms) {
+            return ends_warning.then(|| format!("the new credentials are valid until {expiry}"));
+        }
+        self.has_warned = true;
+        let state = match not_after_ms.saturating_sub(unix_ms) {
+            0 => "have expired".to_owned(),
+            left_ms => format!("expire in {}", duration(left_ms / 1_000)),
+        };
+        Some(format!(
+            "warning: the credentials {state} ({expiry}): replace their files. If those are a copy of a Secret, copy it again"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    #[test]
+    fn warnings_begin_a_week_ahead_and_end_with_a_new_copy() {
+        let mut log = Log::default();
+        for (day, issued, expected) in [
+            (82, 0, None),
+            (83, 0, Some("expire in 7d0h")),
+            (83, 0, None),
+            (84, 0, Some("expire in 6d0h")),
+            (90, 0, Some("have expired")),
+            (91, 90, Some("are valid until 1970-06-30")),
+            (92, 90, None),
+            (120, 120, None),
+        ] {
+            let validity = Validity { not_before_ms: issued * DAY_MS, not_after_ms: (issued + 90) * DAY_MS };
+            match (log.handle_validity(validity, day * DAY_MS), expected) {
+                (Some(line), Some(part)) => assert!(line.contains(part), "day {day}: {line}"),
+                (line, _) => assert_eq!(line.as_deref(), expected, "day {day}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! A sidecar and a follower with a copy of a client's Secret.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use overlay_core::grant::Claims;
+use overlay_tests::daemon::Daemon;
+use overlay_tests::http;
+use overlay_tests::trust::{Authority, leaf_params};
+
+use super::*;
+
+const CLIENT: &str = "spiffe://overlay.test/ns/test/client/target.vm";
+const EXPIRY: &str = "overlay_sidecar_credentials_expiry_timestamp_seconds";
+const DAY: u64 = 86_400;
+
+#[test]
+fn an_expired_copy_is_reported_and_replaced_without_a_restart() -> Result<()> {
+    let daemon = Daemon::start(Profile::Micronode, |_| {})?;
+    let folder = tempfile::tempdir()?;
+    let claims = Authority::claims(CLIENT)?;
+    let now = claims.nbf;
+    let issued = now - 80 * DAY;
+    let copy = |certificate_expiry: u64, token_expiry: u64| {
+        let key = rcgen::KeyPair::generate()?;
+        let mut params = leaf_params(CLIENT)?;
+        params.not_before = (UNIX_EPOCH + Duration::from_secs(issued)).into();
+        params.not_after = (UNIX_EPOCH + Duration::from_secs(certificate_expiry)).into();
+        let token = daemon.authority.token(&Claims { nbf: issued, exp: token_expiry, ..claims.clone() })?;
+        fs::write(folder.path().join("ca.crt"), daemon.authority.ca_pem())?;
+        fs::write(folder.path().join("tls.crt"), daemon.authority.issue(&params, &key)?.pem())?;
+        fs::write(folder.path().join("tls.key"), key.serialize_pem())?;
+        fs::write(folder.path().join("token"), &token)?;
+        anyhow::Ok(String::from_utf8(token.to_vec())?)
+    };
+    let start = |name: &str, line: &str| {
+        Process::start(name, &programs::built("overlay-daemon")?, &folder.path().join(name), |command| {
+            command.args(line.split(' ')).args(["--credentials", ".", "--connect", &daemon.address.to_string()]);
+            command.current_dir(&folder).env("OVERLAY_TOKEN_FILE", "of-another-mesh");
+        })
+    };
+    let serve = "sidecar --listen 127.0.0.1:0 --metrics-listen 127.0.0.1:0";
+    let mut early = start("early", serve)?;
+    ensure!(!early.wait()?.success() && early.log().contains("--credentials: "), "{}", early.log());
+
+    copy(now - DAY, now + DAY)?;
+    let sidecar = Sidecar::of(start("sidecar", serve)?)?;
+    let expiry = || anyhow::Ok(http::metric_sum(&http::get(sidecar.metrics_address()?, "/metrics")?.body, EXPIRY));
+    wait::until_text("warning: the credentials have expired", || Ok(sidecar.process.log()))?;
+    assert_eq!(expiry()?, Some((now - DAY) as f64));
+
+    let token_expiry = now + 5 * DAY + DAY / 2;
+    let token = copy(now + 300 * DAY, token_expiry)?;
+    assert_eq!(expiry()?, Some(token_expiry as f64));
+    let written = sidecar.send("PUT", "/values/flag", "on", &[("authorization", &format!("Bearer {token}"))])?;
+    ensure!(written.status().is_success(), "{written:?}");
+    let follower = start("follower", "value follow flag flag")?;
+    wait::until_text("warning: the credentials expire in 5d", || Ok(follower.log()))?;
+    wait::until_text("on", || Ok(fs::read_to_string(folder.path().join("flag")).unwrap_or_default()))?;
+
+    fs::remove_file(folder.path().join("tls.crt"))?;
+    assert_eq!(expiry()?, Some(0.0));
+    Ok(())
+}

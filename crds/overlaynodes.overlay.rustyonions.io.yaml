@@ -464,13 +464,22 @@ spec:
                 properties:
                   clients:
                     description: >-
-                      Clients in other pods that connect to the daemons themselves, without a
-                      sidecar. At most 64. Each has its credentials in the Secret NAME-client-CLIENT. Whoever
-                      is not listed is rejected, and a removed client loses its session within seconds.
-                      `overlay-operator local` ignores them. A change applies without a restart.
+                      Clients that get no sidecar from the operator, such as those outside the
+                      cluster. At most 64. Each has its credentials in the Secret NAME-client-CLIENT. Whoever
+                      is not listed is rejected, and a removed client loses its session within
+                      seconds. `overlay-operator local` ignores them. A change applies without a restart.
                     items:
-                      description: A client in another pod.
+                      description: A client in another pod, or outside the cluster.
                       properties:
+                        lifetime:
+                          description: "How long the client's certificate and token are valid, for a Secret that you copy to another cluster or machine. The Secret is renewed after a third of this time. Earlier copies stay valid, but none outlasts the CA. Once this is set, you can't shorten or remove it, or change the client's permissions: use a new name instead. Without it, credentials last 24h. Range: 24h to 8760h, which is a year."
+                          maxLength: 24
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a duration from 24h to 8760h, such as 720h for 30 days
+                            rule: >-
+                              self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
+                              duration('24h') && duration(self) <= duration('8760h')
                         name:
                           description: The client's name. At most 63 characters.
                           maxLength: 63
@@ -578,6 +587,24 @@ spec:
                           size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
                           (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 ||
                           has(self.values.write) && size(self.values.write) > 0))
+                      - fieldPath: .lifetime
+                        message: "must not be shortened or removed, because copies of the Secret stay valid: give the client a new name, and copy its new Secret"
+                        rule: "!has(oldSelf.lifetime) || (has(self.lifetime) && duration(self.lifetime) >= duration(oldSelf.lifetime))"
+                      - fieldPath: .publish
+                        message: "must not change in a client with a lifetime, because copies of its Secret keep their permissions: give the client a new name, and copy its new Secret"
+                        rule: "!has(oldSelf.lifetime) || (has(self.publish) ? self.publish : []) == (has(oldSelf.publish) ? oldSelf.publish : [])"
+                      - fieldPath: .subscribe
+                        message: "must not change in a client with a lifetime, because copies of its Secret keep their permissions: give the client a new name, and copy its new Secret"
+                        rule: "!has(oldSelf.lifetime) || (has(self.subscribe) ? self.subscribe : []) == (has(oldSelf.subscribe) ? oldSelf.subscribe : [])"
+                      - fieldPath: .objects
+                        message: "must not change in a client with a lifetime, because copies of its Secret keep their permissions: give the client a new name, and copy its new Secret"
+                        rule: "!has(oldSelf.lifetime) || (has(self.objects) ? ['get' in self.objects, 'put' in self.objects] : [false, false]) == (has(oldSelf.objects) ? ['get' in oldSelf.objects, 'put' in oldSelf.objects] : [false, false])"
+                      - fieldPath: .values.read
+                        message: "must not change in a client with a lifetime, because copies of its Secret keep their permissions: give the client a new name, and copy its new Secret"
+                        rule: "!has(oldSelf.lifetime) || (has(self.values) && has(self.values.read) ? self.values.read : []) == (has(oldSelf.values) && has(oldSelf.values.read) ? oldSelf.values.read : [])"
+                      - fieldPath: .values.write
+                        message: "must not change in a client with a lifetime, because copies of its Secret keep their permissions: give the client a new name, and copy its new Secret"
+                        rule: "!has(oldSelf.lifetime) || (has(self.values) && has(self.values.write) ? self.values.write : []) == (has(oldSelf.values) && has(oldSelf.values.write) ? oldSelf.values.write : [])"
                     maxItems: 64
                     type: array
                     x-kubernetes-list-map-keys:

@@ -37,7 +37,7 @@ imagePullSecrets: []
 trustDomain: overlay.local
 
 # Time in which a changed Secret reaches every pod; kubelets need up to two minutes. During a rotation, a new CA or token
-# root is trusted for so long before it signs.
+# root is trusted for so long before it signs. Raise it if you copy Secrets out of the cluster.
 trustPropagation: 5m
 
 crd:

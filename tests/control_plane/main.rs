@@ -5,6 +5,7 @@ mod applications;
 mod chart;
 mod chart_values;
 mod check;
+mod client_lifetimes;
 mod contexts;
 mod kubeconfigs;
 mod faults;
@@ -123,6 +124,11 @@ const CASES: &[Case<World>] = &[
         privileges::a_network_policy_comes_and_goes_with_its_field,
     ),
     ("privileges_chosen_namespaces_need_only_roles", privileges::chosen_namespaces_need_only_roles),
+    ("client_lifetimes_no_edit_seems_to_restrict_a_copy", client_lifetimes::no_edit_seems_to_restrict_a_copy),
+    (
+        "client_lifetimes_a_rotation_names_the_clients_and_the_deadline",
+        client_lifetimes::a_rotation_names_the_clients_and_the_deadline,
+    ),
     ("trust_stored_keys_sign_only_while_they_should", trust::stored_keys_sign_only_while_they_should),
     ("trust_keys_are_restored_into_a_new_cluster_and_rotated", trust::keys_are_restored_into_a_new_cluster_and_rotated),
     ("faults_a_restarted_operator_writes_nothing", faults::a_restarted_operator_writes_nothing),

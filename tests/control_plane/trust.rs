@@ -16,26 +16,29 @@ use crate::world::World;
 
 const SPEC: &str = "{replicas: 0, sidecar: {publish: [a]}}";
 
-/// A new installation that waits for no kubelet.
-fn start() -> Result<World> {
+/// A new installation with this `trustPropagation`.
+pub(crate) fn start(propagation: &str) -> Result<World> {
     let world = World::on(ControlPlane::start()?)?;
-    let mut operator = world.operator.borrow_mut();
-    operator.stop()?;
-    operator.set_variable("OVERLAY_TRUST_PROPAGATION", "0s");
-    operator.start()?;
-    drop(operator);
+    set_propagation(&world, propagation)?;
     Ok(world)
 }
 
+pub(crate) fn set_propagation(world: &World, propagation: &str) -> Result<()> {
+    let mut operator = world.operator.borrow_mut();
+    operator.stop()?;
+    operator.set_variable("OVERLAY_TRUST_PROPAGATION", propagation);
+    operator.start()
+}
+
 /// Runs `overlay-operator trust`, and returns all that it prints.
-fn trust(world: &World, arguments: &str) -> Result<String> {
+pub(crate) fn trust(world: &World, arguments: &str) -> Result<String> {
     let mut command = Command::new(programs::built("overlay-operator")?);
     let output =
         command.arg("trust").args(arguments.split(' ')).env("KUBECONFIG", world.admin().kubeconfig()).output()?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
 
-fn phases(world: &World, ca: &str, root: &str) -> Result<Value> {
+pub(crate) fn phases(world: &World, ca: &str, root: &str) -> Result<Value> {
     let reached = |node: &Value| {
         node["status"]["trust"]["ca"]["phase"] == ca && node["status"]["trust"]["tokenRoot"]["phase"] == root
     };
@@ -92,7 +95,7 @@ pub(crate) fn keys_are_restored_into_a_new_cluster_and_rotated(old: &World) -> R
             .iter()
             .all(|key| !line.starts_with(&format!("    {key}:")))
     };
-    let world = &start()?;
+    let world = &start("0s")?;
     ensure!(trust(world, "rotate")?.contains("overlay-trust does not exist"));
     let backup: String = backup.split_inclusive('\n').filter(is_kept).collect();
     world.admin().run_with(&["create", "-n", NAMESPACE, "-f", "-"], Some(&backup))?;
@@ -126,7 +129,7 @@ pub(crate) fn keys_are_restored_into_a_new_cluster_and_rotated(old: &World) -> R
 }
 
 pub(crate) fn stored_keys_sign_only_while_they_should(_: &World) -> Result<()> {
-    let world = &start()?;
+    let world = &start("0s")?;
     let run = |command: &str| world.admin().run(&command.split(' ').collect::<Vec<_>>());
     let remove_while_stopped = |path: &str, command: &str| {
         world.operator.borrow_mut().stop()?;
@@ -180,7 +183,7 @@ pub(crate) fn cert_manager_issues_and_renews_the_ca(_: &World) -> Result<()> {
     let built = Command::new(script).arg("cert-manager").stderr(Stdio::inherit()).output()?;
     ensure!(built.status.success(), "cert-manager cannot be built: see above");
     let folder = PathBuf::from(String::from_utf8(built.stdout)?.trim());
-    let world = &start()?;
+    let world = &start("0s")?;
     world.admin().run(&["apply", "--server-side", "-f", &folder.join("crds").canonicalize()?.to_string_lossy()])?;
     let log = world.plane.folder().join("cert-manager.log");
     let _running = Process::start("cert-manager", &folder.join("cert-manager"), &log, |command| {

@@ -7,6 +7,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::client_lifetime::{lifetime, protect_issued_credentials};
+use super::duration::Duration;
 use super::files::{FileMount, files};
 use super::pod::{Resources, quantities};
 
@@ -52,13 +54,20 @@ pub struct Sidecar {
     pub resources: Option<Resources>,
 }
 
-/// A client in another pod.
+/// A client in another pod, or outside the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(transform = require_topics)]
+#[schemars(transform = require_topics, transform = protect_issued_credentials)]
 pub struct Client {
     /// The client's name. At most 63 characters.
     #[schemars(schema_with = "client_name")]
     pub name: String,
+    /// How long the client's certificate and token are valid, for a Secret that you copy to another cluster or machine.
+    /// The Secret is renewed after a third of this time. Earlier copies stay valid, but none outlasts the CA. Once this
+    /// is set, you can't shorten or remove it, or change the client's permissions: use a new name instead. Without it,
+    /// credentials last 24h. Range: 24h to 8760h, which is a year.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "lifetime")]
+    pub lifetime: Option<Duration>,
     /// The client's permissions for topics, objects and values.
     #[serde(flatten)]
     pub permissions: Permissions,

@@ -15,6 +15,9 @@ const PATTERN: &str = "^([0-9]+([.][0-9]+)?(ms|s|m|h))+$";
 /// The longest duration that can be parsed. The bounds of every field are far below it.
 const MAX: time::Duration = time::Duration::from_secs(100 * 365 * 24 * 3600);
 
+/// A day in the unit of [`within`].
+pub(super) const DAY_MS: u64 = 24 * 3_600_000;
+
 /// A duration, such as `1m30s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -142,7 +145,9 @@ pub(super) fn within<const MIN: u64, const MAX: u64>(generator: &mut SchemaGener
     let mut schema = Duration::json_schema(generator);
     let low = Duration::from_millis(MIN);
     let high = Duration::from_millis(MAX);
-    let examples = if MAX > 24 * 3_600_000 {
+    let examples = if MIN >= DAY_MS {
+        "720h for 30 days"
+    } else if MAX > DAY_MS {
         "90m or 168h"
     } else if MIN > 500 {
         "10s or 1m30s"

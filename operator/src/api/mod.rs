@@ -25,6 +25,7 @@ mod service;
 mod security;
 mod rollout;
 mod files;
+mod client_lifetime;
 mod clients;
 mod network_policy;
 mod peers;

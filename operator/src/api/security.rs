@@ -55,7 +55,7 @@ pub struct Auth {
     /// digits. 1 to 64 entries. Default: only tenant 0. A change restarts the pods.
     #[schemars(schema_with = "tenants")]
     pub tenants: Vec<TenantId>,
-    /// Clients in other pods that connect to the daemons themselves, without a sidecar. At most 64. Each has its
+    /// Clients that get no sidecar from the operator, such as those outside the cluster. At most 64. Each has its
     /// credentials in the Secret NAME-client-CLIENT. Whoever is not listed is rejected, and a removed client loses
     /// its session within seconds. `overlay-operator local` ignores them. A change applies without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]

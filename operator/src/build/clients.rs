@@ -1,6 +1,7 @@
 //! The clients of a mesh in other pods, and the Secrets with their credentials.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
 use overlay_core::config;
@@ -25,6 +26,8 @@ pub struct MeshClient<'a> {
     pub secret: String,
     /// Who it is, and what it may do.
     pub client: Client<'a>,
+    /// How long its credentials last, if the spec says so.
+    pub lifetime: Option<Duration>,
 }
 
 /// Pods whose sidecars have the same credentials.
@@ -100,7 +103,8 @@ impl<'a> SidecarUser<'a> {
         // Names of clients and namespaces have no dots, so this is unambiguous.
         let suffix = self.application.map(|entry| format!(".{}.{}", self.namespace(), entry.service_account));
         let id = names::client_identity(mesh, &format!("{}{}", names::SIDECAR_CLIENT, suffix.unwrap_or_default()))?;
-        Ok(MeshClient { secret: self.secret(), client: Client { id, permissions: self.permissions()? } })
+        let client = Client { id, permissions: self.permissions()? };
+        Ok(MeshClient { secret: self.secret(), client, lifetime: None })
     }
 }
 
@@ -191,7 +195,8 @@ pub fn clients<'a>(node: &'a OverlayNode, identity: &SpiffeId) -> Result<Vec<Mes
     let clients = node.spec.auth.clients.iter().map(|client| {
         let id = names::client_identity(identity, &client.name)?;
         let secret = names::client_secret(node, &client.name);
-        Ok(MeshClient { secret, client: Client { id, permissions: Cow::Borrowed(&client.permissions) } })
+        let lifetime = client.lifetime.map(crate::api::Duration::get);
+        Ok(MeshClient { secret, client: Client { id, permissions: Cow::Borrowed(&client.permissions) }, lifetime })
     });
     sidecars.map(|user| user.client(identity)).chain(clients).collect()
 }

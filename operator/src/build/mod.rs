@@ -11,6 +11,7 @@ mod config;
 mod static_peers;
 mod write_warnings;
 mod warnings;
+mod copied_secrets;
 mod inputs;
 mod secret;
 mod clients;
@@ -30,6 +31,7 @@ pub use clients::{
     clients, sidecar_users,
 };
 pub use config::{daemon_config, effective, has_room_for_newcomers, min_peers, peers_configs};
+pub use copied_secrets::CopiedSecrets;
 pub use files::{
     FILES_VOLUME_PREFIX, LIVE, TAKEOVERS, config_maps, file_mounts, files_tenant, files_volume, has_files,
     kubelet_volume, latest_volume, source_of,

@@ -1,6 +1,8 @@
 //! `overlay-operator trust`: replaces the keys of an installation, and shows how far that is. It only writes the desired
 //! keys: the operator in the cluster does the rest.
 
+mod copies;
+
 use std::io;
 use std::process::ExitCode;
 use std::time::SystemTime;
@@ -11,6 +13,7 @@ use kube::api::{Api, PostParams};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
+use self::copies::{Change, Goal};
 use crate::api::{KeyStatus, RotationPhase};
 use crate::build::{TLS_CERTIFICATE, names};
 use crate::k8s::client_error::{self, ConnectError};
@@ -23,7 +26,8 @@ const BACK_UP: &str = "Save it: see charts/overlay-operator/docs/keys.md#back-up
 
 /// Rotate the CA and the token root of a cluster
 ///
-/// Your kubeconfig must allow you to get and update the Secrets in the operator's namespace.
+/// Your kubeconfig must allow you to get and update the Secrets in the operator's namespace. If you may also list
+/// all OverlayNodes, the commands name the clients whose Secrets you have to copy again.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -43,7 +47,8 @@ enum Command {
     /// Replace the keys, without losing a message
     ///
     /// All meshes first trust both the old and the new key. Some minutes later the new key begins to sign, and a day
-    /// later the old key is dropped.
+    /// later the old key is dropped. Clients outside the cluster need a new copy of their Secret in both phases, so
+    /// raise the chart's trustPropagation first.
     Rotate {
         /// Drop the old keys at once. Meshes are interrupted until their pods have new credentials
         #[arg(long)]
@@ -96,18 +101,30 @@ pub async fn run(args: Args) -> ExitCode {
 }
 
 async fn execute(args: &Args) -> Result<(), RotateError> {
-    let api = Api::<Secret>::namespaced(args.cluster.client().await.map_err(RotateError::Client)?, &args.namespace);
+    let client = args.cluster.client().await.map_err(RotateError::Client)?;
+    let mut goals = Vec::new();
+    let result = handle_keys(args, &Api::namespaced(client.clone(), &args.namespace), &mut goals).await;
+    // One key may have changed although the other has failed.
+    if !goals.is_empty() {
+        for line in copies::advice(&Api::all(client), &goals).await {
+            write_text(&mut io::stdout(), &format!("{line}\n"))?;
+        }
+    }
+    result
+}
+
+/// Runs the command for each key, and adds those that it has changed or described to `goals`.
+async fn handle_keys(args: &Args, api: &Api<Secret>, goals: &mut Vec<Goal>) -> Result<(), RotateError> {
     // Also proves that the operator rotates: an earlier one would use a new key at once.
-    let state = TrustState::parse(&read(&api, names::TRUST_SECRET).await?);
+    let state = TrustState::parse(&read(api, names::TRUST_SECRET).await?);
     let status = state.map_err(|error| RotateError::Key(names::TRUST_SECRET, error))?.status();
     // An own CA ends the command: after a leak only once the token root is replaced, else before anything changes.
     let is_leaked = matches!(args.command, Command::Rotate { leaked: true });
     let kinds = if is_leaked { [KeyKind::TokenRoot, KeyKind::Ca] } else { KeyKind::ALL };
-    let mut has_written = false;
     for kind in kinds.into_iter().filter(|kind| args.only.is_none_or(|only| only == *kind)) {
         let name = kind.secret();
         let now = SystemTime::now();
-        let mut secret = read(&api, name).await?;
+        let mut secret = read(api, name).await?;
         if let Command::Rotate { .. } = args.command {
             if kind == KeyKind::Ca && !Ca::is_generated(text(&secret, TLS_CERTIFICATE)) {
                 return Err(if is_leaked { RotateError::OwnCaLeaked } else { RotateError::OwnCa });
@@ -140,11 +157,17 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
         };
         if !matches!(args.command, Command::Status) {
             api.replace(name, &PostParams::default(), &secret).await.map_err(|e| RotateError::Request(name, e))?;
-            has_written = true;
         }
+        let change = match args.command {
+            Command::Status => Change::None,
+            Command::Rotate { leaked: false } => Change::Rotate,
+            Command::DropOld { leaked: false } => Change::DropOld,
+            Command::Rotate { leaked: true } | Command::DropOld { leaked: true } => Change::Revoke,
+        };
+        goals.push(Goal { kind, id: id.clone(), change });
         write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
     }
-    if matches!(args.command, Command::DropOld { .. }) && !has_written {
+    if matches!(args.command, Command::DropOld { .. }) && goals.is_empty() {
         return Err(RotateError::NothingToDrop);
     }
     Ok(())

@@ -196,6 +196,12 @@ impl Ca {
 }
 
 impl LeafInfo {
+    /// When it was issued, if a [`Ca`] has issued it.
+    #[must_use]
+    pub fn issued_at(&self) -> SystemTime {
+        self.not_before + BACKDATE
+    }
+
     /// Parses a certificate of any CA.
     ///
     /// # Errors

@@ -9,8 +9,9 @@ use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
 
 use super::error::TrustError;
+use super::lifetime::Lifetime;
 use super::token::TokenRoot;
-use super::token_pair::{from_seconds, peer_claims, renewal};
+use super::token_pair::{from_seconds, peer_claims, seconds};
 use crate::api::{ObjectAction, Permissions};
 
 /// Who a client is, and what it may do.
@@ -31,7 +32,7 @@ pub struct ClientToken {
 }
 
 impl ClientToken {
-    /// Mints a token for the daemons of `mesh`, valid from `now` for [`super::TOKEN_LIFETIME`].
+    /// Mints a token for the daemons of `mesh`, valid from `now` for `lifetime`.
     ///
     /// # Errors
     /// The client has too many topics, or the library rejects the key.
@@ -40,14 +41,15 @@ impl ClientToken {
         mesh: &SpiffeId,
         tenants: &[TenantId],
         client: &Client<'_>,
+        lifetime: Lifetime,
         now: SystemTime,
     ) -> Result<Self, TrustError> {
-        let claims = fitted(root, claims(mesh, tenants, client, now));
+        let claims = fitted(root, claims(mesh, tenants, client, lifetime, now));
         let token = root.mint(&claims)?;
         if token.len() > MAX_TOKEN_BYTES {
             return Err(TrustError::TokenTooLong { client: client.id.to_string(), length: token.len() });
         }
-        Ok(Self { token, renew_at: renewal(&claims) })
+        Ok(Self { token, renew_at: lifetime.renewal(from_seconds(claims.nbf)) })
     }
 
     /// Reads a token that was minted earlier. None if another root signed it, or if [`Self::mint`] would by now
@@ -58,11 +60,13 @@ impl ClientToken {
         mesh: &SpiffeId,
         tenants: &[TenantId],
         client: &Client<'_>,
+        lifetime: Lifetime,
         token: &str,
     ) -> Option<Self> {
         let read = root.verify(token).ok()?;
-        let is_unchanged = read == fitted(root, claims(mesh, tenants, client, from_seconds(read.nbf)));
-        is_unchanged.then(|| Self { token: token.to_owned().into(), renew_at: renewal(&read) })
+        let issued_at = from_seconds(read.nbf);
+        let is_unchanged = read == fitted(root, claims(mesh, tenants, client, lifetime, issued_at));
+        is_unchanged.then(|| Self { token: token.to_owned().into(), renew_at: lifetime.renewal(issued_at) })
     }
 }
 
@@ -79,13 +83,14 @@ fn fitted(root: &TokenRoot, mut claims: Claims) -> Claims {
     claims
 }
 
-fn claims(mesh: &SpiffeId, tenants: &[TenantId], client: &Client<'_>, now: SystemTime) -> Claims {
+fn claims(mesh: &SpiffeId, tenants: &[TenantId], client: &Client<'_>, lifetime: Lifetime, now: SystemTime) -> Claims {
     Claims {
         sub: client.id.to_string(),
         publish: client.permissions.publish.clone(),
         subscribe: client.permissions.subscribe.clone(),
         objects: ObjectAction::rights(&client.permissions.objects),
         values: client.permissions.values.rights(),
+        exp: seconds(lifetime.expiry(now)),
         ..peer_claims(mesh, tenants, now)
     }
 }

@@ -16,7 +16,7 @@ mod rotation;
 pub use ca::{Ca, CaPem, Leaf, LeafCertificate, LeafInfo};
 pub use client_token::{Client, ClientToken};
 pub use error::TrustError;
-pub use lifetime::{CA_LIFETIME, LEAF_LIFETIME, TOKEN_LIFETIME, renew_at};
+pub use lifetime::{CA_LIFETIME, LEAF_LIFETIME, Lifetime, TOKEN_LIFETIME, renew_at};
 pub use request::{RequestError, RequestedKey};
 pub use rotation::{PublicKey, Rotation, RotationInput};
 pub use token::{TokenRoot, key_set};

@@ -67,7 +67,7 @@ struct RetiredKey {
 }
 
 impl RetiredKey {
-    /// When everything has expired that the operator signed with it.
+    /// When everything has expired that the operator signed with it for the default lifetime.
     fn until(&self) -> Timestamp {
         after(self.since, lifetime() + MARGIN)
     }
@@ -154,7 +154,8 @@ impl Rotation {
     }
 }
 
-/// The longest lifetime of what the operator issues.
+/// The default lifetime of what the operator issues. A rotation doesn't wait for clients with a longer one, since the old
+/// key would then stay trusted for up to a year.
 fn lifetime() -> Duration {
     LEAF_LIFETIME.max(TOKEN_LIFETIME)
 }

@@ -123,8 +123,12 @@ fn version1(claims: &Claims) -> Version1Claims {
 }
 
 /// When a token with these claims has to be replaced.
-pub(super) fn renewal(claims: &Claims) -> SystemTime {
+fn renewal(claims: &Claims) -> SystemTime {
     renew_at(from_seconds(claims.nbf), from_seconds(claims.exp))
+}
+
+pub(super) fn seconds(at: SystemTime) -> u64 {
+    at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 pub(super) fn from_seconds(seconds: u64) -> SystemTime {
@@ -133,7 +137,6 @@ pub(super) fn from_seconds(seconds: u64) -> SystemTime {
 
 /// What a daemon may do at its peers: gossip every topic of its tenants.
 pub(super) fn peer_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) -> Claims {
-    let seconds = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     Claims {
         aud: id.clone(),
         sub: id.to_string(),

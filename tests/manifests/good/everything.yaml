@@ -24,7 +24,7 @@ spec:
     tenants: ["0", 01234567-89ab-cdef-0123-456789abcdef, 01ARZ3NDEKTSV4RRFFQ69G5FAV, "00000000000000000000000000000001"]
     clients:
       - {name: collector, publish: ["log.*"], subscribe: [news]}
-      - {name: "0", subscribe: ["*"]}
+      - {name: "0", lifetime: 8760h, subscribe: ["*"]}
   sidecar:
     publish: ["orders.*", "é/1"]
     subscribe: ["*"]

@@ -14,7 +14,9 @@ use super::plan::{Daemon, Sidecar};
 use super::runtime_dir::{RuntimeDir, RuntimeDirError, create_storage, replace_private, replace_shared};
 use crate::api::OverlayNode;
 use crate::build::{PEER_TOKEN, PEER_TOKEN_VERSIONS, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};
-use crate::trust::{Ca, Client, ClientToken, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at};
+use crate::trust::{
+    Ca, Client, ClientToken, Lifetime, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at,
+};
 
 /// Longer than any run, so that nothing has to renew certificates. They are useless after the run, because
 /// its CA is gone.
@@ -138,7 +140,7 @@ impl Credentials {
 
 fn sidecar_token(root: &TokenRoot, sidecar: &Sidecar, now: SystemTime) -> Result<Zeroizing<String>, TrustError> {
     let client = Client { id: sidecar.identity.clone(), permissions: Cow::Borrowed(&sidecar.permissions) };
-    ClientToken::mint(root, &sidecar.mesh, &sidecar.tenants, &client, now).map(|token| token.token)
+    ClientToken::mint(root, &sidecar.mesh, &sidecar.tenants, &client, Lifetime::DEFAULT, now).map(|token| token.token)
 }
 
 /// The files with the token for peers, in each version.

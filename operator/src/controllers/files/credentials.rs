@@ -25,7 +25,7 @@ use super::plan::Plan;
 use crate::api::{Permissions, TrustStatus, ValuePermissions};
 use crate::build::{TLS_CA, names};
 use crate::key_secrets::InstallationKeys;
-use crate::trust::{self, ClientToken, LEAF_LIFETIME, TrustError, renew_at};
+use crate::trust::{self, ClientToken, LEAF_LIFETIME, Lifetime, TrustError, renew_at};
 
 /// A tmpfs that every pod has, also with a read-only root file system.
 const SHARED_MEMORY: &str = "/dev/shm";
@@ -119,7 +119,7 @@ impl Credentials {
         for (index, allowed) in self.tokens.iter().enumerate() {
             let permissions = Permissions { values: allowed.clone(), ..Permissions::default() };
             let client = trust::Client { id: id.clone(), permissions: Cow::Owned(permissions) };
-            let minted = ClientToken::mint(&keys.tokens, &self.mesh, &[self.tenant], &client, now)?;
+            let minted = ClientToken::mint(&keys.tokens, &self.mesh, &[self.tenant], &client, Lifetime::DEFAULT, now)?;
             self.replace(self.token_path(index), &minted.token)?;
         }
         self.issued = Some(Issued { keys: keys.status.clone(), renew_at: renew_at(now, leaf.not_after) });

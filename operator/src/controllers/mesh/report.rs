@@ -10,13 +10,13 @@ use kube::runtime::events::EventType;
 
 use super::conditions::{new_troubles, transition};
 use super::context::Context;
-use super::facts::{DaemonFacts, Facts, Warnings};
+use super::facts::{DaemonFacts, Facts, TrustFacts, Warnings};
 use super::poll::Answers;
 use super::rolling::upgrade;
 use super::status::status;
 use super::values;
 use crate::api::{OverlayNode, OverlayNodeStatus, Upgrade, ValuesStatus};
-use crate::build::{self, names};
+use crate::build::{self, CopiedSecrets, names};
 use crate::controllers::events::{Events, Notice};
 use crate::controllers::files::FilesStatus;
 use crate::k8s::time::whole_seconds;
@@ -108,6 +108,16 @@ pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warning
     general.extend(about_pods);
     let invalid_files = build::invalid_files(stored).take(MAX_NAMED_FILES).map(|file| file.warning()).collect();
     Warnings { general, invalid_files }
+}
+
+/// Asks for new copies of the clients' Secrets, by the keys that `status.trust` is going to name.
+pub(super) fn rotation_warnings(node: &OverlayNode, facts: &TrustFacts) -> Vec<String> {
+    let written = facts.distributed.as_ref().map(|distributed| &distributed.trust);
+    let trust = written.or_else(|| node.status.as_ref()?.trust.as_ref());
+    match (CopiedSecrets::of(node), trust) {
+        (Some(copied), Some(trust)) => copied.warnings(trust),
+        _ => Vec::new(),
+    }
 }
 
 /// Completes `status.upgrade` with the time since which the mesh's restart is blocked.

@@ -68,10 +68,12 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 
     // Report.
     let now = Timestamp::now();
+    let mut warnings = report::warnings(stored, partial.pods.warnings);
+    warnings.general.extend(report::rotation_warnings(node, &trust));
     let facts = Facts {
         previous: node.status.as_ref(),
         generation: node.metadata.generation,
-        warnings: report::warnings(stored, partial.pods.warnings),
+        warnings,
         upgrade: partial.upgrade.map(|upgrade| report::upgrade_status(node, upgrade, &daemons, now)),
         values: values::state(node, report::stored_values(node), &partial.answers.reports, now),
         links: partial.answers.links.clone(),

@@ -1,8 +1,8 @@
 //! The certificates and tokens of an OverlayNode and its clients: reuses what its Secrets hold, and issues what
 //! is missing, invalid or due for renewal.
 //!
-//! Renewal is due after a third of a lifetime, and whenever the CA, the key that signs tokens, the identity or the
-//! tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no writes.
+//! Renewal is due after a third of a lifetime, and whenever the CA, the key that signs tokens, the identity, the
+//! lifetime or the tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no writes.
 //!
 //! The daemons have a pair of tokens: they present the *peer token* to each other, and clients present the *local
 //! token* on a daemon's Unix socket. Both are in the Secret NAME-token, where NAME is the OverlayNode's name. If the
@@ -28,7 +28,7 @@ use crate::build::{self, Credentials, TlsSecret};
 use crate::controllers::dereference::ExistingSecrets;
 use crate::k8s::owners;
 use crate::key_secrets::InstallationKeys;
-use crate::trust::{TokenPair, TrustError};
+use crate::trust::{Lifetime, TokenPair, TrustError};
 
 /// Valid credentials. No `Debug`: they contain private keys.
 pub(crate) struct ValidCredentials {
@@ -68,11 +68,14 @@ pub(crate) fn reuse_or_issue(
     let mut certificate = None;
     let mut is_certificate_new = false;
     if profile.mode == CertificateMode::Shared {
-        let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, keys, profile.id, now));
+        let reusable = existing
+            .tls
+            .as_ref()
+            .and_then(|secret| reusable_certificate(secret, keys, profile.id, Lifetime::DEFAULT, now));
         is_certificate_new = reusable.is_none();
         certificate = match reusable {
             Some(stored) => Some(stored),
-            None => Some(Certificate::issue(&keys.ca, profile.id, now)?),
+            None => Some(Certificate::issue(&keys.ca, profile.id, Lifetime::DEFAULT, now)?),
         };
     }
     // After a switch to a certificate for each pod, old pods still use the shared key.

@@ -26,7 +26,7 @@ use crate::controllers::problem::{Problem, Reason};
 use crate::k8s::kind::ObjectKind;
 use crate::k8s::owners::is_controlled_by;
 use crate::key_secrets::InstallationKeys;
-use crate::trust::{ClientToken, TrustError};
+use crate::trust::{ClientToken, Lifetime, TrustError};
 
 /// Reuses the credentials in the `existing` Secrets or issues new ones, and counts the new ones in the metrics.
 ///
@@ -97,7 +97,7 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     for client in clients {
         // `credentials_for` fails as a whole if one token fails. So each token is first minted as a trial, and
         // discarded.
-        match ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now()) {
+        match ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, Lifetime::DEFAULT, SystemTime::now()) {
             Ok(_) => renewable.push(client),
             Err(error) => problems.push(Problem::invalid_spec(&error)),
         }

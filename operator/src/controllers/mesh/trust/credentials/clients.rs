@@ -12,7 +12,7 @@ use super::profile::MeshProfile;
 use super::stored::{Certificate, reusable_certificate, text};
 use crate::build::{ClientCredentials, MeshClient, SOCKET_TOKEN};
 use crate::key_secrets::InstallationKeys;
-use crate::trust::{ClientToken, TrustError};
+use crate::trust::{ClientToken, LeafInfo, Lifetime, TrustError};
 
 /// Valid credentials of one client. No `Debug`: they contain a private key.
 pub(crate) struct ValidClient {
@@ -33,7 +33,7 @@ pub(crate) fn reuse_or_issue(
     existing: Option<&Secret>,
     keys: &InstallationKeys,
     profile: MeshProfile<'_>,
-    MeshClient { secret, client }: &MeshClient<'_>,
+    MeshClient { secret, client, lifetime }: &MeshClient<'_>,
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
     // Daemons of version 0.1 would reject the whole token for permissions that they don't know.
@@ -43,24 +43,30 @@ pub(crate) fn reuse_or_issue(
         permissions.values = Default::default();
     }
     let client = &crate::trust::Client { id: client.id.clone(), permissions: Cow::Owned(permissions) };
+    let lifetime = match lifetime {
+        Some(length) => Lifetime::bounded(*length, LeafInfo::parse(keys.ca.cert_pem())?.not_after),
+        None => Lifetime::DEFAULT,
+    };
 
-    let reusable_certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
+    let reusable_certificate =
+        existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, lifetime, now));
     // `parse` returns None if another key has signed the token, or if a new token would have other claims. So changed
     // permissions lead to a new token.
     let reusable_token = existing.and_then(|secret| {
-        let token = ClientToken::parse(&keys.tokens, profile.id, profile.tenants, client, text(secret, SOCKET_TOKEN)?);
+        let stored = text(secret, SOCKET_TOKEN)?;
+        let token = ClientToken::parse(&keys.tokens, profile.id, profile.tenants, client, lifetime, stored);
         token.filter(|token| now < token.renew_at)
     });
 
     let issued_certificate = reusable_certificate.is_none();
     let certificate = match reusable_certificate {
         Some(certificate) => certificate,
-        None => Certificate::issue(&keys.ca, &client.id, now)?,
+        None => Certificate::issue(&keys.ca, &client.id, lifetime, now)?,
     };
     let issued_token = reusable_token.is_none();
     let token = match reusable_token {
         Some(token) => token,
-        None => ClientToken::mint(&keys.tokens, profile.id, profile.tenants, client, now)?,
+        None => ClientToken::mint(&keys.tokens, profile.id, profile.tenants, client, lifetime, now)?,
     };
     Ok(ValidClient {
         renew_at: certificate.renew_at.min(token.renew_at),

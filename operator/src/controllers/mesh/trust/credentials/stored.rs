@@ -10,7 +10,7 @@ use overlay_core::identity::SpiffeId;
 
 use crate::build;
 use crate::key_secrets::InstallationKeys;
-use crate::trust::{Ca, LEAF_LIFETIME, LeafInfo, TrustError, Zeroizing, renew_at};
+use crate::trust::{Ca, LeafInfo, Lifetime, TrustError, Zeroizing};
 
 /// A certificate with its private key, both as PEM.
 pub(super) struct Certificate {
@@ -24,33 +24,36 @@ pub(super) struct Certificate {
 
 impl Certificate {
     /// Creates a private key, and a certificate for it with the identity `id`.
-    pub(super) fn issue(ca: &Ca, id: &SpiffeId, now: SystemTime) -> Result<Self, TrustError> {
-        let leaf = ca.issue_leaf(id, now, LEAF_LIFETIME)?;
+    pub(super) fn issue(ca: &Ca, id: &SpiffeId, lifetime: Lifetime, now: SystemTime) -> Result<Self, TrustError> {
+        let valid_for = lifetime.expiry(now).duration_since(now).unwrap_or_default();
+        let leaf = ca.issue_leaf(id, now, valid_for)?;
         Ok(Self {
             certificate: leaf.cert_pem,
             key: leaf.key_pem,
             not_after: leaf.not_after,
-            renew_at: renew_at(leaf.not_before, leaf.not_after),
+            renew_at: lifetime.renewal(now),
         })
     }
 }
 
-/// The certificate in `secret`, if the signing CA has issued it for `id`, and it is not due for renewal. The
-/// Secret must also have the matching private key, and the current bundle of trusted CAs.
+/// The certificate in `secret`, if the signing CA has issued it for `id` and `lifetime`, and it is not due for renewal.
+/// The Secret must also have the matching private key, and the current bundle of trusted CAs.
 ///
 /// A missing or unreadable part gives None too, and is no error: a new certificate repairs the Secret.
 pub(super) fn reusable_certificate(
     secret: &Secret,
     keys: &InstallationKeys,
     id: &SpiffeId,
+    lifetime: Lifetime,
     now: SystemTime,
 ) -> Option<Certificate> {
     let certificate = text(secret, build::TLS_CERTIFICATE)?;
     let key = text(secret, build::TLS_KEY)?;
     let info = LeafInfo::parse(certificate).ok()?;
-    let renew_at = renew_at(info.not_before, info.not_after);
+    let renew_at = lifetime.renewal(info.issued_at());
     let is_valid = text(secret, build::TLS_CA)? == keys.ca_bundle
         && info.identity.as_ref() == Some(id)
+        && info.not_after == lifetime.expiry(info.issued_at())
         && now < renew_at
         && is_key_of(key, certificate)
         && keys.ca.has_issued(certificate);

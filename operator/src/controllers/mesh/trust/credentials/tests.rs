@@ -10,7 +10,7 @@ use super::*;
 use crate::api::Permissions;
 use crate::build::MeshClient;
 use crate::key_secrets::{KeyKind, TrustState};
-use crate::trust::{Client, LEAF_LIFETIME, TOKEN_LIFETIME};
+use crate::trust::{CA_LIFETIME, Client, LEAF_LIFETIME, LeafInfo, TOKEN_LIFETIME};
 
 const TENANTS: &[TenantId] = &[TenantId(0), TenantId(7)];
 
@@ -107,7 +107,6 @@ fn renewal_is_due_after_a_third_of_the_lifetime() {
             let (certificate, tokens) = fixture.reused(&secrets, fixture.profile(), now);
             if is_certificate { certificate } else { tokens }
         };
-        // A certificate is backdated by a minute, which moves its renewal by less than that.
         let third = lifetime / 3;
         let minute = Duration::from_secs(60);
         assert!(reused_at(fixture.now + third - minute));
@@ -218,6 +217,7 @@ fn credentials_of_clients_are_renewed_in_time() {
         let clients = [MeshClient {
             secret: "mesh-sidecar".into(),
             client: Client { id, permissions: Cow::Borrowed(permissions) },
+            lifetime: None,
         }];
         let profile = MeshProfile { clients: &clients, ..fixture.profile() };
         let valid = reuse_or_issue(existing, &fixture.keys, profile, now).unwrap();
@@ -245,12 +245,52 @@ fn credentials_of_clients_are_renewed_in_time() {
 }
 
 #[test]
+fn a_chosen_lifetime_is_renewed_after_a_third_and_ends_with_the_ca() {
+    const DAY: u64 = 86_400;
+    let fixture = Fixture::new();
+    let node = crate::api::OverlayNode::new("mesh", Default::default());
+    let at = |day: u64| fixture.now + Duration::from_secs(day * DAY);
+    let ca_end = CA_LIFETIME.as_secs() / DAY;
+    let mut secret = None;
+    // The day, the lifetime in days, whether credentials are issued, and the day on which they expire.
+    for (day, lifetime, is_issued, expiry) in [
+        (0, None, true, 1),
+        (0, Some(90), true, 90),
+        (29, Some(90), false, 90),
+        (30, Some(90), true, 120),
+        (31, Some(365), true, 396),
+        // The entry was removed and added again while the operator was down.
+        (32, None, true, 33),
+        (ca_end - 10, Some(90), true, ca_end),
+        (ca_end - 1, Some(90), false, ca_end),
+        (ca_end + 20, Some(90), true, ca_end + 20),
+        (ca_end + 21, Some(90), false, ca_end + 20),
+    ] {
+        // Certificates and tokens have no fractions of a second.
+        let fraction = Duration::from_millis(700);
+        let client = MeshClient {
+            secret: "mesh-client-vm".into(),
+            client: Client { id: fixture.id.clone(), permissions: Cow::Owned(Permissions::default()) },
+            lifetime: lifetime.map(|days| Duration::from_secs(days * DAY) + fraction),
+        };
+        let now = at(day) + fraction;
+        let valid = clients::reuse_or_issue(secret.as_ref(), &fixture.keys, fixture.profile(), &client, now).unwrap();
+        assert_eq!([valid.issued_certificate, valid.issued_token], [is_issued; 2], "day {day}");
+        assert!(valid.renew_at > now, "day {day}");
+        let certificate = LeafInfo::parse(str::from_utf8(&valid.credentials.certificate).unwrap()).unwrap();
+        let claims = fixture.keys.tokens.verify(str::from_utf8(&valid.credentials.token).unwrap()).unwrap();
+        assert_eq!([certificate.not_after, UNIX_EPOCH + Duration::from_secs(claims.exp)], [at(expiry); 2], "day {day}");
+        secret = Some(build::client_secret(&node, &valid.credentials, fixture.keys.ca_bundle.as_bytes()));
+    }
+}
+
+#[test]
 fn a_client_with_too_many_topics_is_named() {
     let fixture = Fixture::new();
     let topics: Vec<TopicFilter> = (0..60).map(|n| format!("{n:0>60}").parse().unwrap()).collect();
     let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
     let client = Client { id, permissions: Cow::Owned(Permissions { publish: topics, ..Permissions::default() }) };
-    let clients = [MeshClient { secret: "mesh-sidecar".into(), client }];
+    let clients = [MeshClient { secret: "mesh-sidecar".into(), client, lifetime: None }];
     let profile = MeshProfile { clients: &clients, ..fixture.profile() };
     let error = reuse_or_issue(&ExistingSecrets::default(), &fixture.keys, profile, fixture.now).err().unwrap();
     assert!(error.to_string().contains("client/mesh.sidecar would have"), "{error}");
@@ -265,6 +305,7 @@ fn tokens_allow_objects_and_values_only_once_all_daemons_know_them() {
     let clients = [MeshClient {
         secret: "app".to_owned(),
         client: Client { id: fixture.id.clone(), permissions: Cow::Borrowed(permissions) },
+        lifetime: None,
     }];
     for token_version in [Some(1), Some(2), None] {
         let profile = MeshProfile { clients: &clients, token_version, ..fixture.profile() };

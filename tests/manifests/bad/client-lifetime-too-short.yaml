@@ -1,0 +1,7 @@
+# names: spec.auth.clients[0].lifetime
+apiVersion: overlay.rustyonions.io/v1alpha1
+kind: OverlayNode
+metadata:
+  name: bad
+spec:
+  auth: {clients: [{name: a, lifetime: 23h, publish: [a]}]}

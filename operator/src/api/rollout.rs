@@ -87,16 +87,21 @@ fn step(step: &IntOrString) -> Option<Step> {
 
 /// The rule looks each step up in tables. The API server takes an int-or-string for a text of 3 MB, and would find parsing
 /// it too costly, and the library with which `local` evaluates rules has no `type()`. Percentages rank above all numbers.
+/// Neighbours are compared by index, because Kubernetes 1.29 takes the result of `map` for unbounded, and refuses the CRD.
 fn steps(_: &mut SchemaGenerator) -> Schema {
+    const MAX_STEPS: u8 = 10;
     let ranks: Vec<String> = (1..=100).map(|percent| format!("'{percent}%':{}", 100 + percent)).collect();
     let ranks = format!("{{{}}}", ranks.join(","));
     let numbers: Vec<u8> = (1..=100).collect();
+    let indexes: Vec<u8> = (1..MAX_STEPS).collect();
+    let [earlier, later] =
+        ["self[i - 1]", "self[i]"].map(|step| format!("({step} in ranks ? ranks[{step}] : int({step}))"));
     json_schema!({
-        "type": "array", "minItems": 1, "maxItems": 10, "items": { "x-kubernetes-int-or-string": true },
+        "type": "array", "minItems": 1, "maxItems": MAX_STEPS, "items": { "x-kubernetes-int-or-string": true },
         "x-kubernetes-validations": [{
             "rule": format!(
                 "[{ranks}].all(ranks, self.all(s, s in ranks || s in {numbers:?}) && \
-                 self.map(s, s in ranks ? ranks[s] : int(s)).isSorted())"
+                 {indexes:?}.all(i, i >= size(self) || {earlier} <= {later}))"
             ),
             "message": "must be rising numbers of pods from 1 to 100, and then rising whole percentages from 1% to 100%, \
                         such as [1, 10%, 50%]. All pods follow after the last step",

@@ -99,6 +99,7 @@ pub use engine::Engine;
 pub use events::{Events, Step};
 pub use ledger::{DaemonDoubt, Loss};
 pub(crate) use ledger::{LagTracker, MAX_LAG_MS, MAX_ORIGINS, REMOVED, UNMET};
+pub(crate) use links::LinkSet;
 pub use links::{LinkId, MAX_LINKS, PeerVersion, Remote};
 pub use log::{Content, Delivery, Disposition, Entry};
 pub use message::{Message, digest};

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `allowed_losses`, `history` | the checker |
 //! | `scene` | a mesh with such clients, which the tests drive |
-//! | `cases`, `currency`, `absence`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `budgets`, `regressions` | the tests |
+//! | `cases`, `currency`, `absence`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `budgets`, `resync`, `regressions` | the tests |
 
 mod allowed_losses;
 mod history;
@@ -21,4 +21,5 @@ mod order;
 mod replaces;
 mod room;
 mod budgets;
+mod resync;
 mod regressions;

@@ -155,6 +155,12 @@ impl Store {
         }
     }
 
+    /// The entry that arrived at a position, unless it was replaced or removed.
+    pub(crate) fn at(&self, position: u64) -> Option<&Entry> {
+        let index = self.by_position.binary_search_by_key(&position, |slot| slot.position).ok()?;
+        self.by_position.get(index)?.entry.as_ref()
+    }
+
     /// The entries that arrived after a position, each with its own position.
     pub(crate) fn after(&self, position: u64) -> impl Iterator<Item = (u64, &Entry)> {
         let first = self.by_position.partition_point(|slot| slot.position <= position);

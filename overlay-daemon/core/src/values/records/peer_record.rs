@@ -2,16 +2,18 @@
 //!
 //! Each side sends `Hello` when its stream opens, and `Compare` with digests of its table. The other side answers with
 //! numbered `Entries`: first those in which the tables differ, and then every change. `Ack` acknowledges them.
+//! Such a record may only offer its entries, and `Want` then asks for some of them.
 //!
 //! The field `unix_ms` of a record is its sender's wall clock, from which the receiver estimates that clock.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::hop_countdown::HopCountdown;
+use super::offer::{Offer, Want};
 use crate::counts::Serial;
 use crate::values::model::entry::Entry;
 use crate::values::model::wire::{Batch, pack, unpack};
-use crate::values::storage::accounting::BUCKETS;
+use crate::values::storage::accounting::{BUCKETS, MAX_BUCKETS};
 use crate::values::storage::horizon::Horizon;
 use crate::values::storage::notes::Note;
 use crate::values::storage::purge::PurgeAgreement;
@@ -25,6 +27,7 @@ const HELLO: u8 = 0;
 const COMPARE: u8 = 1;
 const ENTRIES: u8 = 2;
 const ACK: u8 = 3;
+const WANT: u8 = 4;
 
 /// A decoded record. Its second byte says which variant it is, and its third byte has flags.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,6 +41,7 @@ pub(crate) enum PeerRecord {
         number: u64,
         availability: Availability,
     },
+    Want(Want),
 }
 
 /// Says that the sender's stream is open. Records that it has sent before may be lost.
@@ -48,6 +52,8 @@ pub(crate) struct Hello {
     pub(crate) is_empty: bool,
     /// The sender understands `Entries::notes` and [`Extension`], as daemons do from version 0.4 on.
     pub(crate) has_extension: bool,
+    /// The sender understands offers, and comparisons with more than [`BUCKETS`] digests, from version 0.8 on.
+    pub(crate) knows_offers: bool,
 }
 
 /// Asks for the entries of the buckets whose digests differ, and then for every change.
@@ -79,6 +85,8 @@ pub(crate) struct Entries {
     /// The receiver applies the notes after the entries.
     pub(crate) notes: Vec<Note>,
     pub(crate) entries: Vec<Entry>,
+    /// A record with an offer has no entries.
+    pub(crate) offer: Option<Offer>,
 }
 
 /// The state of a daemon's replica, which the daemon reports whenever it has sent all its entries.
@@ -136,6 +144,7 @@ impl PeerRecord {
             COMPARE => Comparison::decode(rest).map(Self::Compare),
             ENTRIES => Entries::decode(rest).map(Self::Entries),
             ACK => decode_ack(rest),
+            WANT => Want::decode(rest).map(Self::Want),
             _ => None,
         }
     }
@@ -153,17 +162,23 @@ fn decode_ack(mut from: &[u8]) -> Option<PeerRecord> {
     Some(PeerRecord::Ack { number, availability: Availability { is_full, is_draining } })
 }
 
+pub(crate) fn encode_want(want: &Want) -> Bytes {
+    let mut bytes = vec![RECORD_KIND, WANT];
+    want.encode(&mut bytes);
+    bytes.into()
+}
+
 impl Hello {
     pub(crate) fn encode(self) -> Bytes {
-        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, self.has_extension])];
+        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, self.has_extension, self.knows_offers])];
         bytes.put_u64(self.unix_ms);
         bytes.into()
     }
 
     fn decode(mut from: &[u8]) -> Option<Self> {
-        let [is_empty, has_extension] = unpack(&mut from)?;
+        let [is_empty, has_extension, knows_offers] = unpack(&mut from)?;
         let unix_ms = from.try_get_u64().ok()?;
-        Some(Self { unix_ms, is_empty, has_extension })
+        Some(Self { unix_ms, is_empty, has_extension, knows_offers })
     }
 }
 
@@ -184,7 +199,8 @@ impl Comparison {
         let _flags = from.try_get_u8().ok()?;
         let unix_ms = from.try_get_u64().ok()?;
         let first_number = from.try_get_u64().ok()?;
-        if !from.is_empty() && from.len() != 8 * BUCKETS {
+        let has_all_buckets = from.len().is_power_of_two() && (8 * BUCKETS..=8 * MAX_BUCKETS).contains(&from.len());
+        if !from.is_empty() && !has_all_buckets {
             return None;
         }
         let (digests, _) = from.as_chunks();
@@ -206,6 +222,7 @@ impl Entries {
             self.progress.is_some(),
             self.extension.is_some(),
             !self.notes.is_empty(),
+            self.offer.is_some(),
         ]);
         let mut head = vec![RECORD_KIND, ENTRIES, flags];
         head.put_u64(self.unix_ms);
@@ -227,11 +244,14 @@ impl Entries {
                 note.encode(&mut head);
             }
         }
+        if let Some(offer) = &self.offer {
+            offer.encode(&mut head);
+        }
         batch.encode(&head)
     }
 
     fn decode(mut from: &[u8]) -> Option<Self> {
-        let [is_full, is_draining, wants_ack, has_progress, has_extension, has_notes] = unpack(&mut from)?;
+        let [is_full, is_draining, wants_ack, has_progress, has_extension, has_notes, has_offer] = unpack(&mut from)?;
         let unix_ms = from.try_get_u64().ok()?;
         let number = from.try_get_u64().ok()?;
         let mut progress = None;
@@ -247,8 +267,9 @@ impl Entries {
             extension = Some(Extension { purge, older_daemon });
         }
         let notes = if has_notes { decode_list(&mut from, Note::decode)? } else { Vec::new() };
+        let offer = if has_offer { Some(Offer::decode(&mut from)?) } else { None };
         let entries = Batch::decode(from)?;
-        Some(Self { unix_ms, number, wants_ack, progress, write_counts, extension, notes, entries })
+        Some(Self { unix_ms, number, wants_ack, progress, write_counts, extension, notes, entries, offer })
     }
 }
 

@@ -14,11 +14,14 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::inbound::WINDOW;
+use super::offers::OpenOffer;
 use crate::counts::Serial;
+use crate::gossip::LinkSet;
 use crate::values::freshness::write_counts::WriteCounts;
 use crate::values::model::entry::{Entry, MAX_CONTENT_BYTES};
 use crate::values::model::store::Store;
 use crate::values::model::wire::Batch;
+use crate::values::records::offer::{Offer, Want};
 use crate::values::records::peer_record::{Entries, Extension, MAX_WRITE_COUNTS, ReplicaStatus};
 use crate::values::storage::accounting::bucket;
 use crate::values::storage::notes::{MAX_NOTE_BYTES, Note, Notes};
@@ -48,6 +51,12 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) awaited_position: u64,
     /// This daemon's own clock. Each record carries it, so that daemons can compare their clocks.
     pub(crate) unix_ms: u64,
+    /// The links that gossip reports as working.
+    pub(crate) working: LinkSet,
+    /// The answer to the first comparison of some link keeps arriving, whether or not that link counts as working.
+    pub(crate) is_load_arriving: bool,
+    /// Whether the peer understands offers. Each link fills this in.
+    pub(crate) may_offer: bool,
 }
 
 /// What a daemon reports about itself. If it changes, the peer is sent a record even if there are no entries to send.
@@ -76,13 +85,15 @@ pub(crate) struct Difference {
     pub(crate) head: u64,
     /// For each bucket, whether its digests differed.
     pub(crate) buckets: Vec<bool>,
+    /// The peer had no entries, so it would want all that it is offered.
+    pub(crate) is_peer_empty: bool,
 }
 
 impl Difference {
     /// Whether the peer may lack the entry at this position: the entry is newer than the comparison, or its bucket
     /// differed.
     fn includes(&self, position: u64, entry: &Entry) -> bool {
-        position > self.head || self.buckets[bucket(entry)]
+        position > self.head || self.buckets[bucket(entry, self.buckets.len())]
     }
 }
 
@@ -95,6 +106,10 @@ pub(crate) struct Feed {
     /// Selects the entries to send. None if the tables were equal, and after the first checkpoint: every further entry
     /// is then a change, and is sent.
     difference: Option<Difference>,
+    /// The entries up to this position are offered before they are sent.
+    offers_until: u64,
+    /// `entries_position` is already past the entries of this offer.
+    offer: OpenOffer,
     next_number: u64,
     first_unacknowledged: u64,
     /// The checkpoints that are not acknowledged yet. [`WINDOW`] bounds them.
@@ -122,6 +137,8 @@ impl Feed {
             notes_position: acknowledged.notes_position,
             counts_position: 0,
             difference,
+            offers_until: store.head(),
+            offer: OpenOffer::default(),
             next_number: first_number,
             first_unacknowledged: first_number,
             checkpoints: VecDeque::new(),
@@ -142,6 +159,15 @@ impl Feed {
             reached = self.checkpoints.pop_front();
         }
         reached
+    }
+
+    pub(crate) fn handle_want(&mut self, want: &Want) {
+        self.offer.handle_want(want);
+    }
+
+    /// Makes the feed offer the unsent entries up to the store's `head`, because the peer may get them elsewhere first.
+    pub(crate) fn offer_until(&mut self, head: u64) {
+        self.offers_until = head;
     }
 
     /// Avoids sending back to the peer what has just come from it. `filled` goes from the sequence's head before the
@@ -165,15 +191,20 @@ impl Feed {
         self.reported = None;
     }
 
-    /// The next record, which the caller must send. None if there is no news, or if the window is full.
+    /// The next record, which the caller must send. None if there is no news, or if the feed waits for the peer.
     pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
-        if self.next_number - self.first_unacknowledged >= WINDOW {
+        if self.next_number - self.first_unacknowledged >= WINDOW || self.offer.awaits_answer() {
             return None;
         }
-        let Outgoing { table, write_counts, status, awaited_position, unix_ms } = outgoing;
+        let Outgoing { table, write_counts, status, awaited_position, unix_ms, may_offer, .. } = outgoing;
 
-        let batch = self.take_entries(table.store());
-        let has_sent_entries = self.entries_position == table.store().head();
+        // A record has wanted entries, or else an offer, or else entries that need none.
+        let mut batch = self.offer.take_wanted(table.store());
+        let offer = if batch.is_empty() && may_offer { self.take_offer(table.store()) } else { None };
+        if batch.is_empty() && offer.is_none() {
+            batch = self.take_entries(table.store());
+        }
+        let has_sent_entries = self.offer.is_settled() && self.entries_position == table.store().head();
 
         let mut notes = Vec::new();
         // A peer of version 0.3 doesn't understand notes, so they count as sent. For other peers, notes get the space
@@ -190,7 +221,7 @@ impl Feed {
 
         // Only the acknowledgement of a checkpoint confirms anything, so the request waits until everything is sent.
         let wants_ack = has_sent_all && self.ack_requested_position < awaited_position;
-        let has_content = !batch.is_empty() || !notes.is_empty() || !counts.is_empty();
+        let has_content = !batch.is_empty() || offer.is_some() || !notes.is_empty() || !counts.is_empty();
         if !has_content && !wants_ack && self.reported == Some(status) {
             return None;
         }
@@ -215,8 +246,24 @@ impl Feed {
             extension: status.extension,
             notes,
             entries: Vec::new(),
+            offer,
         };
         Some(record.encode(batch))
+    }
+
+    /// An offer of the next entries that the peer may lack. None if they are to be sent without one.
+    fn take_offer(&mut self, store: &Store) -> Option<Offer> {
+        let difference = self.difference.as_ref();
+        if self.entries_position >= self.offers_until || difference.is_some_and(|difference| difference.is_peer_empty) {
+            return None;
+        }
+        let entries = store
+            .after(self.entries_position)
+            .take_while(|(position, _)| *position <= self.offers_until)
+            .filter(|(position, entry)| difference.is_none_or(|difference| difference.includes(*position, entry)));
+        let offer = self.offer.begin(self.next_number, entries)?;
+        self.entries_position = self.offer.last_position()?;
+        Some(offer)
     }
 
     /// The next entries that the peer may lack, as many as fit into a batch.
@@ -266,3 +313,6 @@ impl Feed {
         taken
     }
 }
+
+#[cfg(test)]
+mod tests;

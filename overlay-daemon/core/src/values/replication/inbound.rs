@@ -7,6 +7,7 @@
 //! `Inbound` only keeps track. The replica merges the entries, and sends the comparison or acknowledgement that is
 //! owed.
 
+use super::wants::Wants;
 use crate::time::{Millis, TICK_MS};
 use crate::values::freshness::promise::{BACKLOG_MS, LINK_LAG_MS};
 use crate::values::model::entry::Entry;
@@ -46,6 +47,10 @@ pub(crate) struct Inbound {
     held_marks: Vec<Entry>,
     /// Since when the peer has had more to send. None if its last record had a progress.
     busy_since: Option<Millis>,
+    /// Like `busy_since`, but an offer or the answer to the first comparison counts only once it has had news. A peer
+    /// that returns may take long to show that it has none.
+    behind_since: Option<Millis>,
+    pub(crate) wants: Wants,
     /// The last progress. It outlasts a new comparison, so None means that the peer has never sent all its entries.
     progress: Option<ReplicaStatus>,
     queueing: Queueing,
@@ -91,7 +96,7 @@ impl Inbound {
 
     /// Whether the peer has had more to send for over 5 s. The daemon may then lack writes, and is not current.
     pub(crate) fn is_lagging(&self, now: Millis) -> bool {
-        self.busy_since.is_some_and(|since| now.since(since) > LINK_LAG_MS)
+        self.behind_since.is_some_and(|since| now.since(since) > LINK_LAG_MS)
     }
 
     /// Whether entries have waited for over 1 s, at the peer or in the link. The daemon tells the mesh, so that other
@@ -101,9 +106,10 @@ impl Inbound {
     }
 
     /// Whether a comparison that is not urgent has to wait. Its digests would lack the entries that are on their way, so
-    /// the peer would send those again, and all others of their buckets.
+    /// the peer would offer those again, and all others of their buckets.
     pub(crate) fn postpones_comparison(&self, now: Millis) -> bool {
-        self.is_lagging(now) || (self.has_backlog(now) && now.since(self.compared_at) < MAX_POSTPONED_MS)
+        let is_long_busy = self.busy_since.is_some_and(|since| now.since(since) > LINK_LAG_MS);
+        is_long_busy || (self.has_backlog(now) && now.since(self.compared_at) < MAX_POSTPONED_MS)
     }
 
     /// Abandons the present comparison, so that the next flush sends a new one.
@@ -116,6 +122,7 @@ impl Inbound {
         self.owes_ack = false;
         // Keys of their prefixes may be among the lost entries. The new comparison brings the marks again.
         self.held_marks.clear();
+        self.wants = Wants::default();
     }
 
     pub(crate) fn owes_comparison(&self) -> bool {
@@ -178,8 +185,17 @@ impl Inbound {
         }
         // If the record has a progress, the caller's `handle_progress` clears this again.
         self.busy_since.get_or_insert(now);
+        if self.progress.is_some() && record.offer.is_none() {
+            self.behind_since.get_or_insert(now);
+        }
+        self.wants.handle_record(&record.entries, now);
         self.queueing.handle_record(record, now);
         Arrival::InOrder
+    }
+
+    /// Records that the last record in order has brought or offered an entry that the table lacked.
+    pub(crate) fn handle_news(&mut self, now: Millis) {
+        self.behind_since.get_or_insert(now);
     }
 
     /// Holds back a mark from a record that was in order, until `handle_progress` returns it.
@@ -193,6 +209,7 @@ impl Inbound {
     pub(crate) fn handle_progress(&mut self, progress: ReplicaStatus) -> Vec<Entry> {
         self.progress = Some(progress);
         self.busy_since = None;
+        self.behind_since = None;
         std::mem::take(&mut self.held_marks)
     }
 

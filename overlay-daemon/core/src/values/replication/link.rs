@@ -17,7 +17,8 @@ use crate::outbox::{Source, TrafficClass};
 use crate::time::Millis;
 use crate::values::freshness::clock::PeerClock;
 use crate::values::records::hop_countdown::HopCountdown;
-use crate::values::records::peer_record::{Availability, Comparison, Extension, Hello, encode_ack};
+use crate::values::records::peer_record::{Availability, Comparison, Extension, Hello, encode_ack, encode_want};
+use crate::values::storage::accounting::{BUCKETS, fine_buckets};
 use crate::values::storage::table::ValueTable;
 
 /// Entries all take one lane, so that they stay in order.
@@ -101,6 +102,11 @@ impl PeerLink {
         self.hello.is_some_and(|hello| hello.has_extension)
     }
 
+    /// Whether the peer is of version 0.8 or later.
+    fn knows_offers(&self) -> bool {
+        self.hello.is_some_and(|hello| hello.knows_offers)
+    }
+
     /// Whether the peer is still answering this daemon's first comparison: both sides have sent a comparison, and no
     /// progress has come yet. The peer's own comparison is required because the peer sends no entries before it.
     pub(crate) fn is_loading(&self) -> bool {
@@ -145,7 +151,12 @@ impl PeerLink {
         if self.stream != OwnStream::OwesHello {
             return;
         }
-        let hello = Hello { unix_ms: outgoing.unix_ms, is_empty: outgoing.table.is_empty(), has_extension: true };
+        let hello = Hello {
+            unix_ms: outgoing.unix_ms,
+            is_empty: outgoing.table.is_empty(),
+            has_extension: true,
+            knows_offers: true,
+        };
         let is_sent = lanes.send_control(hello.encode());
         if is_sent {
             self.stream = OwnStream::Greeted;
@@ -162,17 +173,23 @@ impl PeerLink {
         !own_table.is_empty() || is_peer_empty || self.outbound.has_comparison()
     }
 
-    /// Asks the peer for the entries that differ. Returns whether the lane has taken the comparison.
+    /// Asks the peer for the entries that differ. Returns whether the comparison was sent.
     pub(crate) fn send_comparison(
         &mut self,
         outgoing: Outgoing<'_>,
         lanes: &mut Lanes<'_, impl LinkOutboxes>,
         now: Millis,
     ) -> bool {
+        let is_first = !self.inbound.has_compared();
+        // A load can delay the pings of its own link, which then stops counting as working. It still keeps its turn.
+        if is_first && outgoing.is_load_arriving {
+            return false;
+        }
+        let buckets = if is_first && self.knows_offers() { fine_buckets(outgoing.table.store()) } else { BUCKETS };
         let comparison = Comparison {
             unix_ms: outgoing.unix_ms,
             first_number: self.inbound.next_first_number(),
-            digests: outgoing.table.digests().to_vec(),
+            digests: outgoing.table.digests(buckets),
         };
         let is_sent = lanes.send_control(comparison.encode());
         if is_sent {
@@ -181,9 +198,15 @@ impl PeerLink {
         is_sent
     }
 
-    /// Acknowledges the peer's entries, if that is due. `availability` is this daemon's own: the acknowledgement of a
-    /// full or draining daemon confirms no write.
+    /// Acknowledges the peer's entries and answers its offer, if that is due. `availability` is this daemon's own: the
+    /// acknowledgement of a full or draining daemon confirms no write.
     pub(crate) fn send_ack(&mut self, availability: Availability, lanes: &mut Lanes<'_, impl LinkOutboxes>) {
+        if let Some(want) = self.inbound.wants.due_answer() {
+            let is_sent = lanes.send_control(encode_want(want));
+            if is_sent {
+                self.inbound.wants.handle_answer_sent();
+            }
+        }
         let Some(number) = self.inbound.due_ack() else { return };
         let is_sent = lanes.send_control(encode_ack(number, availability));
         if is_sent {
@@ -200,6 +223,11 @@ impl PeerLink {
         outgoing.status.progress.echo = self.inbound.progress().map_or(0, |progress| progress.round);
         if !self.knows_extension() {
             outgoing.status.extension = None;
+        }
+        outgoing.may_offer = self.knows_offers();
+        // If the session outlasts a cut, all peers of the other daemon have the same entries waiting for it.
+        if !outgoing.working.contains(lanes.link) {
+            self.outbound.offer_until(outgoing.table.store().head());
         }
         lanes.send_entries(|| self.outbound.poll(outgoing));
     }

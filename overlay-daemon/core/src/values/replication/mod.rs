@@ -5,7 +5,8 @@
 //!
 //! 1. A daemon sends a *comparison*, which has the digests of its table.
 //! 2. The peer starts a *feed* of numbered *records*: first the entries that differ, and then every change. Whenever it
-//!    has no more to send, it adds its status, called a *progress*.
+//!    has no more to send, it adds its status, called a *progress*. Entries that the daemon may well have are first
+//!    listed in an *offer*, and sent only if it *wants* them.
 //! 3. The daemon merges the entries, and acknowledges the records. If a number is missing, it sends a new comparison.
 //!
 //! A peer's acknowledgement confirms a write. A *flush* sends what is owed to the peers, and a *review*, once in each
@@ -13,7 +14,9 @@
 //!
 //! | Module | Subject |
 //! | --- | --- |
+//! | `wants` | Answers offers, so that each entry comes from one peer |
 //! | `inbound` | The receiving half of a link: lost records and acknowledgements |
+//! | `offers` | Lists entries for a peer, and sends those that it wants |
 //! | `feed` | Sends a peer the entries that differ, and then every change |
 //! | `outbound` | The sending half of a link: starts feeds and tracks acknowledgements |
 //! | `link` | The exchange with one peer for one tenant |
@@ -22,7 +25,9 @@
 //! | `purging` | A replica's part in a purge |
 //! | `admission` | Refuses the requests that a replica can't serve correctly now |
 
+mod wants;
 mod inbound;
+mod offers;
 mod feed;
 mod outbound;
 mod link;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::feed::{Checkpoint, Difference, Feed, Outgoing, Sequence};
+use crate::values::records::offer::Want;
 use crate::values::records::peer_record::{Availability, Comparison};
 use crate::values::storage::accounting::BUCKETS;
 
@@ -88,6 +89,19 @@ impl Outbound {
         }
     }
 
+    pub(crate) fn handle_want(&mut self, want: &Want) {
+        if let Some(feed) = &mut self.feed {
+            feed.handle_want(want);
+        }
+    }
+
+    /// See [`Feed::offer_until`].
+    pub(crate) fn offer_until(&mut self, head: u64) {
+        if let Some(feed) = &mut self.feed {
+            feed.offer_until(head);
+        }
+    }
+
     /// Keeps the feed from sending back what has just come from the peer.
     pub(crate) fn skip(&mut self, sequence: Sequence, filled: Range<u64>) {
         if let Some(feed) = &mut self.feed {
@@ -105,7 +119,8 @@ impl Outbound {
     /// The next record, which the caller must send.
     pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
         if let Some(comparison) = self.comparison.take() {
-            let difference = self.compare(&comparison.digests, outgoing.table.digests(), outgoing.table.store().head());
+            let own_digests = outgoing.table.digests(comparison.digests.len().max(BUCKETS));
+            let difference = self.compare(&comparison.digests, &own_digests, outgoing.table.store().head());
             self.feed = Some(Feed::new(comparison.first_number, difference, self.acknowledged, outgoing.table.store()));
         }
         self.feed.as_mut()?.poll(outgoing)
@@ -116,7 +131,7 @@ impl Outbound {
     /// Also remembers the buckets that differ, for `has_lasting_mismatch`.
     fn compare(&mut self, peer_digests: &[u64], own_digests: &[u64], head: u64) -> Option<Difference> {
         let mut mismatches = Vec::new();
-        let mut buckets = vec![false; BUCKETS];
+        let mut buckets = vec![false; peer_digests.len().max(BUCKETS)];
         for (bucket, differs) in buckets.iter_mut().enumerate() {
             let ours = own_digests.get(bucket).copied().unwrap_or(0);
             let theirs = peer_digests.get(bucket).copied().unwrap_or(0);
@@ -131,7 +146,7 @@ impl Outbound {
             return None;
         }
         // The feed sends all later entries, whatever their bucket.
-        Some(Difference { head, buckets })
+        Some(Difference { head, buckets, is_peer_empty: peer_digests.is_empty() })
     }
 }
 

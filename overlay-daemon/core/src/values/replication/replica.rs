@@ -6,6 +6,7 @@
 use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
 use super::inbound::Arrival;
 use super::peers::Peers;
+use super::wants::{self, ReceivedOffer};
 use crate::config::ValueLimits;
 use crate::counts::{Cause, Serial};
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
@@ -16,10 +17,12 @@ use crate::time::{Millis, Time};
 use crate::values::freshness::catch_up::{ALL_HOPS, CatchUpRound};
 use crate::values::freshness::clock::MeshClock;
 use crate::values::freshness::currency::{self, Evidence};
+use crate::values::freshness::promise::LINK_LAG_MS;
 use crate::values::freshness::write_counts::WriteCounts;
 use crate::values::model::entry::Entry;
 use crate::values::model::reports::WrittenKeys;
 use crate::values::records::hop_countdown::HopCountdown;
+use crate::values::records::offer::Offer;
 use crate::values::records::peer_record::{Availability, Entries, Extension, PeerRecord, ReplicaStatus};
 use crate::values::records::standing::{SourceState, Standing};
 use crate::values::storage::capacity;
@@ -30,6 +33,12 @@ use crate::values::storage::table::{Merged, TableContext, ValueTable};
 const COMPARE_INTERVAL_MS: u64 = 60_000;
 /// The shortest interval between two comparisons whose only purpose is to measure a peer's clock.
 const MEASURE_INTERVAL_MS: u64 = 10_000;
+
+/// Whether an entry is older than one that has come over links that keep up.
+fn is_late(entry: &Entry, now_ms: u64) -> bool {
+    let created_ms = if entry.is_tombstone() { entry.stamp().at_ms } else { entry.version().unix_ms() };
+    now_ms.saturating_sub(created_ms) > LINK_LAG_MS
+}
 
 /// Whether the table has had room for all entries of peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,7 +167,7 @@ impl Replica {
                     self.update_clock(Some(id));
                 }
             }
-            PeerRecord::Ack { .. } => {}
+            PeerRecord::Ack { .. } | PeerRecord::Want(_) => {}
         }
     }
 
@@ -194,6 +203,7 @@ impl Replica {
             PeerRecord::Hello(hello) => link.handle_hello(hello),
             PeerRecord::Compare(comparison) => link.outbound.handle_comparison(comparison),
             PeerRecord::Entries(record) => self.handle_entries(id, record, cx, now),
+            PeerRecord::Want(want) => link.outbound.handle_want(&want),
             PeerRecord::Ack { number, availability } => {
                 link.availability = availability;
                 link.outbound.handle_ack(number, availability);
@@ -208,6 +218,8 @@ impl Replica {
     fn handle_entries(&mut self, id: LinkId, record: Entries, cx: TableContext<'_>, now: Millis) {
         let inbound = &mut self.peers.link(id).inbound;
         let arrival = inbound.handle_record(&record, now);
+        let is_catching_up =
+            inbound.progress().is_none() || record.entries.iter().any(|entry| is_late(entry, cx.now_ms));
         let mut entries = Vec::new();
         for entry in record.entries {
             // A mark must not overtake the keys of its prefix, so it waits for the peer's next progress. The tombstone
@@ -226,9 +238,23 @@ impl Replica {
         {
             self.table.change_purge(cx, |purge| purge.merge_released(extension.purge));
         }
+        let head_before = self.table.store().head();
         self.merge_entries(id, entries, cx);
+        let has_news = self.table.store().head() > head_before;
+        // The other peers probably have what this daemon has missed.
+        if has_news && is_catching_up {
+            for link in self.peers.all_mut() {
+                link.outbound.offer_until(self.table.store().head());
+            }
+        }
         if arrival == Arrival::OutOfOrder {
             return;
+        }
+        if has_news {
+            self.peers.link(id).inbound.handle_news(now);
+        }
+        if let Some(offer) = record.offer {
+            self.handle_offer(id, record.number, offer, now);
         }
         self.merge_notes(id, record.notes, cx);
         if let Some(progress) = record.progress {
@@ -236,6 +262,20 @@ impl Replica {
             self.handle_progress(id, progress, cx);
             self.handle_extension(id, record.extension, cx);
         }
+    }
+
+    /// Keeps the offer in the record `number`, until a flush answers it.
+    fn handle_offer(&mut self, from: LinkId, number: u64, offer: Offer, now: Millis) {
+        for summary in &offer.summaries {
+            self.table.handle_offered(summary.key.as_bytes(), summary.version);
+        }
+        let inbound = &mut self.peers.link(from).inbound;
+        if offer.summaries.iter().any(|summary| wants::is_lacking(summary, self.table.store())) {
+            inbound.handle_news(now);
+        }
+        // Two neighbours that both catch up over a slow line must go on confirming each other's writes.
+        let can_wait = offer.is_large || inbound.progress().is_none();
+        inbound.wants.handle_offer(ReceivedOffer { number, offer, can_wait });
     }
 
     fn merge_entries(&mut self, from: LinkId, entries: Vec<Entry>, cx: TableContext<'_>) {
@@ -447,6 +487,9 @@ impl Replica {
 
     /// Sends each peer what it is owed. Returns false if a lane was too full for a record.
     pub(crate) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        wants::answer_offers(self.peers.all_mut().map(|link| &mut link.inbound.wants), self.table.store(), now);
+        let is_load_arriving =
+            self.peers.all_mut().any(|link| link.is_loading() && link.inbound.wants.is_delivering(now));
         let progress = ReplicaStatus {
             round: self.catch_up.round(),
             // Each link fills in the round of its own peer. That echo proves to the peer that `hops` is not stale.
@@ -464,6 +507,9 @@ impl Replica {
             status: OwnStatus { progress, extension: Some(extension) },
             awaited_position: self.awaited_position,
             unix_ms: self.clock.own_ms(now),
+            working: self.peers.situation.working,
+            is_load_arriving,
+            may_offer: false,
         };
         self.peers.flush(tenant, outgoing, now, out)
     }

@@ -9,13 +9,32 @@ use crate::values::model::entry::{Entry, Kind, Version};
 use crate::values::model::reports::is_report;
 use crate::values::model::store::Store;
 
-/// Daemons compare their entries in this many buckets.
+/// Daemons usually compare their entries in this many buckets.
 pub(crate) const BUCKETS: usize = 1_024;
+/// The most buckets of a comparison. Their digests fill a record.
+pub(crate) const MAX_BUCKETS: usize = 8_192;
+/// The entries in each bucket that a fine comparison aims at. Its digests then take at most 4 bytes for each entry.
+const FINE_BUCKET_ENTRIES: usize = 4;
+
+/// The number of buckets for a comparison that expects many differences. A thousand changes touch most of the usual
+/// buckets, and all keys in those would be offered.
+pub(crate) fn fine_buckets(store: &Store) -> usize {
+    (store.len() / FINE_BUCKET_ENTRIES).next_power_of_two().clamp(BUCKETS, MAX_BUCKETS)
+}
+
+/// Computes the digests for any number of buckets, by a walk through all entries.
+pub(crate) fn compute_digests(store: &Store, buckets: usize) -> Vec<u64> {
+    let mut digests = vec![0; buckets];
+    for entry in store.iter() {
+        Direction::Added.update_sum(&mut digests[bucket(entry, buckets)], hash(entry));
+    }
+    digests
+}
 
 /// The bucket of an entry. The tag selects it, and not the key. So if two daemons have different versions of a key,
 /// mostly two buckets differ.
-pub(crate) fn bucket(entry: &Entry) -> usize {
-    (entry.version().tag % BUCKETS as u64) as usize
+pub(crate) fn bucket(entry: &Entry, buckets: usize) -> usize {
+    (entry.version().tag % buckets as u64) as usize
 }
 
 /// What an entry adds to the digest of its bucket. It differs between a value and its tombstone, and is never 0.
@@ -76,7 +95,7 @@ impl Accounting {
 
     fn update(&mut self, entry: &Entry, direction: Direction, limits: &ValueLimits) {
         self.digests.resize(BUCKETS, 0);
-        direction.update_sum(&mut self.digests[bucket(entry)], hash(entry));
+        direction.update_sum(&mut self.digests[bucket(entry, BUCKETS)], hash(entry));
         // Marks are replicated, so they count in the digests, but in nothing else.
         if entry.is_mark() {
             return;

@@ -8,7 +8,7 @@ use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
-use super::accounting::{Accounting, TableStats};
+use super::accounting::{Accounting, BUCKETS, TableStats, compute_digests};
 use super::capacity::{Growth, Usage};
 use super::horizon::Horizon;
 use super::marks::{self, FillState, Unfilled};
@@ -111,8 +111,14 @@ impl ValueTable {
     }
 
     /// One digest for each bucket of entries, or none if the table is empty.
-    pub(crate) fn digests(&self) -> &[u64] {
-        if self.is_empty() { &[] } else { &self.accounting.digests }
+    pub(crate) fn digests(&self, buckets: usize) -> Vec<u64> {
+        if self.is_empty() {
+            Vec::new()
+        } else if buckets == BUCKETS {
+            self.accounting.digests.clone()
+        } else {
+            compute_digests(&self.store, buckets)
+        }
     }
 
     pub(crate) fn stats(&self) -> TableStats {
@@ -207,6 +213,14 @@ impl ValueTable {
         }
         self.insert(entry, cx);
         merged
+    }
+
+    /// Takes note of an offered version. If it has lost, it is never merged, but its request may still be
+    /// repeated.
+    pub(crate) fn handle_offered(&mut self, key: &[u8], version: Version) {
+        if self.store.get(key).is_some_and(|held| version < held.version()) {
+            self.remember_superseded(version);
+        }
     }
 
     fn remember_superseded(&mut self, version: Version) {

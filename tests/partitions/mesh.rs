@@ -87,10 +87,7 @@ impl Mesh {
             Ok(Peer { name: name(peer), address, identity: identity(peer).parse()?, transport: Transport::Tcp })
         };
         let peers = self.daemons_except(&[host]).into_iter().map(peer).collect::<Result<_>>()?;
-        fs::write(
-            file("peers.toml"),
-            PeersConfig { format: config::FORMAT, name: name(host), newcomers: Vec::new(), peers }.to_toml()?,
-        )?;
+        fs::write(file("peers.toml"), PeersConfig::new(name(host), peers).to_toml()?)?;
         self.add(host, name(host), "run --config overlay.toml --peers peers.toml")
     }
 

@@ -23,7 +23,7 @@ on_both_profiles!(
 
 /// A daemon without peers, which listens for QUIC too.
 fn start(profile: Profile, authority: &Arc<Authority>, name: &str) -> Result<Daemon> {
-    let peers = PeersConfig { format: FORMAT, name: name.to_owned(), newcomers: Vec::new(), peers: Vec::new() };
+    let peers = PeersConfig::new(name, Vec::new());
     Daemon::start_in_mesh(profile, Arc::clone(authority), peers, |config| {
         config.overlay.listen_quic = Some(([127, 0, 0, 1], 0).into());
         // An attempt whose answer is lost must end, so that another one follows.
@@ -43,6 +43,7 @@ fn add_peers(daemon: &Daemon, name: &str, peers: &[(&str, &Daemon, Transport)]) 
         format: FORMAT,
         name: name.to_owned(),
         newcomers: Vec::new(),
+        exclude_own_zone: false,
         peers: peers.collect::<Result<_>>()?,
     };
     replace(&daemon.folder().join("peers.toml"), peers.to_toml()?)

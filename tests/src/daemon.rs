@@ -57,8 +57,7 @@ impl Daemon {
     /// # Errors
     /// As [`Self::start`].
     pub fn start_limited(profile: Profile, limits: &[&str], change: impl FnOnce(&mut DaemonConfig)) -> Result<Self> {
-        let peers =
-            PeersConfig { format: config::FORMAT, name: "target".to_owned(), newcomers: Vec::new(), peers: Vec::new() };
+        let peers = PeersConfig::new("target", Vec::new());
         Self::start_with(profile, limits, Arc::new(Authority::new()?), peers, change)
     }
 

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{DaemonConfig, FORMAT, Peer, PeersConfig, Profile};
+use overlay_core::config::{DaemonConfig, Peer, PeersConfig, Profile};
 use overlay_core::identity::SpiffeId;
 use overlay_core::transport::Transport;
 use overlay_tests::control_plane::free_ports;
@@ -69,7 +69,7 @@ impl World {
         peers: Vec<Peer>,
         change: impl FnOnce(&mut DaemonConfig),
     ) -> Result<Daemon> {
-        let peers = PeersConfig { format: FORMAT, name: name.to_owned(), newcomers: Vec::new(), peers };
+        let peers = PeersConfig::new(name, peers);
         let daemon = Daemon::start_in_mesh(profile, Arc::clone(&self.authority), peers, change)?;
         fs::write(token_file(&daemon), daemon.local_token()?)?;
         Ok(daemon)

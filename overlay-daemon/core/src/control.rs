@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::counts::Counts;
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::{Incarnation, Topic, TopicFilter};
+use crate::limits::MAX_NAME_BYTES;
 use crate::message::{MessageId, PublisherNonce};
 use crate::object::ObjectName;
 use crate::transport::Transport;
@@ -29,6 +30,8 @@ pub const START_DELAY_MS: u64 = 2_000;
 
 /// Bytes of [`DaemonHello::node`], at most: as many as the name of a node in Kubernetes.
 pub const MAX_NODE_BYTES: usize = 253;
+/// The longest label of a zone, as for any label's value in Kubernetes.
+pub const MAX_ZONE_BYTES: usize = 63;
 
 /// The first frame of a session, from the dialer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +60,24 @@ pub struct DaemonHello {
     /// The label of the machine on which it runs, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// The label of its zone, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 impl DaemonHello {
-    /// The HELLO of a daemon that has no node.
+    /// The HELLO of a daemon that has no node and no zone.
     #[must_use]
     pub fn new(name: impl Into<String>, incarnation: Incarnation, records: u16) -> Self {
-        Self { name: name.into(), incarnation, records, node: None }
+        Self { name: name.into(), incarnation, records, node: None, zone: None }
+    }
+
+    /// Whether its name, node and zone are within their limits.
+    pub(crate) fn has_valid_lengths(&self) -> bool {
+        let length = |label: &Option<String>| label.as_ref().map_or(0, String::len);
+        self.name.len() <= MAX_NAME_BYTES
+            && length(&self.node) <= MAX_NODE_BYTES
+            && length(&self.zone) <= MAX_ZONE_BYTES
     }
 }
 

@@ -16,7 +16,7 @@
 //! | [`config`] | configuration files |
 //! | [`percent`], [`admission`], [`backoff`], [`flood`], [`memory`] | limits |
 //! | [`session`], [`outbox`] | one session: its streams, and what it still has to send |
-//! | [`topology`], [`gossip`] | which daemons are peers; messages between them |
+//! | [`topology`], [`failure_domain`], [`gossip`] | which daemons are peers, and which fail together; messages between them |
 //! | [`transfer`] | objects between them |
 //! | [`subscriber`] | the other end of a subscription: positions, repeats, gaps, and whether it is current |
 //! | [`values`] | the current value of each key, in daemons and in clients |
@@ -55,6 +55,7 @@ pub mod freshness;
 pub mod session;
 pub mod outbox;
 pub mod topology;
+pub mod failure_domain;
 pub mod gossip;
 pub mod transfer;
 pub mod subscriber;

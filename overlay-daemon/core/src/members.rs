@@ -36,6 +36,8 @@ pub struct Member {
     pub name: MemberName,
     /// Its process.
     pub incarnation: Option<Incarnation>,
+    /// Its zone. That of an unreachable daemon is the last known one.
+    pub zone: Option<String>,
     /// Whether it is reachable.
     pub status: MemberStatus,
     /// Whether it has lately failed to keep up with the publishers.

@@ -32,7 +32,7 @@ pub use progress::{Progress, Reached};
 pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
-pub const VERSION: u16 = 7;
+pub const VERSION: u16 = 8;
 /// The first version with [`Envelope`]s. Records of earlier ones are translated: see [`version1`].
 pub const ENVELOPES_SINCE: u16 = 2;
 /// The first version whose daemons let others read their log.
@@ -51,6 +51,8 @@ pub const OVERDUE_SINCE: u16 = 6;
 pub const BACKPRESSURE_SINCE: u16 = 7;
 /// The first version whose daemons know [`Record::Members`].
 pub const MEMBERS_SINCE: u16 = 7;
+/// The first version whose daemons know the zone in a [`Row`] and in a [`MemberInfo`].
+pub const ZONES_SINCE: u16 = 8;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.

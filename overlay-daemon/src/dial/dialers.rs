@@ -57,6 +57,7 @@ impl Dialers {
     /// Replaces the configured peers. Sessions with removed peers go on until the hub closes them.
     pub fn update(&mut self, file: &PeersConfig) {
         self.table.newcomers.clone_from(&file.newcomers);
+        self.table.exclude_own_zone = file.exclude_own_zone;
         let old_table = self.table.clone();
         for index in self.table.update(&file.peers) {
             let old_handle = self.handles.remove(&index);

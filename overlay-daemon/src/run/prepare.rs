@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use overlay_core::config::{DaemonConfig, PeersConfig};
-use overlay_core::control::MAX_NODE_BYTES;
+use overlay_core::control::{MAX_NODE_BYTES, MAX_ZONE_BYTES};
 
 use crate::config_file;
 use crate::confine::{self, Confinement};
@@ -19,16 +19,19 @@ pub struct RunArgs {
     #[arg(long, value_name = "FILE")]
     pub peers: PathBuf,
     /// The machine on which this daemon runs. Second copies go to peers on other machines
-    #[arg(long, env = "OVERLAY_NODE_NAME", value_name = "LABEL", value_parser = parse_node)]
+    #[arg(long, env = "OVERLAY_NODE_NAME", value_name = "LABEL", value_parser = parse_label::<MAX_NODE_BYTES>)]
     pub node: Option<String>,
+    /// The zone of that machine. With exclude_own_zone in the peers file, second copies go to peers in other zones
+    #[arg(long, env = "OVERLAY_ZONE", value_name = "LABEL", value_parser = parse_label::<MAX_ZONE_BYTES>)]
+    pub zone: Option<String>,
     /// With amnesia: do not start unless the kernel can deny all writes to files
     #[arg(long, env = "OVERLAY_REQUIRE_LANDLOCK", value_parser = clap::builder::BoolishValueParser::new(), action = clap::ArgAction::SetTrue)]
     pub require_landlock: bool,
 }
 
-fn parse_node(label: &str) -> Result<String, String> {
-    let fits = label.len() <= MAX_NODE_BYTES;
-    fits.then(|| label.to_owned()).ok_or_else(|| format!("must have at most {MAX_NODE_BYTES} bytes"))
+fn parse_label<const MAX_BYTES: usize>(label: &str) -> Result<String, String> {
+    let fits = label.len() <= MAX_BYTES;
+    fits.then(|| label.to_owned()).ok_or_else(|| format!("must have at most {MAX_BYTES} bytes"))
 }
 
 /// A daemon that is ready to start: its configuration is valid, and the process is confined.
@@ -37,6 +40,7 @@ pub struct Prepared {
     pub(super) config: DaemonConfig,
     pub(super) peers: PeersConfig,
     pub(super) node: Option<String>,
+    pub(super) zone: Option<String>,
     pub(super) confinement: Confinement,
 }
 
@@ -59,6 +63,7 @@ impl Prepared {
         let confinement = confine::apply(config.overlay.amnesia, &config.unix.socket, args.require_landlock)?;
         let files = ConfigFiles { config: args.config.clone(), peers: args.peers.clone() };
         let node = args.node.clone().filter(|label| !label.is_empty());
-        Ok(Self { files, config, peers, node, confinement })
+        let zone = args.zone.clone().filter(|label| !label.is_empty());
+        Ok(Self { files, config, peers, node, zone, confinement })
     }
 }

@@ -37,7 +37,7 @@ use overlay_transport::{DescriptorLimit, ProxyHealth, QuicEndpoints};
 pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyhow::Result<Daemon> {
     // Caught first: a SIGHUP that comes while the daemon starts must not end it.
     let hangups = Signals::catch(&[SignalKind::hangup()]).context("cannot catch SIGHUP")?;
-    let Prepared { files, config, peers, node: label, confinement } = prepared;
+    let Prepared { files, config, peers, node: label, zone, confinement } = prepared;
     let clock = Clock::start();
     let running = RunningConfig::new(&config, &peers).context("cannot hash the configuration")?;
     let metrics = Arc::new(Metrics::new(config.overlay.amnesia, &running.config)?);
@@ -62,7 +62,14 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
     let mut starter = Starter::new(sessions, Arc::clone(&keys));
     let dialers = starter.start_dialers(&peers);
     let mut node = new_node(&config, &peers, &keys, incarnation, clock);
-    label.into_iter().for_each(|label| node.set_node(label));
+    if let Some(label) = label {
+        node.set_node(label);
+    }
+    if let Some(zone) = zone {
+        node.set_zone(zone);
+    } else if peers.exclude_own_zone {
+        tracing::warn!("exclude_own_zone has no effect, because this daemon has no zone: set --zone or OVERLAY_ZONE");
+    }
     let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers);
     let (draining, is_draining) = watch::channel(false);
     let sources = Sources {

@@ -5,7 +5,7 @@ mod turns;
 
 use bytes::{Bytes, BytesMut};
 use overlay_core::codec;
-use overlay_core::config::{DaemonConfig, FORMAT, KeyExchange, PeersConfig, Profile};
+use overlay_core::config::{DaemonConfig, KeyExchange, PeersConfig, Profile};
 use overlay_core::control::{Hello, Operation, json};
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::{Incarnation, TenantId};
@@ -53,7 +53,7 @@ impl Daemon {
         let any = "127.0.0.1:1".parse().unwrap();
         let mut config = DaemonConfig::with_defaults(Profile::Micronode, any, any, tls, token, "s".into());
         change(&mut config);
-        let peers = PeersConfig { format: FORMAT, name: "mesh-0".into(), newcomers: Vec::new(), peers: Vec::new() };
+        let peers = PeersConfig::new("mesh-0", Vec::new());
         let identity = keys.current().identity().clone();
         let node = Node::new(config.clone(), &peers, identity, Incarnation(7), clock.now());
         let metrics = Arc::new(Metrics::new(true, "").unwrap());

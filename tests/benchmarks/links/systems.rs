@@ -180,7 +180,7 @@ fn start_daemon(authority: &Arc<Authority>, host: Host, hosts: &[Host]) -> Resul
         let address = address(peer).to_string();
         peers.push(Peer { name: name(peer), address, identity: NODE.parse()?, transport: Transport::Tcp });
     }
-    let peers = PeersConfig { format: config::FORMAT, name: name(host), newcomers: Vec::new(), peers };
+    let peers = PeersConfig::new(name(host), peers);
     Daemon::start_in_mesh(Profile::Micronode, Arc::clone(authority), peers, |config| {
         // This restores the timeouts, which tests turn off.
         let DaemonConfig { tls, token, unix, .. } = config.clone();

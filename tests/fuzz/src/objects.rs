@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use overlay_core::config::ObjectLimits;
 use overlay_core::control::Put;
+use overlay_core::failure_domain::Proximity;
 use overlay_core::identity::{Incarnation, TenantId};
 use overlay_core::object::{
     CensusId, Claim, Counted, Description, Lease, Need, ObjectRecord, Offer, Subject, Tally, TreeBuilder,
@@ -102,7 +103,7 @@ pub fn objects(data: &[u8]) {
                     6 => Purpose::Upload(Put::default()),
                     link => Purpose::PeerStream {
                         daemon: Incarnation(link),
-                        shares_node: link % 2 == 0,
+                        proximity: if link % 2 == 0 { Proximity::SameNode } else { Proximity::Apart },
                         knows_leases: link > 0,
                     },
                 };

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use overlay_core::config::{Gossip, Profile, ValueLimits};
+use overlay_core::failure_domain::Proximity;
 use overlay_core::gossip::{self, LinkId, LinkOutboxes, PeerVersion, Remote};
 use overlay_core::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use overlay_core::outbox::{Source, TrafficClass};
@@ -73,11 +74,12 @@ pub fn values(data: &[u8]) {
         daemon: Incarnation(2),
         name: "b".into(),
         version: PeerVersion::Counting,
-        shares_node: false,
+        proximity: Proximity::Apart,
         silence_timeout_ms: u64::MAX,
         fresh_ms: u64::MAX,
         knows_overdue: false,
         knows_backpressure: false,
+        knows_zones: false,
     };
     let Some(link) = gossip.handle_link_up(remote, Millis(0)) else { return };
     let mut time = Time { now: Millis(0), unix_ms: 1 << 16 };

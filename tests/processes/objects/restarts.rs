@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use overlay_core::config::{FORMAT, Peer, PeersConfig, Profile};
+use overlay_core::config::{Peer, PeersConfig, Profile};
 use overlay_core::grant::Claims;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::trust::{Authority, NODE};
@@ -108,7 +108,7 @@ fn peers_that_reach_each_other_one_way_go_on_after_a_token_expires() -> Result<(
             identity: NODE.parse()?,
             transport: Default::default(),
         };
-        let peers = PeersConfig { format: FORMAT, name: name.into(), newcomers: Vec::new(), peers: vec![peer] };
+        let peers = PeersConfig::new(name, vec![peer]);
         let daemon = daemon::Daemon::start_in_mesh(Profile::Micronode, Arc::clone(&authority), peers, |_| {})?;
         std::fs::write(daemon.folder().join("token"), daemon.local_token()?)?;
         anyhow::Ok(daemon)

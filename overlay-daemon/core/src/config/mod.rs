@@ -284,6 +284,10 @@ pub struct PeersConfig {
     /// met them, so their absence is no cause for doubt. Daemons before version 0.4 reject this field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<String>,
+    /// Whether the second copy of each write must be outside this daemon's zone. Daemons before version 0.8 reject this
+    /// field, and so can't break the rule unnoticed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub exclude_own_zone: bool,
     /// The peers; at most [`MAX_PEERS`], with distinct names.
     #[serde(rename = "peer", skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<Peer>,
@@ -372,6 +376,12 @@ fn short_hash(text: &str) -> String {
 }
 
 impl PeersConfig {
+    /// The file of a daemon with these peers, and no further settings.
+    #[must_use]
+    pub fn new(name: impl Into<String>, peers: Vec<Peer>) -> Self {
+        Self { format: FORMAT, name: name.into(), newcomers: Vec::new(), exclude_own_zone: false, peers }
+    }
+
     /// Encodes the file. [`parse_peers`] returns an equal value for it.
     ///
     /// # Errors

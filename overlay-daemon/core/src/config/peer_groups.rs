@@ -28,6 +28,8 @@ struct File<'a> {
     name: &'a str,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     newcomers: &'a [String],
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    exclude_own_zone: bool,
     peer: Vec<Group<'a>>,
 }
 
@@ -85,6 +87,12 @@ impl PeersConfig {
                 _ => groups.push(group),
             }
         }
-        toml::to_string(&File { format: GROUPS_FORMAT, name: &self.name, newcomers: &self.newcomers, peer: groups })
+        toml::to_string(&File {
+            format: GROUPS_FORMAT,
+            name: &self.name,
+            newcomers: &self.newcomers,
+            exclude_own_zone: self.exclude_own_zone,
+            peer: groups,
+        })
     }
 }

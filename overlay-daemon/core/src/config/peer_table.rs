@@ -13,13 +13,15 @@ pub struct PeerTable {
     slots: Vec<Option<Peer>>,
     /// See [`super::PeersConfig::newcomers`].
     pub newcomers: Vec<String>,
+    /// See [`super::PeersConfig::exclude_own_zone`].
+    pub exclude_own_zone: bool,
 }
 
 impl PeerTable {
     /// Creates a table in which each peer has its position in the file as its index.
     #[must_use]
     pub fn new(peers: &[Peer]) -> Self {
-        Self { slots: peers.iter().cloned().map(Some).collect(), newcomers: Vec::new() }
+        Self { slots: peers.iter().cloned().map(Some).collect(), ..Self::default() }
     }
 
     /// Replaces the list of peers and returns the indexes whose peer changed. Peers are matched by

@@ -108,8 +108,9 @@ pub fn parse_peers_for(text: &str, daemon: Option<&DaemonConfig>) -> Result<Peer
     let name = root.parsed("name", NAME, None, e).map(|Name(name)| name);
     let peers = peers::parse(&mut root, name.as_deref(), may_use_quic, e);
     let newcomers = peers::newcomers(&mut root, name.as_deref(), &peers, e);
+    let exclude_own_zone = root.boolean("exclude_own_zone", false, e).unwrap_or_default();
     root.finish(e);
-    errors.finish(name.map(|name| PeersConfig { format: FORMAT, name, newcomers, peers }))
+    errors.finish(name.map(|name| PeersConfig { format: FORMAT, name, newcomers, exclude_own_zone, peers }))
 }
 
 /// Parses `[overlay]`.

@@ -5,21 +5,21 @@
 //!
 //! | The Ack comes from | The message is accepted |
 //! | --- | --- |
+//! | this node or zone, if the placement excludes that | never by this Ack |
 //! | another node | at once |
-//! | this node, if the placement excludes that | never by this Ack |
 //! | this node, while a running peer on another node is connected | after [`CONFIRM_MS`] and all earlier messages, unless that peer is faster |
 //! | this node, otherwise | at once |
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::context::Context;
-use super::links::{Link, LinkId};
+use super::links::LinkId;
 use super::log;
 use super::window::{Share, Window};
 use crate::identity::TenantId;
 use crate::message::MessageId;
 use crate::outbox::TrafficClass;
-use crate::record::{Name, Stage};
+use crate::record::Stage;
 use crate::time::Millis;
 
 /// How long a peer may take to confirm a message. The time begins anew whenever the queue before it advances.
@@ -51,10 +51,6 @@ pub(super) struct Outcome {
 /// requests in flight.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
-    /// Whether peers on this daemon's own node confirm nothing.
-    excludes_own_node: bool,
-    /// The name of that node, if this daemon's row tells the mesh so.
-    excluded_node: Option<Name>,
     awaited: BTreeMap<MessageId, Awaited>,
     /// When each wait began, the oldest first. Behind the first, it may have waits that have ended.
     by_age: VecDeque<(Millis, MessageId)>,
@@ -67,26 +63,6 @@ pub(super) struct Confirmations {
 }
 
 impl Confirmations {
-    /// Sets whether peers on this daemon's own node confirm nothing, and which node its row names for that.
-    pub(super) fn set_placement(&mut self, cx: &mut Context, excludes_own_node: bool, node: Option<Name>, now: Millis) {
-        self.excludes_own_node = excludes_own_node;
-        if self.excluded_node == node {
-            return;
-        }
-        self.excluded_node = node;
-        for ledger in cx.ledgers.values_mut() {
-            // Whoever gets the new row must know of the messages that only this node may have.
-            ledger.declare_confirmed();
-            ledger.set_excluded_node(node);
-        }
-        cx.next_review.by(now);
-    }
-
-    /// Whether the peer of a link may be the second holder of a message.
-    pub(super) fn may_confirm(&self, link: &Link) -> bool {
-        !(self.excludes_own_node && link.remote.shares_node)
-    }
-
     /// Begins to wait for the confirmation of a message, unless that wait has begun already.
     pub(super) fn begin_wait(&mut self, cx: &Context, id: MessageId, now: Millis) {
         if self.awaited.contains_key(&id) {
@@ -127,7 +103,7 @@ impl Confirmations {
 
     /// The peer of a link says that chunks are still arriving.
     pub(super) fn handle_receiving(&mut self, cx: &Context, link: LinkId, now: Millis) {
-        if cx.links.get(link).is_some_and(|link| self.may_confirm(link)) {
+        if cx.links.get(link).is_some_and(|link| cx.may_confirm(link)) {
             self.advanced_at = now;
         }
     }
@@ -135,11 +111,11 @@ impl Confirmations {
     /// The peer of a link says that it has a message.
     pub(super) fn handle_ack(&mut self, cx: &mut Context, link: LinkId, id: MessageId, now: Millis) {
         let Some(sender) = cx.links.get(link) else { return };
-        if !self.may_confirm(sender) {
+        if !cx.may_confirm(sender) {
             return;
         }
         let prefers_other_node =
-            sender.remote.shares_node && cx.log.get(&id).is_some_and(|entry| reaches_other_node(cx, entry.tenant));
+            !cx.is_apart(sender) && cx.log.get(&id).is_some_and(|entry| reaches_other_node(cx, entry.tenant));
         mark_confirmed(cx, id);
         if prefers_other_node {
             if let Some(awaited) = self.awaited.get_mut(&id) {
@@ -225,6 +201,6 @@ fn reaches_other_node(cx: &Context, tenant: TenantId) -> bool {
     let Some(ledger) = cx.ledger(tenant) else { return false };
     cx.links.counting(tenant).any(|peer| {
         let is_running = ledger.membership().stage_of(peer.link.remote.daemon) == Some(Stage::Running);
-        is_running && peer.exchange.is_live() && !peer.link.remote.shares_node
+        is_running && peer.exchange.is_live() && cx.is_apart(peer.link)
     })
 }

@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::announce_timer::AnnounceTimer;
 use super::ledger::{Ledger, PeerSnapshot};
-use super::links::{LinkId, Links, MessageKey};
+use super::links::{Link, LinkId, Links, MessageKey};
 use super::log::Log;
 use super::message::OLD_MS;
 use super::outboxes::LinkOutboxes;
 use super::peers::Peers;
+use super::placement::OwnPlacement;
 use crate::config::Gossip;
 use crate::identity::{Incarnation, TenantId};
 use crate::outbox::{Source, TrafficClass};
@@ -44,6 +45,7 @@ pub(super) struct Context {
     pub(super) started_at: Millis,
     pub(super) config: Gossip,
     pub(super) peers: Peers,
+    pub(super) placement: OwnPlacement,
     /// Each tenant has its own counts, because not every daemon carries it.
     pub(super) ledgers: BTreeMap<TenantId, Ledger>,
     pub(super) links: Links,
@@ -87,6 +89,7 @@ impl Context {
             log: Log::new(config.clone()),
             config,
             peers: Peers::new(peers),
+            placement: OwnPlacement::default(),
             ledgers,
             links: Links::default(),
             announcements: AnnounceTimer::default(),
@@ -100,6 +103,16 @@ impl Context {
 
     pub(super) fn ledger(&self, tenant: TenantId) -> Option<&Ledger> {
         self.ledgers.get(&tenant)
+    }
+
+    /// Whether the peer of a link may be the second holder of a message.
+    pub(super) fn may_confirm(&self, link: &Link) -> bool {
+        self.placement.exclusions().allow(link.remote.proximity)
+    }
+
+    /// Whether the peer of a link is on another node, and in another zone if that is required.
+    pub(super) fn is_apart(&self, link: &Link) -> bool {
+        self.placement.exclusions().prefer(link.remote.proximity)
     }
 
     /// All tenants. The list borrows nothing, so a loop over it may change the context.

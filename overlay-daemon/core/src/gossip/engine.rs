@@ -19,6 +19,7 @@ use super::links::{Link, LinkId, PeerVersion, Remote, Route};
 use super::log::Delivery;
 use super::outboxes::LinkOutboxes;
 use super::overview::Overview;
+use super::placement::PlacementRules;
 use super::receive::{self, Pipeline, Provenance};
 use super::situation::Situation;
 use super::window::PublisherState;
@@ -26,6 +27,7 @@ use super::{announce, deliver, liveness, overdue, pages, publish, queued, review
 use crate::config::Gossip;
 use crate::control::Follow;
 use crate::counts::Serial;
+use crate::failure_domain::Exclusions;
 use crate::identity::{Incarnation, TenantId};
 use crate::message::{Envelope, MessageId};
 use crate::record::version1::Received;
@@ -111,10 +113,18 @@ impl Engine {
         self.cx.next_review.by(now);
     }
 
-    /// Sets whether peers on this daemon's own node confirm nothing. `node` is that node, if other daemons may rely on
-    /// this.
-    pub fn handle_placement(&mut self, excludes_own_node: bool, node: Option<Name>, now: Millis) {
-        self.pipeline.confirmations.set_placement(&mut self.cx, excludes_own_node, node, now);
+    /// Sets which peers confirm nothing.
+    pub fn handle_placement(&mut self, rules: PlacementRules, now: Millis) {
+        let needs_review = self.cx.placement.set_rules(rules, &mut self.cx.ledgers);
+        if needs_review {
+            self.cx.next_review.by(now);
+        }
+    }
+
+    /// Where the second copy of a message must not be at present.
+    #[must_use]
+    pub fn exclusions(&self) -> Exclusions {
+        self.cx.placement.exclusions()
     }
 }
 
@@ -561,7 +571,7 @@ impl Engine {
 /// What [values](crate::values) use.
 impl Engine {
     pub(crate) fn situation(&self, tenant: TenantId, out: &impl LinkOutboxes) -> Situation {
-        Situation::of(&self.cx, &self.pipeline.confirmations, tenant, out)
+        Situation::of(&self.cx, tenant, out)
     }
 
     /// Whether a chain of live sessions leads to an origin.

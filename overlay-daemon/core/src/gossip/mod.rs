@@ -25,7 +25,7 @@
 //! | Modules | Question |
 //! | --- | --- |
 //! | `message`, `summary`, `ledger` | What does this daemon have of each origin, and is it current? |
-//! | `links`, `outboxes`, `peers` | Who are the peers, and what does each of them have? |
+//! | `links`, `outboxes`, `peers`, `placement` | Who are the peers, what does each have, and which may confirm? |
 //! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
 //! | `tree`, `senders`, `push` | To whom is a message pushed? |
 //! | `window`, `confirmations`, `acks` | When does a message have a second holder? |
@@ -49,6 +49,7 @@ mod ledger;
 mod links;
 mod outboxes;
 mod peers;
+mod placement;
 mod log;
 mod announce_timer;
 mod context;
@@ -105,5 +106,6 @@ pub use log::{Content, Delivery, Disposition, Entry};
 pub use message::{Message, digest};
 pub use outboxes::LinkOutboxes;
 pub(crate) use overview::Overview;
+pub use placement::PlacementRules;
 pub(crate) use situation::Situation;
 pub(crate) use window::PublisherState;

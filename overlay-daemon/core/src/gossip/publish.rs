@@ -48,7 +48,7 @@ pub(super) fn publish(
     Time { now, unix_ms }: Time,
     out: &mut impl LinkOutboxes,
 ) -> Result<Outcome, Rejection> {
-    check_admission(cx, &pipeline.confirmations, tenant, &envelope, now, out)?;
+    check_admission(cx, tenant, &envelope, now, out)?;
     let id = envelope.id(tenant);
     if cx.log.knows(&id) {
         return repeat(cx, &mut pipeline.confirmations, id, now, out);
@@ -74,7 +74,6 @@ pub(super) fn publish(
 
 fn check_admission(
     cx: &Context,
-    confirmations: &Confirmations,
     tenant: TenantId,
     envelope: &Envelope,
     now: Millis,
@@ -84,10 +83,13 @@ fn check_admission(
     if ledger.awaits_introduction() {
         return Err(NEWCOMER);
     }
-    let can_be_confirmed =
-        cx.links.iter().any(|(id, link)| confirmations.may_confirm(link) && out.has_stream(id, tenant));
+    let can_be_confirmed = cx.links.iter().any(|(id, link)| cx.may_confirm(link) && out.has_stream(id, tenant));
     if !cx.peers.is_empty() && !can_be_confirmed {
-        return Err(if ledger.delays_readiness(now) { STARTING } else { NO_PEER });
+        if ledger.delays_readiness(now) {
+            return Err(STARTING);
+        }
+        let has_excluded_peer = cx.links.ids().iter().any(|link| out.has_stream(link, tenant));
+        return Err(if has_excluded_peer { cx.placement.exclusions().rejection() } else { NO_PEER });
     }
     if cx.log.is_full(envelope.size.into(), now) {
         return Err(LOG_FULL);
@@ -119,7 +121,7 @@ fn repeat(
     if cx.log.is_late(&id) {
         return Err(STALE);
     }
-    let unconfirmed = cx.log.get(&id).filter(|entry| !entry.is_confirmed && !is_on_other_node(cx, entry));
+    let unconfirmed = cx.log.get(&id).filter(|entry| !entry.is_confirmed && !is_held_apart(cx, entry));
     let Some(message) = unconfirmed.and_then(Entry::message).cloned() else {
         return Ok(Outcome { id, is_confirmed: true });
     };
@@ -133,12 +135,12 @@ fn repeat(
     Ok(Outcome { id, is_confirmed: false })
 }
 
-/// Whether the counts of a peer on another node show that it has a message of another origin.
+/// Whether the counts of a peer that is [apart](Context::is_apart) show that it has a message of another origin.
 ///
-/// That matters if the message has come from a peer on this node. The other peers confirm it only to that origin.
-fn is_on_other_node(cx: &Context, entry: &Entry) -> bool {
-    let mut on_other_nodes = cx.links.counting(entry.tenant).filter(|peer| !peer.link.remote.shares_node);
-    on_other_nodes.any(|peer| {
+/// That matters if the message has come from a nearby peer. The other peers confirm it only to that origin.
+fn is_held_apart(cx: &Context, entry: &Entry) -> bool {
+    let mut apart = cx.links.counting(entry.tenant).filter(|peer| cx.is_apart(peer.link));
+    apart.any(|peer| {
         let mut of_other_origins = entry.serials().filter(|serial| serial.origin != cx.daemon);
         of_other_origins.any(|serial| peer.exchange.has(serial))
     })

@@ -91,10 +91,10 @@ impl Pusher {
 }
 
 /// A peer confirms only what it gets from the origin itself. So an own message must be pushed to some peer, and to one
-/// on another node if there is any.
+/// that is [apart](Context::is_apart) if there is any.
 fn add_confirmers(cx: &Context, message: &Message, eager: &mut LinkSet, now: Millis) {
-    let on_other_nodes = cx.links.ids_where(|link| !link.remote.shares_node);
-    let confirmers = if on_other_nodes.iter().next().is_some() { on_other_nodes } else { cx.links.ids() };
+    let apart = cx.links.ids_where(|link| cx.is_apart(link));
+    let confirmers = if apart.iter().next().is_some() { apart } else { cx.links.ids() };
     if confirmers.iter().any(|link| eager.contains(link)) {
         return;
     }

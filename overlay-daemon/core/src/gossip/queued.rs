@@ -10,6 +10,7 @@ use super::links::LinkId;
 use super::message::Message;
 use super::outboxes::LinkOutboxes;
 use crate::counts::Serial;
+use crate::failure_domain::Proximity;
 use crate::identity::TenantId;
 use crate::message::Digest;
 use crate::outbox::{Source, TrafficClass};
@@ -36,7 +37,7 @@ pub(super) fn withdraw_old(
 ) -> BTreeSet<Serial> {
     let mut kept = BTreeSet::new();
     let Some(ledger) = cx.ledgers.get(&tenant) else { return kept };
-    let has_peer_on_node = cx.links.values().any(|link| link.remote.shares_node);
+    let has_peer_on_node = cx.links.values().any(|link| link.remote.proximity == Proximity::SameNode);
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return kept };
     let needs_ack = |message: &Message| {
         let is_unconfirmed = cx.log.get(&message.id).is_some_and(|entry| !entry.is_confirmed);

@@ -209,7 +209,7 @@ impl Pipeline {
         let sending_link = from.and_then(|link| cx.links.get(link));
         let sender = sending_link.map_or(cx.daemon, |link| link.remote.daemon);
         let has_second_holder = match sending_link {
-            Some(link) => self.confirmations.may_confirm(link),
+            Some(link) => cx.may_confirm(link),
             // A daemon without peers needs no second holder.
             None => cx.peers.is_empty(),
         };

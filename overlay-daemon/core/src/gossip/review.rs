@@ -51,6 +51,7 @@ pub(super) fn review_tenant(
         sequencer.release_due(cx, now);
         cx.next_review.by(now);
     }
+    cx.placement.review(&cx.ledgers);
     review_lost_peers(cx, tenant, now);
     sequencer.log_losses(cx, tenant, now);
     announce::schedule(cx, tenant, now);

@@ -1,13 +1,14 @@
 //! [Values](crate::values) need to know who is within reach, just as messages do. They don't keep a second map of the
 //! mesh for that, but read gossip's.
 
-use super::confirmations::Confirmations;
 use super::context::Context;
 use super::links::LinkSet;
 use super::outboxes::LinkOutboxes;
 use crate::counts::Cause;
+use crate::failure_domain::Exclusions;
 use crate::identity::TenantId;
 use crate::record::Name;
+use crate::status::Rejection;
 use crate::time::Millis;
 
 /// The mesh of one tenant, as a daemon sees it.
@@ -32,10 +33,18 @@ pub(crate) struct Situation {
     pub(crate) working: LinkSet,
     /// The links whose peers may be the second holder of something.
     pub(crate) confirming: LinkSet,
+    /// Why the peers of the other links may not.
+    pub(crate) exclusions: Exclusions,
 }
 
 impl Situation {
-    pub(super) fn of(cx: &Context, confirmations: &Confirmations, tenant: TenantId, out: &impl LinkOutboxes) -> Self {
+    /// Why a working peer may confirm nothing. None if all may.
+    pub(crate) fn exclusion(&self) -> Option<Rejection> {
+        let has_excluded_peer = self.working.iter().any(|link| !self.confirming.contains(link));
+        has_excluded_peer.then(|| self.exclusions.rejection())
+    }
+
+    pub(super) fn of(cx: &Context, tenant: TenantId, out: &impl LinkOutboxes) -> Self {
         let Some(ledger) = cx.ledger(tenant) else { return Self::default() };
         let working: LinkSet = cx.links.ids().iter().filter(|link| cx.is_working(*link, tenant, out)).collect();
         let has_working_link =
@@ -50,7 +59,8 @@ impl Situation {
             daemons: ledger.membership().daemons(),
             losses: ledger.joint_losses(),
             working,
-            confirming: cx.links.ids_where(|link| confirmations.may_confirm(link)),
+            confirming: cx.links.ids_where(|link| cx.may_confirm(link)),
+            exclusions: cx.placement.exclusions(),
         }
     }
 }

@@ -9,6 +9,7 @@ use super::session_state::{SessionKind, SessionState, StreamKind};
 use super::sessions::SessionTable;
 use crate::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use crate::control::DaemonHello;
+use crate::failure_domain::Proximity;
 use crate::gossip;
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId, TenantId};
@@ -48,10 +49,12 @@ impl Context {
         // Newcomers accept nothing until the mesh has met them, so their absence is no sign that this daemon misses
         // messages.
         gossip.handle_newcomers(&peers.newcomers, now);
+        let mut table = PeerTable::new(&peers.peers);
+        table.exclude_own_zone = peers.exclude_own_zone;
         Self {
             gossip,
             values: values::Engine::new(incarnation, config.value_limits(), &config.overlay.tenants),
-            peers: PeerTable::new(&peers.peers),
+            peers: table,
             identity,
             hello: DaemonHello::new(peers.name.clone(), incarnation, crate::record::VERSION),
             sessions: SessionTable::new(&config, now),
@@ -127,9 +130,9 @@ impl Context {
 
     /// Describes the peer stream to `daemon` for the object engine.
     pub(super) fn peer_stream_to(&self, daemon: Incarnation) -> Purpose {
-        let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
-        let knows_leases =
-            self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
-        Purpose::PeerStream { daemon, shares_node, knows_leases }
+        let session = self.sessions.peers().map(|(.., peer)| peer).find(|peer| peer.incarnation == daemon);
+        let proximity = session.map_or(Proximity::Apart, |peer| peer.proximity);
+        let knows_leases = session.is_some_and(|peer| peer.records >= LEASES_SINCE);
+        Purpose::PeerStream { daemon, proximity, knows_leases }
     }
 }

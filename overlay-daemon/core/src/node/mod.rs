@@ -23,7 +23,7 @@
 //! # let tls = Tls { certificate: "".into(), key: "".into(), ca: "".into(), key_exchange: KeyExchange::RequireHybrid };
 //! # let token = Token { keys: "".into(), file: "".into() };
 //! # let config = DaemonConfig::with_defaults(Profile::Micronode, listen, listen, tls, token, "".into());
-//! let peers = PeersConfig { format: FORMAT, name: "mesh-0".into(), newcomers: Vec::new(), peers: vec![] };
+//! let peers = PeersConfig::new("mesh-0", vec![]);
 //! let identity = "spiffe://example.org/ns/default/overlaynode/mesh".parse()?;
 //! let time = Time { now: Millis(0), unix_ms: 1_700_000_000_000 };
 //! let mut node = Node::new(config, &peers, identity, Incarnation(1), time.now);
@@ -484,6 +484,17 @@ impl Node {
     /// machines.
     pub fn set_node(&mut self, label: String) {
         self.cx.hello.node = Some(label);
+    }
+
+    /// As [`Self::set_node`], for the zone. It affects writes only with [`PeersConfig::exclude_own_zone`].
+    pub fn set_zone(&mut self, label: String) {
+        self.cx.hello.zone = Some(label);
+    }
+
+    /// Lets this daemon claim an earlier version of the records.
+    #[cfg(test)]
+    pub(crate) fn set_records(&mut self, version: u16) {
+        self.cx.hello.records = version;
     }
 
     /// Sets when this daemon's credentials expire.

@@ -21,13 +21,13 @@ use super::peer_problem::PeerProblem;
 use super::placement::Placement;
 use super::session_state::{PeerSession, SessionKind};
 use crate::config::{Peer, PeerIndex, PeerTable};
-use crate::control::{DaemonHello, MAX_NODE_BYTES};
+use crate::control::DaemonHello;
+use crate::failure_domain::{Exclusions, Proximity};
 use crate::freshness::{fresh_ms, ping_interval_ms};
-use crate::gossip::{MAX_LINKS, PeerVersion, Remote};
+use crate::gossip::{MAX_LINKS, PeerVersion, PlacementRules, Remote};
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId};
-use crate::limits::MAX_NAME_BYTES;
-use crate::record::{BACKPRESSURE_SINCE, Name, OVERDUE_SINCE};
+use crate::record::{BACKPRESSURE_SINCE, Name, OVERDUE_SINCE, ZONES_SINCE};
 use crate::session::Role;
 use crate::status::Reason;
 use crate::time::{Millis, Time};
@@ -121,13 +121,17 @@ impl Peering {
         cx.hello.node.as_deref().filter(|node| self.placement.excludes(node)).map(Name::from)
     }
 
-    /// Tells the gossip engine whether peers on this daemon's Kubernetes node may hold the second copy of a message.
+    /// Tells the gossip engine which peers may hold the second copy of a message.
     fn update_placement(&mut self, cx: &mut Context, now: Millis) {
-        let node = self.excluded_node(cx);
-        // A peer's node is unknown until its HELLO, so at first the exclusion is uncertain. The engine applies it as
-        // soon as it is possible (`may_exclude`), but announces it to the mesh only when it is certain (`node`).
-        let may_exclude = cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node));
-        cx.gossip.handle_placement(may_exclude, node, now);
+        let rules = PlacementRules {
+            // A peer's node is unknown until its HELLO, so at first the exclusion is uncertain. The engine applies it
+            // as soon as it is possible, but announces it to the mesh only when it is certain.
+            excludes_own_node: cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node)),
+            announced_node: self.excluded_node(cx),
+            zone: cx.hello.zone.as_deref().map(Name::from),
+            excludes_own_zone: cx.peers.exclude_own_zone,
+        };
+        cx.gossip.handle_placement(rules, now);
     }
 
     /// Turns a session into a peer session, if its HELLO and certificate match a configured peer. Without a match, a
@@ -151,7 +155,7 @@ impl Peering {
             }
             return;
         };
-        if daemon.name.len() > MAX_NAME_BYTES || daemon.node.as_ref().is_some_and(|node| node.len() > MAX_NODE_BYTES) {
+        if !daemon.has_valid_lengths() {
             return cx.sessions.close(id, Some(Reason::Protocol));
         }
 
@@ -197,18 +201,19 @@ impl Peering {
     ) {
         let name = daemon.name.as_str().into();
         let version = PeerVersion::of(daemon.records);
-        let shares_node = daemon.node.is_some() && daemon.node == cx.hello.node;
+        let proximity = Proximity::between(&cx.hello, &daemon);
         let silence_timeout_ms = self.silence_timeout_ms(cx, id);
         let fresh_ms = fresh_ms(cx.sessions.get(id).and_then(|state| state.transport));
         let remote = Remote {
             daemon: daemon.incarnation,
             name,
             version,
-            shares_node,
+            proximity,
             silence_timeout_ms,
             fresh_ms,
             knows_overdue: daemon.records >= OVERDUE_SINCE,
             knows_backpressure: daemon.records >= BACKPRESSURE_SINCE,
+            knows_zones: daemon.records >= ZONES_SINCE,
         };
         let link = if self.has_free_link(cx, index) { cx.gossip.handle_link_up(remote, time.now) } else { None };
         let Some(link) = link else { return cx.sessions.close(id, Some(Reason::Quota)) };
@@ -226,7 +231,7 @@ impl Peering {
                 index: Some(index),
                 link,
                 records: daemon.records,
-                shares_node,
+                proximity,
                 streams: BTreeMap::new(),
                 renew_at: None,
                 sent_bytes: 0,
@@ -341,7 +346,7 @@ impl Peering {
     pub(super) fn object_peers(&self, cx: &Context) -> Peers {
         Peers {
             count: cx.peers.iter().count(),
-            excludes_own_node: self.excluded_node(cx).is_some(),
+            exclusions: Exclusions { own_node: self.excluded_node(cx).is_some(), ..cx.gossip.exclusions() },
             is_any_missing: cx.peers.iter().any(|(index, _)| !cx.is_peer_connected(index)),
         }
     }

@@ -15,6 +15,7 @@ use super::shares::ShareIndex;
 use crate::admission::{Quota, Scope};
 use crate::config::{DaemonConfig, PeerIndex};
 use crate::control::DaemonHello;
+use crate::failure_domain::Proximity;
 use crate::frame::CHUNK_BYTES;
 use crate::gossip::{Cursor, LinkId};
 use crate::grant::{Principal, Validity};
@@ -101,8 +102,8 @@ pub(super) struct PeerSession {
     pub(super) link: LinkId,
     /// The version of the peer's gossip records.
     pub(super) records: u16,
-    /// Whether the peer runs on the same Kubernetes node as this daemon.
-    pub(super) shares_node: bool,
+    /// Whether the peer shares this daemon's Kubernetes node or zone.
+    pub(super) proximity: Proximity,
     /// For each tenant, the `corr_id` of the outbound gossip stream that is in use. During a renewal, that is the new
     /// stream.
     pub(super) streams: BTreeMap<TenantId, u64>,

@@ -88,6 +88,8 @@ pub struct Row {
     pub name: Name,
     /// Its node, if it lets no peer there confirm its messages.
     pub excluded_node: Option<Name>,
+    /// Its zone, if it lets no peer there confirm its messages, and relies on the others that say the same.
+    pub excluded_zone: Option<Name>,
     /// Whether it is about to end.
     pub stage: Stage,
     /// Its peers.
@@ -98,13 +100,29 @@ impl Row {
     /// The first row of an origin.
     #[must_use]
     pub fn new(origin: Incarnation, name: Name) -> Self {
-        Self { origin, version: 1, name, excluded_node: None, stage: Stage::Running, peers: Vec::new() }
+        Self {
+            origin,
+            version: 1,
+            name,
+            excluded_node: None,
+            excluded_zone: None,
+            stage: Stage::Running,
+            peers: Vec::new(),
+        }
     }
 
     /// Whether one of two origins may confirm messages of the other, if they are peers.
     #[must_use]
     pub fn may_confirm(&self, other: &Self) -> bool {
-        self.excluded_node.is_none() || self.excluded_node != other.excluded_node
+        let exclude_same_node = self.excluded_node.is_some() && self.excluded_node == other.excluded_node;
+        let exclude_same_zone = self.excluded_zone.is_some() && self.excluded_zone == other.excluded_zone;
+        !exclude_same_node && !exclude_same_zone
+    }
+
+    /// Whether this row replaces another one of its origin. A row that has come through an older daemon has lost its
+    /// zone, so the same version with a zone replaces it too.
+    pub(crate) fn supersedes(&self, known: &Self) -> bool {
+        (self.version, self.excluded_zone.is_some()) > (known.version, known.excluded_zone.is_some())
     }
 }
 
@@ -158,7 +176,7 @@ impl Item {
                     .iter()
                     .sum::<usize>()
             }
-            Self::Row(row) => 35 + 17 * row.peers.len(),
+            Self::Row(row) => 35 + row.excluded_zone.map_or(0, |_| 8) + 17 * row.peers.len(),
         }
     }
 
@@ -180,8 +198,13 @@ impl Item {
                 out.put_u32(*sum);
                 out.put_u8(u8::from(*is_retired));
             }
-            Self::Row(Row { origin, version, name, excluded_node, stage, peers }) => {
-                out.put_u8(2);
+            Self::Row(Row { origin, version, name, excluded_node, excluded_zone, stage, peers }) => {
+                if let Some(zone) = excluded_zone {
+                    out.put_u8(3);
+                    out.put_u64(zone.0);
+                } else {
+                    out.put_u8(2);
+                }
                 let node = excluded_node.unwrap_or_default();
                 [origin.0, *version, name.0, node.0].into_iter().for_each(|number| out.put_u64(number));
                 out.put_slice(&[*stage as u8, u8::try_from(peers.len()).unwrap_or(u8::MAX)]);
@@ -219,6 +242,10 @@ impl Item {
                 is_retired: decode_flag(from)?,
             }),
             2 => Self::Row(decode_row(from)?),
+            3 => {
+                let excluded_zone = Some(Name(from.try_get_u64().ok()?));
+                Self::Row(Row { excluded_zone, ..decode_row(from)? })
+            }
             _ => return None,
         })
     }
@@ -251,5 +278,5 @@ fn decode_row(from: &mut Bytes) -> Option<Row> {
         };
         peers.push((name, contact));
     }
-    Some(Row { origin, version, name, excluded_node, stage, peers })
+    Some(Row { origin, version, name, excluded_node, excluded_zone: None, stage, peers })
 }

@@ -33,6 +33,7 @@ fn items() -> Vec<Item> {
     vec![
         Item::Retirement(Retirement { entry: SERIAL, last, version: 2, generation: 3, is_settled: true }),
         Item::Count(Count { origin, base: 127, have: 128, heard: MAX_COUNT, written: 300, sum: 4, is_retired: true }),
+        Item::Row(Row { excluded_zone: Some("zone-a".into()), ..Row::new(origin, "mesh-1".into()) }),
         Item::Row(Row {
             origin,
             version: 6,
@@ -112,6 +113,7 @@ fn all() -> Vec<Record> {
             author: Incarnation(7),
             version: 2,
             name: "mesh-0".to_owned(),
+            zone: Some("zone-a".to_owned()),
             is_throttling: true,
             peers: vec![PeerInfo { name: "mesh-1".to_owned(), problems: 0x85 }],
         }]),

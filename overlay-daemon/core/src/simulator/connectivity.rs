@@ -37,6 +37,7 @@ pub(super) struct MeshView<'a> {
     pub(super) newcomers: &'a BTreeSet<Host>,
     /// The Kubernetes node of each daemon that has one.
     pub(super) nodes: &'a [usize],
+    pub(super) zones: &'a [usize],
     /// Whether anything is cut or paused.
     pub(super) has_faults: bool,
 }
@@ -71,7 +72,9 @@ impl MeshView<'_> {
         let share_node = self.nodes.get(origin).is_some_and(|node| self.nodes.get(peer) == Some(node));
         let has_three_nodes = self.nodes.iter().any(|node| *node >= 2);
         let needs_other_node = share_node && has_three_nodes;
-        !are_newcomers && !needs_other_node
+        let share_zone = self.zones.get(origin).is_some_and(|zone| self.zones.get(peer) == Some(zone));
+        let needs_other_zone = share_zone && self.daemons.values().any(Daemon::excludes_own_zone);
+        !are_newcomers && !needs_other_node && !needs_other_zone
     }
 
     /// The blind spots of a daemon that does not hear the daemons `unheard`.

@@ -13,14 +13,14 @@ use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use super::refusals::Refusals;
 use crate::config::{
-    DaemonConfig, Drain, FORMAT, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Readiness, Tls, Token,
+    DaemonConfig, Drain, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Readiness, Tls, Token,
 };
 use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::Incarnation;
 use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
 use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
-use crate::record::Record;
+use crate::record::{Item, Record, ZONES_SINCE};
 use crate::transport::Transport;
 
 /// A busy daemon updates its readiness this often.
@@ -39,10 +39,8 @@ pub(super) fn default_config() -> DaemonConfig {
 pub(super) fn peers_file(host: Host, peers: &BTreeSet<Host>, newcomers: &BTreeSet<Host>) -> PeersConfig {
     let own_newcomers = newcomers.iter().copied().filter(|other| *other == host || peers.contains(other));
     PeersConfig {
-        format: FORMAT,
-        name: daemon_name(host),
         newcomers: own_newcomers.map(daemon_name).collect(),
-        peers: peers.iter().copied().map(peer_entry).collect(),
+        ..PeersConfig::new(daemon_name(host), peers.iter().copied().map(peer_entry).collect())
     }
 }
 
@@ -105,6 +103,7 @@ pub(super) struct Daemon {
     next_heartbeat_at: u64,
     /// What its readiness probe says, if it tracks its readiness.
     pub(super) is_ready: bool,
+    knows_zones: bool,
     host: Host,
     drain: Drain,
     peer_table: PeerTable,
@@ -138,7 +137,8 @@ impl Daemon {
         let report = ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() };
         node.handle_readiness(report, Shedding::Off);
         network.listen(host);
-        let peer_table = PeerTable::new(&peers.peers);
+        let mut peer_table = PeerTable::new(&peers.peers);
+        peer_table.exclude_own_zone = peers.exclude_own_zone;
         let dialers = peer_table.iter().map(|(index, peer)| (index, dialer_for(peer))).collect();
         Self {
             node,
@@ -150,6 +150,7 @@ impl Daemon {
             readiness: None,
             next_heartbeat_at: 0,
             is_ready: true,
+            knows_zones: true,
             host,
             drain,
             peer_table,
@@ -161,6 +162,18 @@ impl Daemon {
 
     pub(super) fn peers(&self) -> impl Iterator<Item = Host> {
         self.dialers.values().map(|dialer| dialer.peer)
+    }
+
+    /// Whether its peers file has the rule for zones.
+    pub(super) fn excludes_own_zone(&self) -> bool {
+        self.peer_table.exclude_own_zone
+    }
+
+    /// Lets it act as a daemon of the last release without zones.
+    pub(super) fn predate_zones(&mut self) {
+        assert!(!self.excludes_own_zone(), "such a daemon rejects its peers file");
+        self.knows_zones = false;
+        self.node.set_records(ZONES_SINCE - 1);
     }
 
     /// Whether it dials a daemon, or still has a session with it.
@@ -179,6 +192,7 @@ impl Daemon {
     /// Reloads the peers file.
     pub(super) fn set_peers(&mut self, file: &PeersConfig, now: u64) {
         self.peer_table.newcomers.clone_from(&file.newcomers);
+        self.peer_table.exclude_own_zone = file.exclude_own_zone;
         let changed = self.peer_table.update(&file.peers);
         for index in changed {
             self.dialers.remove(&index);
@@ -331,6 +345,7 @@ impl Daemon {
     ) {
         let sender = self.remote_hosts[&socket];
         if frame.app == AppProto::GOSSIP && frame.flags == Flags::REQ {
+            assert!(self.knows_zones || !has_zone(&frame.payload), "daemon {} gets an unknown record", self.host);
             self.heard.add(heard_by_sender);
             self.last_gossip_from = Some(sender);
             if let Some(wire) = &mut truth.wire {
@@ -428,6 +443,16 @@ impl Daemon {
         } else {
             self.refusals.handle_frame_to_client(frame);
         }
+    }
+}
+
+fn has_zone(payload: &Bytes) -> bool {
+    match Record::decode(payload.clone()) {
+        Some(Record::Table(table)) => {
+            table.items.iter().any(|item| matches!(item, Item::Row(row) if row.excluded_zone.is_some()))
+        }
+        Some(Record::Members(infos)) => infos.iter().any(|info| info.zone.is_some()),
+        _ => false,
     }
 }
 

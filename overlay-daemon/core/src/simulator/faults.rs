@@ -7,11 +7,16 @@ use super::daemon::{Daemon, peers_file};
 use super::network::{Crash, Host, Input};
 use super::process_set::ProcessSet;
 use super::world::World;
+use crate::config::PeersConfig;
 
 impl World {
     /// Puts the daemons on Kubernetes nodes, before they start.
     pub(super) fn place(&mut self, nodes: &[usize]) {
         self.nodes = nodes.to_vec();
+    }
+
+    fn peers_file(&self, host: Host) -> PeersConfig {
+        PeersConfig { exclude_own_zone: self.excludes_own_zone, ..peers_file(host, &self.plan[host], &self.newcomers) }
     }
 
     /// Starts a daemon, unless it runs or never returns.
@@ -21,7 +26,7 @@ impl World {
         }
         trace!(self.network, "daemon {host} has the peers {:?}", self.plan[host]);
         let config = self.configs[host].clone();
-        let peers = peers_file(host, &self.plan[host], &self.newcomers);
+        let peers = self.peers_file(host);
         let is_first_start = self.truth.latest_process(host) == ProcessSet::EMPTY;
         let mut daemon = Daemon::start(host, config, &peers, &mut self.network, &mut self.truth);
         if is_first_start && self.newcomers.contains(&host) {
@@ -30,6 +35,11 @@ impl World {
         }
         if let Some(node) = self.nodes.get(host) {
             daemon.node.set_node(format!("node-{node}"));
+        }
+        if self.predating_zones.contains(&host) {
+            daemon.predate_zones();
+        } else if let Some(zone) = self.zones.get(host) {
+            daemon.node.set_zone(format!("zone-{zone}"));
         }
         if let Some(error_ms) = self.clock_errors.get(host) {
             daemon.clock.set_error(*error_ms);
@@ -55,7 +65,7 @@ impl World {
     /// Gives a running daemon the peers that the plan has for it now.
     pub(super) fn reload_peers(&mut self, host: Host) {
         trace!(self.network, "daemon {host} gets the peers {:?}", self.plan[host]);
-        let peers = peers_file(host, &self.plan[host], &self.newcomers);
+        let peers = self.peers_file(host);
         self.daemons.get_mut(&host).unwrap().set_peers(&peers, self.network.now);
         self.wake(host);
         self.update_connectivity();

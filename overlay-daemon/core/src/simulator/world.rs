@@ -64,6 +64,12 @@ pub(super) struct World {
     pub(super) clock_errors: Vec<i64>,
     /// The Kubernetes node of each daemon that has one.
     pub(super) nodes: Vec<usize>,
+    /// The zone of each daemon that has one.
+    pub(super) zones: Vec<usize>,
+    /// Whether the peers files that daemons read from now on have the rule for zones.
+    pub(super) excludes_own_zone: bool,
+    /// The daemons that start as the last release without zones.
+    pub(super) predating_zones: BTreeSet<Host>,
     /// The tenant of the clients that are added from now on.
     pub(super) tenant: TenantId,
 
@@ -94,6 +100,9 @@ impl World {
             configs: vec![default_config(); members.max(MAX_GROWN_DAEMONS)],
             clock_errors: Vec::new(),
             nodes: Vec::new(),
+            zones: Vec::new(),
+            excludes_own_zone: false,
+            predating_zones: BTreeSet::new(),
             tenant: TenantId(0),
             never_returns: None,
             is_cut: false,
@@ -251,6 +260,7 @@ impl World {
             plan: &self.plan,
             newcomers: &self.newcomers,
             nodes: &self.nodes,
+            zones: &self.zones,
             has_faults: self.is_cut || self.is_overloaded || !self.paused.is_empty(),
         };
         self.connectivity.update(&mesh, &mut self.truth);

@@ -37,7 +37,6 @@ const CREDIT_EVERY_PIECES: u32 = WINDOW_PIECES / 4;
 
 const OUT_OF_REACH: Rejection =
     unavailable("the value's content is out of reach: the daemons that keep it are missing or cut off");
-const NO_OTHER_NODE: Rejection = unavailable("no peer on another node is connected that could keep the second copy");
 const NO_KEEPER: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
     "no peer has room for the second copy of the object. Remove others, wait until they expire, or raise \
@@ -337,7 +336,7 @@ fn give_up_put(state: &mut State, key: ObjectKey) -> Rejection {
     let rejection = if state.cx.peer_streams.is_cut_off(key.tenant) {
         NO_PEER
     } else if keepers::eligible_partners(state, key).is_empty() {
-        NO_OTHER_NODE
+        state.cx.peer_streams.exclusions().rejection()
     } else {
         NO_KEEPER
     };

@@ -175,11 +175,11 @@ impl Engine {
     fn handle_event(&mut self, event: Event) {
         let state = &mut self.state;
         match event {
-            Event::Opened(id, tenant, Purpose::PeerStream { daemon, shares_node, knows_leases }) => {
+            Event::Opened(id, tenant, Purpose::PeerStream { daemon, proximity, knows_leases }) => {
                 let stream = PeerStream {
                     tenant,
                     daemon,
-                    shares_node,
+                    proximity,
                     knows_leases,
                     drain: DrainReports::default(),
                     piece_at: Millis(0),
@@ -191,7 +191,7 @@ impl Engine {
             Event::Closed(id) if state.cx.peer_streams.get(id).is_some() => self.remove_peer_stream(id),
             Event::Closed(id) => self.clients.handle_closed(state, id),
             Event::Limits(limits) => state.cx.limits = limits,
-            Event::Peers(peers) => state.cx.peer_streams.set_peers(peers),
+            Event::Peers(peers) => keepers::handle_peers(state, peers),
             Event::Named(namings) => {
                 for naming in namings {
                     leases::handle_named(state, naming);
@@ -239,9 +239,7 @@ impl Engine {
         for key in state.copies.matching(|key, copy| key.tenant == stream.tenant && !copy.is_whole()) {
             receive::announce_all_pieces(state, id, key);
         }
-        if !stream.shares_node {
-            keepers::split_pairs_on_own_node(state, stream.tenant);
-        }
+        keepers::split_closer_pairs(state, id);
         keepers::retry_soon(state);
     }
 

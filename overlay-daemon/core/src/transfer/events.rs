@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use crate::config::ObjectLimits;
+use crate::failure_domain::{Exclusions, Proximity};
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectName;
 use crate::status::Rejection;
@@ -24,8 +25,8 @@ pub enum Purpose {
     PeerStream {
         /// The peer's process.
         daemon: Incarnation,
-        /// Whether the peer runs on this daemon's Kubernetes node.
-        shares_node: bool,
+        /// Whether the peer shares this daemon's Kubernetes node or zone.
+        proximity: Proximity,
         /// Whether the peer has version 0.4 or a later one.
         knows_leases: bool,
     },
@@ -54,8 +55,8 @@ pub enum Purpose {
 pub struct Peers {
     /// How many there are. If there are any, an object is accepted only once one of them has it too.
     pub count: usize,
-    /// Whether that peer must be on another Kubernetes node.
-    pub excludes_own_node: bool,
+    /// Where that peer must not be.
+    pub exclusions: Exclusions,
     /// Whether one of them has no session. The peer streams don't show that, since a former peer's stream may still be
     /// open.
     pub is_any_missing: bool,

@@ -1,5 +1,5 @@
 //! An object must survive the loss of any one daemon, without a coordinator. So two peers keep it as partners, on
-//! different Kubernetes nodes where that is possible. One that loses its partner finds a new one, and one that drains
+//! different Kubernetes nodes or zones where possible. One that loses its partner finds a new one, and one that drains
 //! stays until its partner has done so. `role` has the states.
 //!
 //! A lone keeper sends Keep to one peer at a time, which answers:
@@ -16,7 +16,7 @@
 
 use super::context::Context;
 use super::copies::LocalCopy;
-use super::events::StreamId;
+use super::events::{Peers, StreamId};
 use super::key::ObjectKey;
 use super::leases;
 use super::receive;
@@ -24,7 +24,6 @@ use super::role::{OFFER_WAIT_MS, PartnerSearch, Role};
 use super::search::{PEERS_ONLY, Search};
 use super::state::State;
 use crate::backoff::Jitter;
-use crate::identity::TenantId;
 use crate::object::{Description, ObjectRecord};
 
 /// For how many objects a Keep may be unanswered at the same time. The other objects wait.
@@ -155,15 +154,15 @@ impl PeerCopy {
 
 /// The peers that may become the partner, in the order in which they are asked.
 ///
-/// Peers on other nodes come first, and among these the ones that need no transfer. Ties are broken by rendezvous
+/// The farthest peers come first, and among these the ones that need no transfer. Ties are broken by rendezvous
 /// hashing, so all daemons have the same order for an object, and two lone keepers choose each other.
 pub(super) fn eligible_partners(state: &State, key: ObjectKey) -> Vec<StreamId> {
     let peer_streams = &state.cx.peer_streams;
-    // For an object that was accepted, a second copy on this node is better than none.
+    // For an object that was accepted, a second copy nearby is better than none.
     let is_accepted = state.copies.get(key).is_some_and(|copy| !copy.is_provisional);
-    let may_share_node = is_accepted || !peer_streams.excludes_own_node();
+    let exclusions = peer_streams.exclusions();
     let mut eligible = peer_streams.matching(|stream| {
-        stream.tenant == key.tenant && !stream.is_leaving() && (may_share_node || !stream.shares_node)
+        stream.tenant == key.tenant && !stream.is_leaving() && (is_accepted || exclusions.allow(stream.proximity))
     });
 
     let object_seed = key.name.0.first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -171,7 +170,7 @@ pub(super) fn eligible_partners(state: &State, key: ObjectKey) -> Vec<StreamId> 
         let stream = peer_streams.get(*id)?;
         // The first number of a generator with this seed serves as the hash.
         let hash = Jitter::new(object_seed ^ stream.daemon.0).below(u64::MAX);
-        Some((stream.shares_node, PeerCopy::of(&state.search, key, *id), hash))
+        Some((exclusions.rank(stream.proximity), PeerCopy::of(&state.search, key, *id), hash))
     });
     eligible
 }
@@ -355,10 +354,27 @@ pub(super) fn handle_dropped(state: &mut State, stream: StreamId, key: ObjectKey
     }
 }
 
-/// Ends the pairs within this daemon's node, because a peer on another node has appeared. If no other peer has the
-/// capacity, the two keepers come back to each other.
-pub(super) fn split_pairs_on_own_node(state: &mut State, tenant: TenantId) {
-    for stream in state.cx.peer_streams.matching(|stream| stream.tenant == tenant && stream.shares_node) {
+/// The node describes the peers anew. When the own zone becomes excluded, the pairs within it must part.
+pub(super) fn handle_peers(state: &mut State, peers: Peers) {
+    let is_zone_newly_excluded = peers.exclusions.own_zone && !state.cx.peer_streams.exclusions().own_zone;
+    state.cx.peer_streams.set_peers(peers);
+    if is_zone_newly_excluded {
+        for stream in state.cx.peer_streams.matching(|stream| !stream.is_leaving()) {
+            split_closer_pairs(state, stream);
+        }
+    }
+}
+
+/// Ends the pairs within this daemon's node or zone, if the peer `candidate` would be a better partner. If no better
+/// peer has the capacity, the two keepers come back to each other.
+pub(super) fn split_closer_pairs(state: &mut State, candidate: StreamId) {
+    let peer_streams = &state.cx.peer_streams;
+    let Some(candidate) = peer_streams.get(candidate) else { return };
+    let exclusions = peer_streams.exclusions();
+    let closer = peer_streams.matching(|stream| {
+        stream.tenant == candidate.tenant && exclusions.rank(stream.proximity) > exclusions.rank(candidate.proximity)
+    });
+    for stream in closer {
         for key in state.copies.matching(|_, copy| copy.role == Role::PairedKeeper(stream) && copy.is_whole()) {
             state.cx.peer_streams.send(stream, &ObjectRecord::Refuse(key.name));
             lose_partner(state, stream, key, OFFER_WAIT_MS);

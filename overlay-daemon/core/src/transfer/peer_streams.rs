@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::events::{Command, Peers, StreamId};
 use super::key::ObjectKey;
 use crate::config::MAX_PEERS;
+use crate::failure_domain::{Exclusions, Proximity};
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectRecord;
 use crate::time::Millis;
@@ -31,9 +32,8 @@ pub(super) struct PeerStream {
     pub(super) tenant: TenantId,
     /// The peer's process.
     pub(super) daemon: Incarnation,
-    /// Whether the peer runs on this daemon's Kubernetes node. Two copies on one node are lost together, so other peers
-    /// are preferred for an object's second copy.
-    pub(super) shares_node: bool,
+    /// Whether the peer shares this daemon's Kubernetes node or zone.
+    pub(super) proximity: Proximity,
     /// Whether the peer has version 0.4 or later. That version added both roll calls and leases.
     pub(super) knows_leases: bool,
     pub(super) drain: DrainReports,
@@ -63,8 +63,7 @@ impl PeerStream {
 /// The open peer streams of all tenants, and the commands that wait for the node.
 #[derive(Debug, Default)]
 pub(super) struct PeerStreams {
-    /// What the node says about the configured peers: their number, whether any has no session, and whether the second
-    /// copy of an object must be on another Kubernetes node.
+    /// What the node says about the configured peers.
     configured: Peers,
     by_stream: BTreeMap<StreamId, PeerStream>,
     /// The daemons that have sent a piece of an object with a wrong hash, newest first.
@@ -87,10 +86,9 @@ impl PeerStreams {
         self.configured.count > 0
     }
 
-    /// Whether a new object's second copy must be on another Kubernetes node. That is so if there are peers on at least
-    /// two other Kubernetes nodes.
-    pub(super) fn excludes_own_node(&self) -> bool {
-        self.configured.excludes_own_node
+    /// Where the second copy of a new object must not be.
+    pub(super) fn exclusions(&self) -> Exclusions {
+        self.configured.exclusions
     }
 
     /// A tenant's streams to the peers that are not leaving.

@@ -6,6 +6,7 @@ mod memory_disk;
 mod spreading;
 mod thin_links;
 mod keeping;
+mod zones;
 mod operations;
 mod bounds;
 mod hostile;

@@ -63,6 +63,10 @@ impl<'a> Entry<'a> {
         }
     }
 
+    fn zone(&self, detail: Detail) -> Option<String> {
+        self.member.zone.as_deref().map(|zone| detail.shorten(ascii(zone)))
+    }
+
     fn group(&self) -> Group {
         match (self.conditions[0], self.faults.first()) {
             (condition, _) if condition < Condition::Unknown => Group::Troubled(condition),
@@ -136,7 +140,9 @@ fn summary(view: &MeshView, entries: &[Entry<'_>]) -> Vec<String> {
 fn daemons(entries: &[Entry<'_>], detail: Detail) -> Vec<String> {
     let name_width = entries.iter().map(|entry| entry.name.len()).max().unwrap_or(0);
     let peers_width = WIDTH - MIDDLE_WIDTH - name_width.clamp("(9999 more)".len(), Detail::DEFAULT.name_width);
-    let mut rows = vec![["NAME", "STATUS", "LINKS", "PEERS"].map(String::from)];
+    let zone_width = entries.iter().filter_map(|entry| entry.zone(Detail::DEFAULT)).map(|zone| zone.len()).max();
+    let peers_width = peers_width - zone_width.map_or(0, |width| width.max("ZONE".len()) + GAP);
+    let mut rows = vec![["NAME", "STATUS", "LINKS", "ZONE", "PEERS"].map(String::from)];
     for group in entries.chunk_by(|left, right| left.group() == right.group()) {
         // The line that stands for a single daemon may as well show it.
         let shown = if group.len() - 1 <= detail.group_rows { group.len() } else { detail.group_rows };
@@ -145,14 +151,23 @@ fn daemons(entries: &[Entry<'_>], detail: Detail) -> Vec<String> {
         }
         if let Some(next) = group.get(shown) {
             let more = format!("({} more)", group.len() - shown);
-            rows.push([more, next.conditions[0].word().to_owned(), String::new(), "--all lists them".to_owned()]);
+            rows.push([
+                more,
+                next.conditions[0].word().to_owned(),
+                String::new(),
+                String::new(),
+                "--all lists them".to_owned(),
+            ]);
         }
     }
-    align(rows, GAP)
+    if zone_width.is_some() {
+        return align(rows, GAP);
+    }
+    align(rows.into_iter().map(|[name, status, links, _zone, peers]| [name, status, links, peers]), GAP)
 }
 
 /// A daemon takes a line for each of its conditions, and for each list of its peers.
-fn daemon_rows(entry: &Entry<'_>, peers_width: usize, detail: Detail) -> Vec<[String; 4]> {
+fn daemon_rows(entry: &Entry<'_>, peers_width: usize, detail: Detail) -> Vec<[String; 5]> {
     let peers = &entry.member.peers;
     let up = peers.iter().filter(|link| link.state == LinkState::Up).count();
     let links = if is_reachable(entry.member) { format!("{up}/{}", peers.len()) } else { "-".to_owned() };
@@ -160,6 +175,7 @@ fn daemon_rows(entry: &Entry<'_>, peers_width: usize, detail: Detail) -> Vec<[St
         vec![detail.shorten(entry.name.clone())],
         entry.conditions.iter().map(|condition| condition.word().to_owned()).collect(),
         vec![links],
+        vec![entry.zone(detail).unwrap_or_else(|| "-".to_owned())],
         peer_lines(entry.member, peers_width, detail),
     ];
     let height = columns.iter().map(Vec::len).max().unwrap_or(0);

@@ -106,3 +106,18 @@ fn a_daemon_is_slow_if_only_its_peers_notice() {
     view.members[3].peers[0].problems = Some(vec![LinkProblem::LatePings]);
     assert_eq!(words::Condition::all_of(&view.members[2], &view), [words::Condition::Slow]);
 }
+
+#[test]
+fn zones_get_a_column_if_any_daemon_has_one() {
+    let mut view = ring("mesh", 3);
+    view.members[0].zone = Some("eu-west-1a".to_owned());
+    view.members[1].zone = Some("\x1b[2J\t".to_owned());
+    let expected = "\
+NAME    STATUS  LINKS  ZONE        PEERS
+mesh-0  alive   2/2    eu-west-1a  mesh-1 mesh-2
+mesh-1  alive   2/2    ?[2J?       mesh-0 mesh-2
+mesh-2  alive   2/2    -           mesh-0 mesh-1
+";
+    let text = table::fit(&view, 24);
+    assert!(text.contains(expected), "{text}");
+}

@@ -42,7 +42,9 @@ pub(super) fn parse(
             }
         }
         // TOML gives a line at the end of the file to the last table.
-        t.refuse("newcomers", "must come before the first [[peer]]", e);
+        for key in ["newcomers", "exclude_own_zone"] {
+            t.refuse(key, "must come before the first [[peer]]", e);
+        }
         t.finish(e);
         if list.len() > MAX_PEERS {
             root.error("peer", format!("must name at most {MAX_PEERS} peers, counting each ordinal"), e);

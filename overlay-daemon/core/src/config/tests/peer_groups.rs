@@ -63,3 +63,15 @@ fn newcomers_at_the_end_of_the_file_are_refused_with_their_right_place() {
     assert_eq!(errors.len(), 1, "{errors:?}");
     assert!(errors[0].ends_with("newcomers: must come before the first [[peer]]"), "{errors:?}");
 }
+
+#[test]
+fn the_switch_for_zones_is_written_only_when_it_is_on() {
+    let off = parse_peers(GROUP).unwrap();
+    let on = parse_peers(&format!("exclude_own_zone = true\n{GROUP}")).unwrap();
+    for (file, is_on) in [(off, false), (on, true)] {
+        for text in [file.to_toml().unwrap(), file.to_compact_toml().unwrap()] {
+            assert_eq!(text.contains("zone"), is_on, "{text}");
+            assert_eq!(parse_peers(&text).unwrap().exclude_own_zone, is_on);
+        }
+    }
+}

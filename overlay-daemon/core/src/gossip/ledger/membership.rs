@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::reachability::{Reachability, Rows, distances, live_contacts};
+use super::zones;
 use crate::identity::Incarnation;
 use crate::record::{Name, Row, Stage};
 
@@ -117,6 +118,18 @@ impl Membership {
         }
     }
 
+    /// Moves the zone in this daemon's row towards that of its peers file.
+    pub(super) fn review_zone(&mut self, configured: Option<Name>) {
+        if configured.is_some() || !zones::awaits_retirement(&self.rows, &self.reachability) {
+            self.change_own_row(|row| row.excluded_zone = configured);
+        }
+    }
+
+    /// Whether any daemon may rely on the rule for [zones].
+    pub(in crate::gossip) fn is_zone_rule_relied_on(&self) -> bool {
+        zones::is_relied_on(&self.rows)
+    }
+
     pub(super) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
@@ -138,7 +151,8 @@ impl Membership {
 
     pub(super) fn update_reachability(&mut self, has_retirement: impl Fn(Incarnation) -> bool) {
         if self.is_reachability_stale {
-            self.reachability = Reachability::new(&self.rows, self.own, has_retirement);
+            let rows = zones::reliable_rows(&self.rows, self.own);
+            self.reachability = Reachability::new(&rows, self.own, has_retirement);
             self.is_reachability_stale = false;
         }
     }

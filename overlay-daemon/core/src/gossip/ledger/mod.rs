@@ -5,7 +5,7 @@
 //! | Module | Question |
 //! | --- | --- |
 //! | `sequence`, `sequences` | Which numbers of each origin does this daemon have? |
-//! | `reachability`, `membership` | Which origins are within reach, and can a message be hidden with the others? |
+//! | `reachability`, `zones`, `membership` | Which origins are within reach, and can a message be hidden with the others? |
 //! | `retirements` | Which origins have ended, so that positions need not list them? |
 //! | `changes`, `origin_table` | What do peers tell each other about all that? |
 //! | `peer_snapshot`, `newcomers` | What does this daemon's own row say about its peers? |
@@ -16,6 +16,7 @@
 mod sequence;
 mod sequences;
 mod reachability;
+mod zones;
 mod membership;
 mod retirements;
 mod changes;
@@ -65,6 +66,8 @@ pub(crate) use sequences::MAX_ORIGINS;
 pub(super) struct Ledger {
     table: OriginTable,
     newcomers: Newcomers,
+    /// This daemon's zone, if its peers file excludes it.
+    excluded_zone: Option<Name>,
     ended: EndedOrigins,
     unknown_origins: UnknownOrigins,
     /// None once the daemon has the messages from before its start.
@@ -88,6 +91,7 @@ impl Ledger {
         Self {
             table: OriginTable::new(own, name),
             newcomers: Newcomers::new(name),
+            excluded_zone: None,
             ended: EndedOrigins::default(),
             unknown_origins: UnknownOrigins::default(),
             startup: Some(Startup::new(now)),
@@ -124,6 +128,7 @@ impl Ledger {
         self.newcomers.review_introduction(snapshot, &self.table.membership);
         let peers = self.newcomers.peers_for_row(snapshot, &self.table.membership, now);
         self.table.membership.change_own_row(|row| row.peers = peers);
+        self.table.membership.review_zone(self.excluded_zone);
         self.table.update_reachability();
         self.newcomers.note_reached(&self.table.membership, now);
     }
@@ -425,7 +430,11 @@ impl Ledger {
         self.table.membership.change_own_row(|row| row.stage = stage);
     }
 
-    pub(super) fn set_excluded_node(&mut self, node: Option<Name>) {
+    pub(super) fn set_excluded(&mut self, node: Option<Name>, zone: Option<Name>) {
+        // Whoever gets the new row must know of the messages that only this node or zone may have.
+        self.declare_confirmed();
+        self.excluded_zone = zone;
+        self.table.membership.review_zone(zone);
         self.table.membership.change_own_row(|row| row.excluded_node = node);
     }
 

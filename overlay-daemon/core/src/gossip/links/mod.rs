@@ -16,6 +16,7 @@ mod assembly;
 use std::collections::BTreeMap;
 
 use super::ledger::Sequence;
+use crate::failure_domain::Proximity;
 use crate::freshness::Freshness;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::Name;
@@ -51,8 +52,8 @@ pub struct Remote {
     pub name: Name,
     /// The version of the protocol that it speaks.
     pub version: PeerVersion,
-    /// Whether it runs on this daemon's own node.
-    pub shares_node: bool,
+    /// Whether it shares this daemon's node or zone.
+    pub proximity: Proximity,
     /// After this many milliseconds without a frame, it counts as out of reach.
     pub silence_timeout_ms: u64,
     /// It also does so this many milliseconds after the last ping that it has answered.
@@ -61,6 +62,8 @@ pub struct Remote {
     pub knows_overdue: bool,
     /// Whether its records are of [`BACKPRESSURE_SINCE`](crate::record::BACKPRESSURE_SINCE) or later.
     pub knows_backpressure: bool,
+    /// Whether its records are of [`ZONES_SINCE`](crate::record::ZONES_SINCE) or later.
+    pub knows_zones: bool,
 }
 
 /// A session with a peer.

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::control::Follow;
+use crate::failure_domain::Proximity;
 use crate::identity::TopicFilter;
 use crate::record::PageEntry;
 
@@ -195,11 +196,12 @@ impl Mesh {
                 daemon,
                 name: Name(other as u64),
                 version,
-                shares_node: false,
+                proximity: Proximity::Apart,
                 silence_timeout_ms: u64::MAX,
                 fresh_ms: u64::MAX,
                 knows_overdue: false,
                 knows_backpressure: false,
+                knows_zones: false,
             };
             let link = member.engine.handle_link_up(remote, self.now).unwrap();
             member.links.insert(other, link);

@@ -13,6 +13,7 @@ pub(super) fn with_origin() -> Scripted {
     let own = (Name(1), Contact::Live(OWN));
     let of_peer = Row {
         excluded_node: None,
+        excluded_zone: None,
         origin,
         version: 2,
         name,

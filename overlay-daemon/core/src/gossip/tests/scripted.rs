@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::*;
 use crate::counts::Serial;
+use crate::failure_domain::Proximity;
 use crate::record::{Contact, Count, Item, Label, Page, PageEntry, Range, Row, Table, Trace};
 
 /// The indexes of links in [`Scripted::links`].
@@ -156,11 +157,12 @@ impl Scripted {
             daemon: origin,
             name,
             version,
-            shares_node: false,
+            proximity: Proximity::Apart,
             silence_timeout_ms: u64::MAX,
             fresh_ms: u64::MAX,
             knows_overdue: false,
             knows_backpressure: false,
+            knows_zones: false,
         };
         let link = self.engine.handle_link_up(remote, self.now).unwrap();
         for tenant in [TENANT, OTHER] {

@@ -9,7 +9,7 @@ use crate::identity::{Incarnation, TenantId};
 use crate::node::context::Context;
 use crate::node::events::SessionId;
 use crate::outbox::{Source, TrafficClass};
-use crate::record::{MEMBERS_SINCE, MemberInfo, Name, Record};
+use crate::record::{MEMBERS_SINCE, MemberInfo, Name, Record, ZONES_SINCE};
 use crate::time::{Deadline, Millis};
 
 /// The memory that all infos may take. One that does not fit is ignored, and its daemon is shown as unknown.
@@ -34,6 +34,7 @@ struct Stream {
     link: LinkId,
     tenant: TenantId,
     corr_id: u64,
+    knows_zones: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,8 +53,8 @@ impl Directory {
         self.update_streams(cx);
         for info in infos {
             let author = info.author;
-            let known_version = self.get(author).map_or(0, |known| known.version);
-            if author == cx.hello.incarnation || info.version < known_version {
+            let is_outdated = self.get(author).is_some_and(|known| known.supersedes(&info));
+            if author == cx.hello.incarnation || is_outdated {
                 continue;
             }
             let freed = self.get(author).map_or(0, MemberInfo::memory);
@@ -61,7 +62,7 @@ impl Directory {
                 // The earlier info may describe a healthy daemon.
                 self.entries.remove(&author);
                 self.bytes -= freed;
-            } else if info.version > known_version {
+            } else if self.get(author).is_none_or(|known| info.supersedes(known)) {
                 self.insert(info, now);
                 self.next_flush.by(now.after(BATCH_MS));
             }
@@ -137,7 +138,7 @@ impl Directory {
         for (session, _, peer) in cx.sessions.peers().filter(|(.., peer)| peer.records >= MEMBERS_SINCE) {
             let first = peer.streams.iter().find(|(tenant, _)| cx.sessions.is_exchanging(peer.link, **tenant));
             let Some((&tenant, &corr_id)) = first else { continue };
-            let stream = Stream { session, link: peer.link, tenant, corr_id };
+            let stream = Stream { session, link: peer.link, tenant, corr_id, knows_zones: peer.records >= ZONES_SINCE };
             let unsent = before.remove(&stream).unwrap_or_else(|| self.entries.keys().copied().collect());
             self.unsent.insert(stream, unsent);
         }
@@ -180,7 +181,11 @@ fn next_batch<'a>(cx: &Context, stream: Stream, unsent: impl Iterator<Item = &'a
         let mut tenants = cx.config.overlay.tenants.iter().filter(|tenant| gossip.has_row(**tenant, info.author));
         if tenants.any(|tenant| cx.sessions.is_exchanging(stream.link, *tenant)) {
             bytes += info.memory();
-            infos.push(info.clone());
+            let mut info = info.clone();
+            if !stream.knows_zones {
+                info.zone = None;
+            }
+            infos.push(info);
         }
         if bytes >= RECORD_BYTES {
             break;

@@ -121,7 +121,14 @@ impl Members {
             }
         }
         let is_throttling = self.throttling().is_some();
-        MemberInfo { author: cx.hello.incarnation, version: 0, name: cx.hello.name.clone(), is_throttling, peers }
+        MemberInfo {
+            author: cx.hello.incarnation,
+            version: 0,
+            name: cx.hello.name.clone(),
+            zone: cx.hello.zone.clone(),
+            is_throttling,
+            peers,
+        }
     }
 
     fn report_duplicates(&mut self, cx: &mut Context, now: Millis) {

@@ -32,13 +32,17 @@ impl Members {
             let info = if row.origin == own.author { Some(&own) } else { self.directory.get(row.origin) };
             members.push(Member {
                 status: if row.stage == Stage::Running { MemberStatus::Alive } else { MemberStatus::Leaving },
+                zone: info.and_then(|info| info.zone.clone()),
                 lagging: info.map(|_| self.lagged_at.contains_key(&row.origin)),
                 throttling: info.map(|info| info.is_throttling),
                 duplicate: self.duplicates.contains(row.name),
                 ..graph.member(row, info)
             });
         }
-        members.extend(graph.absent_members(cx.gossip.overview()));
+        for absent in graph.absent_members(cx.gossip.overview()) {
+            let zone = absent.incarnation.and_then(|process| self.directory.get(process)?.zone.clone());
+            members.push(Member { zone, ..absent });
+        }
         members.sort_by(|left, right| left.name.cmp(&right.name));
 
         // After a silence, a session answers again before both ends rely on it.

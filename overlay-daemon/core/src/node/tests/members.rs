@@ -1,7 +1,6 @@
 //! Faults at some daemons, as another daemon shows them.
 
 use super::*;
-use crate::config::FORMAT;
 use crate::control::LaterOperation;
 use crate::members::LinkProblem::{AtCap, LatePings, MissesPings};
 use crate::members::{LinkProblem, LinkState, MemberStatus, MeshView};
@@ -15,7 +14,7 @@ fn start(sim: &mut Sim, node: usize, name: &str, peers: &[usize]) {
         transport: Transport::Tcp,
     };
     let peers = peers.iter().map(peer).collect();
-    let peers = PeersConfig { format: FORMAT, name: name.to_owned(), newcomers: Vec::new(), peers };
+    let peers = PeersConfig::new(name, peers);
     let incarnation = Incarnation(1 + sim.elapsed_ms() + node as u64);
     let config = sim.nodes[node].cx.config.clone();
     sim.nodes[node] = Node::new(config, &peers, sim::identity(node), incarnation, sim.clock().now);
@@ -183,4 +182,22 @@ fn only_a_name_that_stays_duplicate_is_a_warning() {
         assert_eq!(logged(&mut sim, node, "twice"), ["node-1 runs twice"]);
     }
     assert_eq!(view(&mut sim, 0).members.iter().filter(|member| member.duplicate).count(), 2);
+}
+
+#[test]
+fn zones_are_shown_beyond_a_released_daemon_and_after_a_loss() {
+    let mut sim = ring(|sim| {
+        sim.nodes[1].cx.hello.records = 7;
+        sim.nodes[0].set_zone("a".to_owned());
+        sim.nodes[2].set_zone("b".to_owned());
+    });
+    let zones = |view: MeshView| Vec::from_iter(view.members.into_iter().filter_map(|member| member.zone));
+    assert_eq!(zones(view(&mut sim, 0)), ["a", "b"]);
+    assert!(zones(view(&mut sim, 1)).is_empty());
+    sim.cut(1, 2);
+    sim.cut(2, 3);
+    sim.run(3_000);
+    let after = view(&mut sim, 0);
+    assert_eq!(after.members[2].status, MemberStatus::Unreachable);
+    assert_eq!(zones(after), ["a", "b"]);
 }

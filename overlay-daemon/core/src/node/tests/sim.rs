@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::config::{FORMAT, KeyExchange, Peer, Profile, Tls, Token};
+use crate::config::{KeyExchange, Peer, Profile, Tls, Token};
 use crate::control::{Operation, json};
 use crate::grant::{Claims, LOCAL_SUBJECT, SignedBy, TokenKey};
 use crate::identity::{TenantId, TopicFilter};
@@ -91,7 +91,7 @@ impl Sim {
                     transport: Transport::Tcp,
                 })
                 .collect();
-            let peers = PeersConfig { format: FORMAT, name: format!("node-{n}"), newcomers: Vec::new(), peers };
+            let peers = PeersConfig::new(format!("node-{n}"), peers);
             Node::new(config, &peers, identity(n), Incarnation(n as u64 + 1), START)
         });
         Self {

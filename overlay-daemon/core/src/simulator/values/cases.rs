@@ -130,7 +130,9 @@ fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
     scene.cut(&[0, 1], &[2, 3]);
     scene.send(writer, vec![draft("flags/a", "1")]);
     scene.pass(30_000);
-    assert!(matches!(&scene.client(writer).jobs.last_outcome, Some(Outcome::Refused(why)) if why.contains("no peer")));
+    assert!(
+        matches!(&scene.client(writer).jobs.last_outcome, Some(Outcome::Refused(why)) if why.contains("no peer on another node"))
+    );
     scene.heal();
     scene.await_accepted(writer);
 }

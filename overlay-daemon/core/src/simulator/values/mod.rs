@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `allowed_losses`, `history` | the checker |
 //! | `scene` | a mesh with such clients, which the tests drive |
-//! | `cases`, `currency`, `absence`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `budgets`, `resync`, `regressions` | the tests |
+//! | `cases`, `currency`, `absence`, `zones`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `budgets`, `resync`, `regressions` | the tests |
 
 mod allowed_losses;
 mod history;
@@ -14,6 +14,7 @@ mod scene;
 mod cases;
 mod currency;
 mod absence;
+mod zones;
 mod freshness;
 mod faults;
 mod reads;

@@ -94,7 +94,12 @@ impl Scene {
 
     /// A running mesh with clocks that are wrong by at most `max_error_ms`.
     pub(super) fn with_clocks(seed: u64, shape: Shape, values: Values, max_error_ms: u64) -> Self {
-        let mut world = World::new(Random::new(seed), shape.daemons, shape.fanout, Gaps::Allowed);
+        let world = World::new(Random::new(seed), shape.daemons, shape.fanout, Gaps::Allowed);
+        Self::in_world(world, values, max_error_ms)
+    }
+
+    /// Like [`Self::with_clocks`], for a prepared world whose daemons have not started yet.
+    pub(super) fn in_world(mut world: World, values: Values, max_error_ms: u64) -> Self {
         for daemon in 0..world.configs.len() {
             world.configs[daemon].values = Values { sources: vec![REVOKED.parse().unwrap()], ..values.clone() };
             let error_ms = world.random().within(0..2 * max_error_ms + 1).cast_signed() - max_error_ms.cast_signed();

@@ -7,7 +7,7 @@ use crate::object::{ObjectName, ObjectRecord};
 use crate::transfer::Purpose;
 
 /// Puts twelve objects of different sizes, at one member after the other.
-fn put_many(mesh: &mut Mesh, members: usize) -> Vec<ObjectName> {
+pub(super) fn put_many(mesh: &mut Mesh, members: usize) -> Vec<ObjectName> {
     let mut names = Vec::new();
     for number in 0..12 {
         names.push(mesh.put(number % members, 60_000 * number));

@@ -10,6 +10,7 @@ use super::memory_disk::MemoryDisk;
 use crate::backoff::Jitter;
 use crate::config::ObjectLimits;
 use crate::control::Put;
+use crate::failure_domain::{Exclusions, Proximity};
 use crate::frame::CHUNK_BYTES;
 use crate::identity::{Incarnation, TenantId};
 use crate::object::{ObjectName, ObjectRecord, Offer, WINDOW_PIECES};
@@ -138,6 +139,9 @@ pub(super) struct Mesh {
     pub(super) peers: Vec<BTreeSet<u32>>,
     /// The node of each member, for peer streams that are opened from now on.
     pub(super) nodes: Vec<usize>,
+    /// The same for zones.
+    pub(super) zones: Vec<usize>,
+    excludes_own_zone: bool,
     /// The members that act as version 0.3 on the peer streams that are opened from now on.
     pub(super) older: BTreeSet<usize>,
     /// The members whose processes are stopped. Their events wait.
@@ -181,6 +185,8 @@ impl Mesh {
             disks: (0..members).map(|_| MemoryDisk::default()).collect(),
             peers: topology::plan(members, fanout),
             nodes: (0..members as usize).collect(),
+            zones: (0..members as usize).collect(),
+            excludes_own_zone: false,
             older: BTreeSet::new(),
             paused: BTreeSet::new(),
             lost: BTreeSet::new(),
@@ -232,9 +238,19 @@ impl Mesh {
 
     fn tell_peers(&mut self, member: usize) {
         let distinct_nodes: BTreeSet<_> = self.nodes.iter().collect();
-        let excludes_own_node = distinct_nodes.len() >= 3;
-        let peers = Peers { count: self.peers[member].len(), excludes_own_node, is_any_missing: false };
+        let exclusions = Exclusions { own_node: distinct_nodes.len() >= 3, own_zone: self.excludes_own_zone };
+        let peers = Peers { count: self.peers[member].len(), exclusions, is_any_missing: false };
         self.tell(member, 1, Event::Peers(peers));
+    }
+
+    /// Turns the rule for zones on, at one member after the other.
+    pub(super) fn exclude_own_zones(&mut self) {
+        self.excludes_own_zone = true;
+        for member in self.running() {
+            self.tell_peers(member);
+            let delay_ms = self.random.below(1_000);
+            self.run(delay_ms);
+        }
     }
 
     /// Plans the mesh for fewer members. Those with a higher index must have stopped.
@@ -260,11 +276,17 @@ impl Mesh {
         let id = self.new_stream();
         let delay_ms = 1 + self.random.below(2);
         self.peer_streams.insert(id, PeerStream { ends: [member, peer], delay_ms });
-        let shares_node = self.nodes[member] == self.nodes[peer];
+        let proximity = if self.nodes[member] == self.nodes[peer] {
+            Proximity::SameNode
+        } else if self.zones[member] == self.zones[peer] {
+            Proximity::SameZone
+        } else {
+            Proximity::Apart
+        };
         let knows_leases = !self.older.contains(&member) && !self.older.contains(&peer);
         for (end, other_end) in [(member, peer), (peer, member)] {
             let daemon = self.engines[&other_end].incarnation;
-            self.tell(end, 1, Event::Opened(id, tenant, Purpose::PeerStream { daemon, shares_node, knows_leases }));
+            self.tell(end, 1, Event::Opened(id, tenant, Purpose::PeerStream { daemon, proximity, knows_leases }));
         }
     }
 

@@ -64,7 +64,7 @@ pub(crate) fn admit_write(replica: &Replica, scope: &Scope) -> Result<(), Reject
     // A confirmation needs a connected peer that is neither full nor draining. A daemon without configured peers needs
     // no confirmation, and passes.
     if !replica.peers().can_confirm() {
-        return Err(NO_PEER);
+        return Err(replica.peers().situation.exclusion().unwrap_or(NO_PEER));
     }
     // Versions and lifetimes are made from the time, and the later version of a key wins.
     if replica.clock().is_far_from_peers() {

@@ -56,7 +56,7 @@ impl Peers {
 
     /// The links whose peers may hold the second copy of a write.
     ///
-    /// The rule is the same as for gossip's messages: the placement may exclude a peer on this daemon's own node.
+    /// The rule is the same as for gossip's messages: the placement may exclude this daemon's own node or zone.
     /// Gossip decides whether a daemon is current by looking only at the pairs of daemons that this rule allows. With
     /// any other second holder, gossip would not notice that both copies of a write are out of reach.
     fn holders(&self) -> impl Iterator<Item = &PeerLink> {

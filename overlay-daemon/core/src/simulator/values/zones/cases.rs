@@ -1,0 +1,102 @@
+//! Where the rule for zones begins and ends.
+
+use super::site::{Site, in_zones};
+use crate::counts::Cause;
+use crate::simulator::directed::{FANOUT, SEED, assert_cause};
+use crate::simulator::ground_truth::RECOVERY_MS;
+use crate::simulator::network::Crash;
+use crate::simulator::publisher::SMALL;
+use crate::simulator::random::Random;
+use crate::simulator::values::scene::draft;
+
+fn site(sizes: &[usize]) -> Site {
+    Site::start(in_zones(Random::new(SEED), sizes, FANOUT))
+}
+
+fn with_rule() -> Site {
+    let mut site = site(&[2, 2, 1]);
+    site.set_rule(true);
+    site.work(4_000);
+    site
+}
+
+fn assert_writable(site: &mut Site, zone: usize) {
+    site.scene.publish(site.clients[zone].publisher, 1, SMALL);
+    site.scene.write(site.clients[zone].values, draft("flags/a", "1"));
+}
+
+#[test]
+fn a_zone_that_is_cut_off_keeps_the_rule_although_its_peers_files_drop_it() {
+    let mut site = with_rule();
+    site.cut_off(0);
+    site.scene.excludes_own_zone = false;
+    for host in site.daemons_in(0) {
+        site.scene.reload_peers(host);
+    }
+    site.scene.pass(RECOVERY_MS);
+    let reason = site.scene.refusal(site.clients[0].values, draft("flags/a", "1"));
+    assert!(reason.contains("no peer in another zone"), "{reason}");
+    site.work(RECOVERY_MS);
+    site.assert_unharmed_outside(0);
+    site.recover();
+    site.finish();
+}
+
+#[test]
+fn a_rollback_during_a_cut_makes_the_other_zones_doubt() {
+    let mut site = with_rule();
+    site.cut_off(0);
+    site.set_rule(false);
+    for host in site.daemons_in(0) {
+        site.scene.predating_zones.insert(host);
+        site.scene.crash(host, Crash::Process);
+    }
+    site.scene.start_all();
+    site.work(RECOVERY_MS);
+    assert_writable(&mut site, 0);
+    assert_cause(&mut site.scene, site.clients[1].subscribers, Some(Cause::Partition));
+    site.recover();
+    site.finish();
+}
+
+#[test]
+fn the_rule_ends_once_all_daemons_have_dropped_it() {
+    let mut site = with_rule();
+    site.set_rule(false);
+    site.work(2_000);
+    site.cut_off(0);
+    assert_writable(&mut site, 0);
+    site.recover();
+    site.finish();
+}
+
+#[test]
+fn a_released_peer_is_told_no_zones_and_hides_none_from_the_others() {
+    let mut world = in_zones(Random::new(SEED), &[2, 2, 1, 1], FANOUT);
+    let released = world.zones.iter().position(|zone| *zone == 3).unwrap();
+    world.predating_zones.insert(released);
+    let mut site = Site::start(world);
+    site.clients.truncate(3);
+    // The rows of the first zone reach the others through the released daemon first.
+    let first = site.daemons_in(0);
+    let others = [site.daemons_in(1), site.daemons_in(2)].concat();
+    site.scene.cut(&first, &others);
+    site.scene.excludes_own_zone = true;
+    for host in site.daemons_outside(3) {
+        site.scene.reload_peers(host);
+    }
+    site.work(1_000);
+    site.scene.heal();
+    site.work(10_000);
+    site.scene.crash_together(&first, Crash::Process);
+    site.work(RECOVERY_MS);
+    site.assert_unharmed_outside(0);
+}
+
+#[test]
+fn in_one_zone_a_daemon_that_starts_while_two_peers_are_down_accepts_writes() {
+    let mut site = site(&[5]);
+    site.scene.crash_together(&[0, 3, 4], Crash::Process);
+    site.scene.start(0);
+    assert_writable(&mut site, 0);
+}

@@ -106,6 +106,7 @@ mod flow_control;
 mod peer_health;
 mod gossip_streams;
 mod placement;
+mod peer_names;
 mod peering;
 mod transfer_sessions;
 mod members;

@@ -7,9 +7,6 @@
 //! Daemons don't get a new peers file at the same moment. For example, a new daemon `m-3` may dial `m-0` before `m-0`
 //! has read the file that lists `m-3`. So the session of an unknown daemon stays open, and is matched again when the
 //! file changes. Likewise, the session of a removed peer stays open for a while.
-//!
-//! Three values describe a daemon. Its *identity* comes from its certificate, and all daemons of a mesh may share it.
-//! Its *name*, such as `m-3`, comes from its HELLO. Its incarnation changes with every restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +14,7 @@ use super::context::Context;
 use super::events::{Output, SessionId};
 use super::gossip_streams::GossipStreams;
 use super::peer_health::PeerHealthTable;
+use super::peer_names::{PeerNames, name_conflict};
 use super::peer_problem::PeerProblem;
 use super::placement::Placement;
 use super::session_state::{PeerSession, SessionKind};
@@ -39,8 +37,7 @@ const MIN_LINGER_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(super) struct Peering {
-    /// The name in a peer's HELLO, if it differs from the name in the peers file.
-    hello_names: BTreeMap<PeerIndex, String>,
+    pub(super) names: PeerNames,
     /// Peers that were added while this daemon ran, and have had no session yet. While there are any, the sessions in
     /// `removed` stay open, because the new peers may be their replacements.
     awaited: BTreeSet<PeerIndex>,
@@ -55,7 +52,7 @@ pub(super) struct Peering {
 impl Peering {
     pub(super) fn new(incarnation: Incarnation, peers: &PeerTable) -> Self {
         Self {
-            hello_names: BTreeMap::new(),
+            names: PeerNames::default(),
             awaited: BTreeSet::new(),
             removed: BTreeMap::new(),
             placement: Placement::new(peers.iter().map(|(index, _)| index)),
@@ -64,56 +61,9 @@ impl Peering {
         }
     }
 
-    /// The names of the configured peers, as they call themselves in HELLO. The gossip engine knows daemons by these
-    /// names.
-    fn names(&self, table: &PeerTable) -> Vec<Name> {
-        table.iter().map(|(index, peer)| self.name_of(index, peer).into()).collect()
-    }
-
-    /// What a configured peer calls itself, as far as that is known.
-    pub(super) fn name_of<'a>(&'a self, index: PeerIndex, peer: &'a Peer) -> &'a str {
-        self.hello_names.get(&index).unwrap_or(&peer.name)
-    }
-
     /// Cancels the delayed close of a session that has ended.
     pub(super) fn forget_session(&mut self, id: SessionId) {
         self.removed.remove(&id);
-    }
-
-    /// Finds a daemon's entry in the peers file.
-    ///
-    /// The entry's identity must *cover* the daemon's: be equal to it, or be a prefix of its path. But all daemons of a
-    /// mesh may share an identity. So in addition, the daemon must have been dialed at the entry's address, or have the
-    /// entry's name, or the entry's identity must be that of a single pod.
-    ///
-    /// `dialed` is the entry that this daemon has dialed, and None for an accepted session.
-    fn recognize(
-        &self,
-        table: &PeerTable,
-        identity: &SpiffeId,
-        name: &str,
-        dialed: Option<PeerIndex>,
-    ) -> Option<PeerIndex> {
-        let has_identity = |peer: &Peer| peer.identity.covers(identity);
-        if dialed.is_some() {
-            return dialed.filter(|index| table.get(*index).is_some_and(has_identity));
-        }
-        let with_identity = || table.iter().filter(|(_, peer)| has_identity(peer));
-        let is_pod = |peer: &Peer| peer.identity == *identity && identity.without_pod() != *identity;
-        let found = with_identity()
-            .find(|(_, peer)| peer.name == name)
-            .or_else(|| with_identity().find(|(index, _)| self.hello_names.get(index).is_some_and(|own| own == name)))
-            .or_else(|| with_identity().find(|(_, peer)| is_pod(peer)));
-        found.map(|(index, _)| index)
-    }
-
-    /// Remembers the name in a peer's HELLO, to recognize the peer when it dials. Returns whether the name has changed.
-    fn learn_name(&mut self, table: &PeerTable, index: PeerIndex, name: &str) -> bool {
-        if table.get(index).is_none_or(|peer| peer.name == name) {
-            return self.hello_names.remove(&index).is_some();
-        }
-        let previous = self.hello_names.insert(index, name.to_owned());
-        previous.as_deref() != Some(name)
     }
 
     /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write.
@@ -167,7 +117,7 @@ impl Peering {
             }
             return cx.sessions.close(id, None);
         }
-        let Some(index) = self.recognize(&cx.peers, &identity, &daemon.name, dialed) else {
+        let Some(index) = self.names.recognize(&cx.peers, &identity, &daemon.name, dialed) else {
             if dialed.is_some() {
                 cx.sessions.close(id, Some(Reason::Auth)); // another identity than configured
             } else if let Some(state) = cx.sessions.get_mut(id) {
@@ -176,11 +126,15 @@ impl Peering {
             }
             return;
         };
+        if let Some(problem) = name_conflict(cx, index, &daemon.name, daemon.incarnation) {
+            self.health.note_problem(cx, index, problem);
+            return cx.sessions.close(id, None);
+        }
 
         // The peer may have dialed earlier under this name, without being recognized. Match such sessions again.
-        let is_new_name = self.learn_name(&cx.peers, index, &daemon.name);
+        let is_new_name = self.names.learn(&cx.peers, index, &daemon.name);
         if is_new_name {
-            cx.gossip.handle_peers(self.names(&cx.peers), time.now);
+            cx.gossip.handle_peers(self.names.all(&cx.peers), time.now);
             self.recognize_daemons(cx, time);
         }
         let is_kept = self.close_duplicate(cx, id, &identity, &daemon);
@@ -306,7 +260,7 @@ impl Peering {
         let removed: Vec<SessionId> = self.removed.keys().copied().collect();
         for id in removed {
             let Some(peer) = cx.sessions.get_mut(id).and_then(|state| state.peer_mut()) else { continue };
-            if let Some(index) = self.recognize(&cx.peers, &peer.identity, &peer.name, None) {
+            if let Some(index) = self.names.recognize(&cx.peers, &peer.identity, &peer.name, None) {
                 peer.index = Some(index);
                 self.awaited.remove(&index);
                 self.removed.remove(&id);
@@ -358,20 +312,36 @@ impl Peering {
         // An index may now stand for another peer, so forget the state of every entry that has changed.
         let is_same = |index: PeerIndex| old.get(index).is_some() && old.get(index) == cx.peers.get(index);
         self.health.handle_peers(is_same);
-        self.hello_names.retain(|index, _| is_same(*index));
+        self.names.handle_peers(&cx.peers, is_same);
         self.placement.retain(is_same);
 
         // Await the added peers, in addition to the peers that are still awaited from earlier changes.
         let is_known = |peer: &Peer| old.iter().any(|(_, known)| known.name == peer.name);
         let added = cx.peers.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         self.awaited = added.chain(self.awaited.iter().copied().filter(|index| is_same(*index))).collect();
-        cx.gossip.handle_peers(self.names(&cx.peers), time.now);
+        cx.gossip.handle_peers(self.names.all(&cx.peers), time.now);
         cx.gossip.handle_newcomers(&cx.peers.newcomers, time.now);
         self.update_placement(cx, time.now);
 
         self.detach_changed_peers(cx, &old, time.now);
         self.restore_removed_peers(cx);
+        self.close_conflicting_aliases(cx);
         self.recognize_daemons(cx, time);
+    }
+
+    /// Closes the sessions under an alias whose true name the new peers file gives to another entry.
+    fn close_conflicting_aliases(&mut self, cx: &mut Context) {
+        let mut conflicts = Vec::new();
+        for (id, _, peer) in cx.sessions.peers() {
+            let Some(index) = peer.index else { continue };
+            if let Some(problem) = name_conflict(cx, index, &peer.name, peer.incarnation) {
+                conflicts.push((id, index, problem));
+            }
+        }
+        for (id, index, problem) in conflicts {
+            cx.sessions.close(id, None);
+            self.health.note_problem(cx, index, problem);
+        }
     }
 
     /// Detaches each session from its peer index, if the name or identity at that index differs from `old`.

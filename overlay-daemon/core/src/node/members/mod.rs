@@ -109,7 +109,7 @@ impl Members {
     fn own_info(&self, cx: &Context, peering: &Peering, now: Millis) -> MemberInfo {
         let mut peers = Vec::new();
         for (index, peer) in cx.peers.iter() {
-            let name = peering.name_of(index, peer);
+            let name = peering.names.of(index, peer);
             let problems = self.monitors.get(&index).map_or(0, |monitor| monitor.problems(now));
             let tells_its_name = match newest_session(cx, index) {
                 Some((.., session)) => session.records >= MEMBERS_SINCE,

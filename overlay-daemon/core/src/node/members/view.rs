@@ -58,7 +58,7 @@ impl Members {
     fn own_link(&self, cx: &Context, peering: &Peering, index: PeerIndex, peer: &Peer, now: Millis) -> OwnLink {
         let monitor = self.monitors.get(&index);
         let down = OwnLink {
-            name: peering.name_of(index, peer).to_owned(),
+            name: peering.names.of(index, peer).to_owned(),
             state: LinkState::Down,
             transport: Transport::label_of(Some(peer.transport)).to_owned(),
             round_trip_ms: None,

@@ -208,6 +208,37 @@ fn a_peer_with_another_name_is_known_once_it_was_dialed() {
     assert_eq!(ready_peers(&sim), [1, 1], "its name is known now");
 }
 
+#[test]
+fn an_alias_is_refused_if_its_daemon_has_a_name_that_is_taken() {
+    for (other_entry, name, owner) in
+        [("node-1", "node-0", "this daemon"), ("node-1", "node-1", "another peer"), ("near", "node-1", "another peer")]
+    {
+        let mut sim = Sim::new(3);
+        sim.nodes[2].cx.hello.name = name.to_owned();
+        set_peers(&mut sim, 0, &[peer(other_entry, 1), peer("far", 2)]);
+        for other in [1, 2] {
+            sim.dial(0, other);
+            sim.run(1_000);
+        }
+        assert_eq!(ready_peers(&sim), [1, 1, 0], "{name} beside {other_entry}");
+        let cause = format!("far: the daemon at its address is called {name:?}, as {owner} is");
+        let log = sim.take_log(0);
+        assert!(log.last().unwrap().starts_with(&cause), "{log:?}");
+    }
+}
+
+#[test]
+fn an_alias_loses_its_session_when_the_mesh_grows_into_its_name() {
+    let mut sim = Sim::new(3);
+    set_peers(&mut sim, 0, &[peer("far", 2)]);
+    sim.dial(0, 2);
+    sim.run(1_000);
+    assert_eq!(ready_peers(&sim), [1, 0, 1]);
+    set_peers(&mut sim, 0, &[peer("far", 2), peer("node-2", 1)]);
+    sim.run(1_000);
+    assert_eq!(ready_peers(&sim), [0, 0, 0]);
+}
+
 /// Whichever side dialed.
 #[test]
 fn both_sides_report_the_loss_and_the_return_of_a_peer() {

@@ -21,6 +21,7 @@ mod manifests;
 mod mesh;
 mod operations;
 mod pods;
+mod zones;
 mod privileges;
 mod releases;
 mod restarts;
@@ -72,6 +73,7 @@ const CASES: &[Case<World>] = &[
         faults::a_restarted_operator_keeps_the_status_of_an_unreachable_mesh,
     ),
     ("pods_all_fields_reach_the_stateful_set", pods::all_fields_reach_the_stateful_set),
+    ("zones_pods_without_their_zones_cause_a_warning", zones::pods_without_their_zones_cause_a_warning),
     ("pods_overrides_that_break_the_daemon_are_refused", pods::overrides_that_break_the_daemon_are_refused),
     ("sidecars_pods_with_the_label_get_one", sidecars::pods_with_the_label_get_one),
     ("sidecars_inject_adds_the_same", sidecars::inject_adds_the_same),

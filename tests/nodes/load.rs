@@ -34,6 +34,11 @@ pub(crate) struct Load<'a> {
 impl<'a> Load<'a> {
     /// Starts the applications, and waits until all work.
     pub(crate) fn start(world: &'a World, round: &str) -> Result<Self> {
+        Self::start_with_values(world, round, "")
+    }
+
+    /// As [`Self::start`]. Unless `prefix` is empty, each object is also set as a value, which counts as a further object.
+    pub(crate) fn start_with_values(world: &'a World, round: &str, prefix: &str) -> Result<Self> {
         let mut load = Self { world, round: round.to_owned(), settled: BTreeMap::new() };
         let nodes = world.cluster.nodes();
         nodes.iter().try_for_each(|node| load.create(SUBSCRIBER, *node, &format!("{round}.*")))?;
@@ -42,7 +47,7 @@ impl<'a> Load<'a> {
         }
         for node in &nodes {
             load.create(PUBLISHER, *node, &load.topic(*node))?;
-            load.create(OBJECTS, *node, "")?;
+            load.create(OBJECTS, *node, prefix)?;
         }
         load.wait_for_progress(&nodes)?;
         load.wait_until_current(&nodes)?;

@@ -33,7 +33,7 @@ pub(crate) fn five_daemons(world: &World, profile: Profile) -> Result<()> {
         let mut faults = Vec::new();
         for lost in world.cluster.nodes() {
             faults.extend(under_load(world, &format!("five-{}", lost.name()), |load| {
-                let others = lose(world, load, lost)?;
+                let others = lose(world, load, &[lost])?;
                 Ok([load.losses(&others)?, load.gaps(&others)].concat())
             })?);
         }
@@ -62,7 +62,7 @@ fn under_load(world: &World, name: &str, round: impl FnOnce(&Load<'_>) -> Result
 }
 
 /// Waits until every daemon has a session with every other. The status alone may be from before a node returned.
-fn wait_until_whole(world: &World) -> Result<()> {
+pub(crate) fn wait_until_whole(world: &World) -> Result<()> {
     world.wait_ready(APPS, "mesh")?;
     world.until("all daemons to be connected", || {
         let pods = world.pods(APPS, "mesh")?;
@@ -105,7 +105,7 @@ fn restart(world: &World, load: &Load<'_>) -> Result<Vec<String>> {
 /// The node returns as soon as the others have gone on without it, and its applications catch up.
 fn cut(world: &World, load: &Load<'_>) -> Result<Vec<String>> {
     let node = world.cluster.node("node-2")?;
-    let others = others(world, node);
+    let others = others(world, &[node]);
     world.cluster.cut(node)?;
     load.wait_until_not_current(node)?;
     load.wait_for_progress(&others)?;
@@ -118,21 +118,29 @@ fn cut(world: &World, load: &Load<'_>) -> Result<Vec<String>> {
 }
 
 fn stop(world: &World, load: &Load<'_>) -> Result<Vec<String>> {
-    noticed(load, &lose(world, load, world.cluster.node("node-3")?)?)
+    noticed(load, &lose(world, load, &[world.cluster.node("node-3")?])?)
 }
 
-/// Stops a node. Returns the others once Kubernetes has noticed, and their applications work and are current.
-fn lose(world: &World, load: &Load<'_>, node: Node) -> Result<Vec<Node>> {
-    world.cluster.stop(node)?;
-    world.kubectl(&format!("wait --for=condition=Ready=Unknown --timeout=300s node/{}", node.name()))?;
-    let others = others(world, node);
+/// Stops nodes. Returns the others once Kubernetes has noticed, and their applications work and are current.
+pub(crate) fn lose(world: &World, load: &Load<'_>, nodes: &[Node]) -> Result<Vec<Node>> {
+    // Stopping takes a while, in which no node may pass its data on.
+    for node in nodes {
+        world.cluster.cut(*node)?;
+    }
+    for node in nodes {
+        world.cluster.stop(*node)?;
+    }
+    for node in nodes {
+        world.kubectl(&format!("wait --for=condition=Ready=Unknown --timeout=300s node/{}", node.name()))?;
+    }
+    let others = others(world, nodes);
     load.wait_for_progress(&others)?;
     load.wait_until_current(&others)?;
     Ok(others)
 }
 
-fn others(world: &World, node: Node) -> Vec<Node> {
-    world.cluster.nodes().into_iter().filter(|other| *other != node).collect()
+fn others(world: &World, nodes: &[Node]) -> Vec<Node> {
+    world.cluster.nodes().into_iter().filter(|other| !nodes.contains(other)).collect()
 }
 
 /// Everything that the applications on `nodes` have noticed, once they have gone on for a while.

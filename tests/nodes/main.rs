@@ -7,6 +7,7 @@ mod gate;
 mod values;
 mod load;
 mod losses;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -34,13 +35,27 @@ const CASES: &[Case<World>] = &[
     ("five_macronodes_lose_nothing_with_any_node", |world| losses::five_daemons(world, Macronode)),
 ];
 
+/// These get a cluster of their own, because three zones with two nodes in one need a fourth node.
+const ZONE_CASES: &[Case<World>] = &[("a_lost_zone_harms_no_other", zones::a_lost_zone_harms_no_other)];
+
 fn main() -> ExitCode {
-    let before = Footprint::take();
-    cases::run_and_then(start, CASES, ("the_cluster_leaves_nothing_behind", || before?.wait_for_return()))
+    let mut results = Vec::new();
+    for (nodes, cases) in [(3, CASES), (4, ZONE_CASES)] {
+        if !cases::chosen(cases).is_empty() {
+            let before = Footprint::take();
+            let last = ("the_cluster_leaves_nothing_behind", || before?.wait_for_return());
+            results.push(cases::run_and_then(|| start(nodes), cases, last));
+        }
+    }
+    if results.is_empty() {
+        println!("FAILED no case has such a name");
+        return ExitCode::FAILURE;
+    }
+    if results.contains(&ExitCode::FAILURE) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn start() -> Result<World> {
-    let world = World::start_with_nodes(3)?;
+fn start(nodes: u8) -> Result<World> {
+    let world = World::start_with_nodes(nodes)?;
     let chart = World::file("charts/overlay-operator");
     world.cluster.helm(&["install", "overlay-operator", &chart, "--namespace", SYSTEM, "--wait"])?;
     load::load_image(&world)?;

@@ -1,5 +1,6 @@
 // Puts a new object every two seconds and reads it back, and prints its path or the error. With the argument "get", it reads
-// the objects whose paths are on standard input, and prints the errors.
+// the objects whose paths are on standard input, and prints the errors. If TOPIC is set, it does the same with a value
+// under that prefix, and a read that is not current counts as an error.
 package main
 
 import (
@@ -35,6 +36,9 @@ func send(method, path string, body []byte) (http.Header, error) {
 	if err == nil && (response.StatusCode > 299 || method == http.MethodGet && len(answer) != size) {
 		err = fmt.Errorf("%s %.300s", response.Status, bytes.TrimSpace(answer))
 	}
+	if err == nil && method == http.MethodGet && response.Header.Get("Overlay-Current") == "false" {
+		err = fmt.Errorf("not current")
+	}
 	return response.Header, err
 }
 
@@ -55,6 +59,14 @@ func getAll() {
 	}
 }
 
+func setValue(path string, body []byte) {
+	if _, err := send(http.MethodPut, path, body); err != nil {
+		fmt.Println("failed to set:", err)
+	} else {
+		fmt.Println("put", path)
+	}
+}
+
 func main() {
 	if len(os.Args) > 1 {
 		getAll()
@@ -68,6 +80,9 @@ func main() {
 		} else {
 			fmt.Println("put", header.Get("Location"))
 			get(header.Get("Location"))
+		}
+		if prefix := os.Getenv("TOPIC"); prefix != "" {
+			setValue(fmt.Sprintf("/values/%s/%x", prefix, body[:8]), body)
 		}
 	}
 }

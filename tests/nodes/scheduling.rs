@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{daemons_by_node, with_mesh};
 
-const ZONE: &str = "topology.kubernetes.io/zone";
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 
 pub(crate) fn daemons_spread_with_and_without_zones(world: &World) -> Result<()> {
     // By their load alone, the scheduler prefers node-1, and then node-2.

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{FORMAT, Peer, PeersConfig, Profile};
+use overlay_core::config::{Peer, PeersConfig, Profile};
 use overlay_core::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
@@ -39,13 +39,7 @@ fn add_peers(daemon: &Daemon, name: &str, peers: &[(&str, &Daemon, Transport)]) 
         let address = other.listener(*transport)?.to_string();
         Ok(Peer { name: (*name).to_owned(), address, identity: NODE.parse()?, transport: *transport })
     });
-    let peers = PeersConfig {
-        format: FORMAT,
-        name: name.to_owned(),
-        newcomers: Vec::new(),
-        exclude_own_zone: false,
-        peers: peers.collect::<Result<_>>()?,
-    };
+    let peers = PeersConfig::new(name, peers.collect::<Result<_>>()?);
     replace(&daemon.folder().join("peers.toml"), peers.to_toml()?)
 }
 

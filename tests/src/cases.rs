@@ -29,14 +29,18 @@ pub fn run_and_then<W>(
     run_with(start, cases, Some(after))
 }
 
+/// The cases that the command line selects.
+pub fn chosen<W>(cases: &[Case<W>]) -> Vec<&Case<W>> {
+    let words: Vec<String> = env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
+    cases.iter().filter(|(name, _)| words.is_empty() || words.iter().any(|word| name.contains(word))).collect()
+}
+
 fn run_with<W>(
     start: impl FnOnce() -> Result<W>,
     cases: &[Case<W>],
     after: Option<(&str, impl FnOnce() -> Result<()>)>,
 ) -> ExitCode {
-    let words: Vec<String> = env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let chosen: Vec<_> =
-        cases.iter().filter(|(name, _)| words.is_empty() || words.iter().any(|word| name.contains(word))).collect();
+    let chosen = chosen(cases);
     if env::args().any(|word| word == "--list") {
         chosen.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;

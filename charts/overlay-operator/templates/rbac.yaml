@@ -72,7 +72,7 @@ rules:
     resources: [signers]
     resourceNames: [overlay.rustyonions.io/mesh]
     verbs: [sign]
-  # To check that every kubelet can request them.
+  # To check that every kubelet can request them, and to read the zones of nodes.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]

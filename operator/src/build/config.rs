@@ -194,6 +194,7 @@ pub fn peers_configs(
             format: FORMAT,
             name: names::daemon(node, ordinal),
             newcomers: newcomers.map(|newcomer| names::daemon(node, newcomer)).collect(),
+            exclude_own_zone: false,
             peers: peers.into_iter().map(replica).chain(static_peers.clone()).collect(),
         });
     }

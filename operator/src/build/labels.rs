@@ -35,6 +35,10 @@ pub const OPERATOR: &str = "overlay-operator";
 /// Pod template annotation: the hash of the settings that a running daemon cannot reload. A new value
 /// makes the StatefulSet restart the pods.
 pub const RESTART_HASH: &str = "overlay.rustyonions.io/restart-hash";
+/// The label with the zone of a Kubernetes node. From Kubernetes 1.35 on, a pod gets it when it is scheduled.
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
+/// The label with the revision of the template from which a StatefulSet has created a pod.
+pub(crate) const POD_REVISION: &str = "controller-revision-hash";
 /// Pod annotation: the hash of the configuration last written for the pod, and a counter. A new value
 /// makes the kubelet refresh the pod's volumes at once instead of within two minutes.
 pub const CONFIG_HASH: &str = "overlay.rustyonions.io/config-hash";

@@ -7,7 +7,6 @@ use super::{labels, names};
 use crate::api::OverlayNode;
 
 const NODE: &str = "kubernetes.io/hostname";
-const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// `spec.topologySpreadConstraints`, or else a constraint over nodes. That names no zone: the scheduler ignores all
 /// constraints for a node that lacks the label of one.
@@ -41,7 +40,10 @@ pub(super) fn add_anti_affinity(node: &OverlayNode, pod: &mut PodSpec) {
         },
     };
     let rules = pod.affinity.get_or_insert_default().pod_anti_affinity.get_or_insert_default();
-    rules.preferred_during_scheduling_ignored_during_execution.get_or_insert_default().extend([NODE, ZONE].map(avoid));
+    rules
+        .preferred_during_scheduling_ignored_during_execution
+        .get_or_insert_default()
+        .extend([NODE, labels::ZONE].map(avoid));
 }
 
 fn daemons(node: &OverlayNode) -> LabelSelector {

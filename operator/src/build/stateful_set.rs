@@ -185,6 +185,8 @@ fn environment() -> Vec<EnvVar> {
         field("POD_NAME", "metadata.name"),
         // The second copy of a message or an object goes to a daemon on another node.
         field("OVERLAY_NODE_NAME", "spec.nodeName"),
+        // Before Kubernetes 1.35, pods lack this label, and the variable is empty.
+        field("OVERLAY_ZONE", &format!("metadata.labels['{}']", labels::ZONE)),
         // For `kubectl exec POD -- overlay-daemon pub`.
         EnvVar {
             name: "OVERLAY_TOKEN_FILE".to_owned(),

@@ -11,7 +11,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, PodSpec, Secret};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams};
 use kube::core::{NamespaceResourceScope, Selector, SelectorExt};
@@ -280,7 +280,7 @@ impl Reader {
         object.map(|object| serde_json::to_value(object).map_err(kube::Error::SerdeError)).transpose()
     }
 
-    /// Reads the pods that the StatefulSet `name` controls, sorted by name and without their spec.
+    /// Reads the pods that the StatefulSet `name` controls, sorted by name. Of their spec, only the node is kept.
     pub(crate) async fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>, kube::Error> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let params = ListParams::default().labels(&labels::selector_text(name)).limit(PODS_PER_PAGE);
@@ -338,7 +338,7 @@ fn covers(budget: &PodDisruptionBudget, pod_labels: &BTreeMap<String, String>) -
 
 /// Drops the large fields that the operator does not read.
 fn trim_pod(mut pod: Pod) -> Pod {
-    pod.spec = None;
+    pod.spec = pod.spec.map(|spec| PodSpec { node_name: spec.node_name, ..PodSpec::default() });
     pod.metadata.managed_fields = None;
     if let Some(annotations) = &mut pod.metadata.annotations {
         annotations.retain(|key, _| key == labels::CONFIG_HASH || key == labels::RESTART_HASH);

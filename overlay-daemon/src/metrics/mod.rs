@@ -58,6 +58,7 @@ pub struct Metrics {
     latency: [Histogram; Route::ALL.len()],
     admin_latency: [Histogram; AdminRoute::ALL.len()],
     ready: IntGauge,
+    zone_known: IntGauge,
     confined: [IntGauge; Measure::ALL.len()],
     log_suppressed: IntCounter,
     log_dropped: IntCounter,
@@ -112,6 +113,7 @@ impl Metrics {
             latency: Route::ALL.map(|route| latency.with_label_values(&[route.label()])),
             admin_latency: AdminRoute::ALL.map(|route| latency.with_label_values(&[route.label()])),
             ready: registry.gauge("overlay_ready", "Whether /readyz returns 200.")?,
+            zone_known: registry.gauge("overlay_zone_known", "Whether the daemon was told its zone.")?,
             confined: Measure::ALL.map(|measure| confined.with_label_values(&[measure.label()])),
             log_suppressed: registry.counter(
                 "overlay_log_suppressed_total",
@@ -156,6 +158,11 @@ impl Metrics {
     /// Sets whether `/readyz` returns 200.
     pub fn set_ready(&self, ready: bool) {
         self.ready.set(i64::from(ready));
+    }
+
+    /// Sets whether the daemon has a zone.
+    pub fn set_zone_known(&self, is_known: bool) {
+        self.zone_known.set(i64::from(is_known));
     }
 
     /// Sets which restrictions are in force.

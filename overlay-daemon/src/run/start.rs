@@ -46,6 +46,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
     tracing::info!(file = %config_file::newest(&files.config).display(), "read the configuration");
     config_file::warnings(&files.config).into_iter().for_each(|warning| tracing::warn!("{warning}"));
     metrics.set_confinement(&confinement);
+    metrics.set_zone_known(zone.is_some());
     let keys = Arc::new(load_keys(&config, clock)?);
     let incarnation = random_incarnation()?;
     let engine = objects::load(&config, (incarnation, peers.peers.len()), clock)?;

@@ -377,8 +377,11 @@ fn the_spec_completes_or_overrides_the_image() {
 
 /// The files for `node`, whose pods have identities below `id`, and the peers that they should name.
 fn files_of(node: &OverlayNode, id: &SpiffeId) -> Result<(BTreeMap<String, String>, Vec<PeersConfig>), BuildError> {
-    let peers =
+    let mut peers =
         peers_configs(node, None, id, |m| id.pod(&names::daemon(node, m)).unwrap(), |m| names::pod_address(node, m));
+    for file in &mut peers {
+        file.exclude_own_zone = true;
+    }
     let source = TlsSource::PodCertificate;
     let config = daemon_config(node, &Layout::pod(node, source));
     let objects = objects(&Inputs {

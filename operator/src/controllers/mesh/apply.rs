@@ -24,7 +24,7 @@ pub(super) struct PodReport {
     pub counts: PodCounts,
     /// Why the next daemon is not stopped yet, or which data may be lost.
     pub gate: Notes,
-    /// Why `kubectl drain` cannot evict the pods, or may lose data.
+    /// Why `kubectl drain` cannot evict the pods, or why a drain or the loss of a zone may lose data.
     pub warnings: Vec<String>,
 }
 

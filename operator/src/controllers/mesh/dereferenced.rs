@@ -27,6 +27,8 @@ pub(super) struct Dereferenced<'a> {
     pub cluster_assigns_user: bool,
     /// While the mesh [grows](super::rolling::growth), the ordinal of the first new daemon that has yet to join.
     pub first_newcomer: Option<u32>,
+    /// Whether the daemons get the rule for [zones](super::zones).
+    pub exclude_own_zone: bool,
 }
 
 impl Dereferenced<'_> {

@@ -25,6 +25,7 @@
 //! | --- | --- |
 //! | `daemons`, `poll` | ask the daemons about their state, on demand and regularly |
 //! | `values`, `links` | judge the key-value store, and the links between daemons, by the answers |
+//! | `zones` | lets a mesh survive the loss of a zone, or says why it would not |
 //! | `rolling` | restarts, scales and upgrades a mesh without losing its data |
 //! | `trust` | issues, renews and distributes certificates and tokens |
 //! | `diagnose` | finds out why daemons are not ready |
@@ -47,6 +48,7 @@ mod daemons;
 mod poll;
 mod values;
 mod links;
+mod zones;
 mod rolling;
 mod trust;
 mod diagnose;

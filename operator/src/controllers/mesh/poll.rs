@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::daemons::{self, Report};
 use super::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
+use super::zones::{NodeZones, ZoneReport, ZoneSurvey};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::controllers::dereference::{PodCounts, Reader};
@@ -38,6 +39,8 @@ pub(crate) struct Answers {
     pub has_silent_daemon: bool,
     /// Which troubles between daemons have lasted, and which are over.
     pub links: Verdicts,
+    /// Where the daemons run.
+    pub zones: ZoneSurvey,
     /// The delay before the next poll, by which the mesh must be reconciled again. None if no daemon has started,
     /// and none is awaited.
     pub next: Option<Duration>,
@@ -76,7 +79,10 @@ struct LastPoll {
 
 /// The last poll of each OverlayNode. Entries of deleted OverlayNodes are removed when a new entry is added.
 #[derive(Default)]
-pub(crate) struct Polls(Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>);
+pub(crate) struct Polls {
+    last: Mutex<HashMap<ObjectRef<OverlayNode>, LastPoll>>,
+    node_zones: NodeZones,
+}
 
 impl Polls {
     /// Returns the answers of the daemons of `node`, and polls them first if a poll is due. Each reconciliation calls
@@ -109,7 +115,8 @@ impl Polls {
         let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL).max(1);
         let mut history = self.history(&key, &mesh_state);
         let listed = if pods.existing == 0 { Vec::new() } else { list_pods(reader, node).await? };
-        let answers = poll(node, &listed, interval, &mut history).await;
+        let mut answers = poll(node, &listed, interval, &mut history).await;
+        answers.zones.add_node_zones(&self.node_zones, &reader.client).await;
         let mut polls = self.lock();
         if !polls.contains_key(&key) {
             polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
@@ -135,7 +142,7 @@ impl Polls {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, LastPoll>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -145,15 +152,30 @@ async fn list_pods(reader: &Reader, node: &OverlayNode) -> Result<Vec<Pod>, Prob
     pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))
 }
 
+/// What is kept of one daemon's metrics.
+struct Response {
+    values: Option<ValueReport>,
+    links: Option<LinkReport>,
+    zone: ZoneReport,
+}
+
 /// Asks up to `MAX_ASKED` of the daemons in `pods`.
 ///
 /// Daemons that are stopping are asked too: they may be the last ones that know of a value.
 async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mut LinkHistory) -> Answers {
     // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
-    let responses =
-        daemons::metrics(&asked, |metrics| (Report::of_daemon(node, metrics).values, LinkReport::parse(metrics))).await;
-    let reports = responses.values().flatten().filter_map(|(values, _)| *values).collect();
+    let responses = daemons::metrics(&asked, |metrics| Response {
+        values: Report::of_daemon(node, metrics).values,
+        links: LinkReport::parse(metrics),
+        zone: ZoneReport::parse(metrics),
+    })
+    .await;
+    let reports = responses.values().flatten().filter_map(|response| response.values).collect();
+    let zone_reports = responses
+        .iter()
+        .map(|(name, response)| (name.clone(), response.as_ref().map(|response| response.zone)))
+        .collect();
 
     let is_running = |pod: &&Pod| daemons::admin_address(pod).is_some() && !is_terminating(pod);
     let running: BTreeSet<_> = pods.iter().filter(is_running).map(Pod::name_any).collect();
@@ -168,7 +190,7 @@ async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mu
     };
     for (name, response) in responses.into_iter().filter(|(name, _)| running.contains(name)) {
         snapshot.has_silent_daemon |= response.is_none();
-        if let Some((_, Some(links))) = response {
+        if let Some(links) = response.and_then(|response| response.links) {
             snapshot.reports.insert(name, links);
         }
     }
@@ -177,5 +199,6 @@ async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mu
 
     let links = history.record(&snapshot, Instant::now());
     let next = (!asked.is_empty() || history.awaits_daemon()).then_some(interval);
-    Answers { reports, has_silent_daemon: snapshot.has_silent_daemon, links, next }
+    let zones = ZoneSurvey::new(pods, &zone_reports, snapshot.has_partition());
+    Answers { reports, has_silent_daemon: snapshot.has_silent_daemon, links, zones, next }
 }

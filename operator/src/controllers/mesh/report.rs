@@ -102,7 +102,7 @@ fn notice<'a>(type_: EventType, reason: &'a str, note: &'a str) -> Notice<'a> {
 /// Collects the messages for `status.warnings`.
 ///
 /// `stored` is the spec as the user wrote it, including the invalid items of `files` that the other steps don't see.
-/// `about_pods` says why a node drain cannot evict the daemons' pods.
+/// `about_pods` are the warnings that follow from the daemons' pods.
 pub(super) fn warnings(stored: &OverlayNode, about_pods: Vec<String>) -> Warnings {
     let mut general = build::warnings(stored);
     general.extend(about_pods);

@@ -22,7 +22,7 @@ use super::trust::distribution::distribute;
 use super::trust::exported_secrets::ExportMode;
 use super::validate::validate;
 use super::values;
-use super::{follow_up, report, sidecars};
+use super::{follow_up, report, sidecars, zones};
 use crate::api::{OverlayNode, Upgrade};
 use crate::build::{self, names};
 use crate::controllers::dereference::PodCounts;
@@ -67,6 +67,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
     let files = follow_up::update_files_and_sidecar(context, node, &mut spec, daemons.pods).await;
 
     // Report.
+    partial.pods.warnings.extend(zones::warning(node, &partial.answers.zones));
     let now = Timestamp::now();
     let mut warnings = report::warnings(stored, partial.pods.warnings);
     warnings.general.extend(report::rotation_warnings(node, &trust));
@@ -126,6 +127,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         tls_source,
         cluster_assigns_user: template.cluster_assigns_user,
         first_newcomer: growth::first_newcomer(reader, scaled, set, &template.decision.image).await?,
+        exclude_own_zone: zones::switch::is_on(scaled, set, &template.decision.image, &partial.answers.zones),
     };
 
     // Validate and build, without any request.

@@ -44,7 +44,11 @@ pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<Va
     // StatefulSet shows whether that rolling update is over. During a later rolling update, the peers files in the
     // ConfigMap show that the switch was completed before.
     let pod_identities = uses_pod_identities(mesh.certificate_mode(), set, mesh.existing.config_map.as_deref());
-    configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)
+    let mut valid = configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)?;
+    for file in &mut valid.peers {
+        file.exclude_own_zone = mesh.exclude_own_zone;
+    }
+    Ok(valid)
 }
 
 /// Builds and checks the configuration of `node`. `pod_identities` says whether peers are configured with the

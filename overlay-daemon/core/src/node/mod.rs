@@ -80,7 +80,7 @@
 //! | `sessions`, `shares`, `context` | outboxes, and the accounting of memory and quotas |
 //! | `admission`, `flow_control` | whether a session, request or stream may start, and how fast a session may send |
 //! | `peer_health`, `gossip_streams` | whether messages can be exchanged with a peer, and if not, why |
-//! | `placement`, `peering`, `transfer_sessions` | the sessions with peers, for gossip and for objects |
+//! | `placement`, `peer_names`, `peering`, `transfer_sessions` | the sessions with peers, for gossip and for objects |
 //! | `members` | the view of the whole mesh, and warnings about it |
 //! | `topic_table`, `subscriptions` | the delivery of messages to subscribers |
 //! | `token_expiry`, `object_queue`, `downloads`, `streams` | the input of the object engine, and the end of a stream |

@@ -79,6 +79,11 @@ impl Snapshot {
         }
     }
 
+    /// Whether any daemon reports a partition.
+    pub(crate) fn has_partition(&self) -> bool {
+        self.reports.values().any(|report| report.is_in_partition)
+    }
+
     /// How many of a daemon's peers are unready, and may have yet to connect.
     pub(super) fn joining_peers(&self, report: &LinkReport) -> usize {
         report.peers.iter().filter(|peer| self.unready.contains(*peer) && self.may_miss_peers(peer)).count()

@@ -26,7 +26,7 @@
 //! | `earlier_daemons` | What do daemons of version 0.1 need? |
 //! | `config_check` | Do the daemons run the configuration that was written for them? |
 
-mod stateful_set;
+pub(super) mod stateful_set;
 mod survey;
 mod value_gate;
 mod gate;

@@ -52,8 +52,6 @@ mod order;
 const TEMPLATE_DIGEST: &str = "overlay.rustyonions.io/template";
 /// The annotation of a StatefulSet during a foreign restart.
 const FOREIGN_RESTART: &str = "overlay.rustyonions.io/foreign-restart";
-/// The label in which Kubernetes notes the revision of a pod's template.
-const REVISION: &str = "controller-revision-hash";
 /// How often the operator checks a restart, or a mesh of one daemon, while the StatefulSet doesn't change.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -213,7 +211,8 @@ impl Pacer<'_> {
 
     /// Whether a pod has the latest template, and a certificate that doesn't have to be renewed.
     fn is_updated(&self, pod: &Pod, latest_revision: &str) -> bool {
-        let has_latest_template = pod.labels().get(REVISION).is_some_and(|revision| revision == latest_revision);
+        let has_latest_template =
+            pod.labels().get(labels::POD_REVISION).is_some_and(|revision| revision == latest_revision);
         // A pod gets its certificate when it starts, so one from before `renew_before` may have that of an older CA.
         let has_old_certificate = match (self.renewal, pod.creation_timestamp()) {
             (Some(renewal), Some(created)) => created.0 < renewal.renew_before,

@@ -271,3 +271,19 @@ fn an_outage_is_reported_once() {
     sim.run(1);
     assert_eq!(sim.take_log(0).len(), 6, "also if each attempt fails otherwise");
 }
+
+#[test]
+fn a_refusal_names_the_node_if_only_peers_on_it_are_connected() {
+    let mut sim = Sim::new(4);
+    for node in &mut sim.nodes {
+        node.set_node("the-only-one".to_owned());
+    }
+    sim.dial(0, 1);
+    sim.run(60_000);
+    let publisher = sim.publisher(0);
+    publish(&mut sim, 0, publisher, 1, &message("hello"));
+    sim.run(100);
+    let answer = sim.client_frames(0, publisher).pop().unwrap();
+    let text = String::from_utf8_lossy(&answer.payload);
+    assert!(answer.code == 503 && text.contains("no peer on another node"), "{text}");
+}

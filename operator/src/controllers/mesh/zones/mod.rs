@@ -1,0 +1,25 @@
+//! Lets a mesh survive the loss of a zone, or says why it would not.
+//!
+//! Under the *rule for zones*, a daemon puts the second copy of each write into another zone. A daemon that starts
+//! can't tell whether other zones exist, so the operator switches the rule on, in the peers files.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | `node_zones` | In which zone is each Kubernetes node? |
+//! | `survey` | Where do the daemons run, and do they know their zones? |
+//! | `spread` | Which daemons fail together, and what remains without them? |
+//! | `switch` | Is the rule on? |
+//! | `warning` | What must the user change? |
+
+mod node_zones;
+mod survey;
+mod spread;
+pub(super) mod switch;
+mod warning;
+
+#[cfg(test)]
+mod tests;
+
+pub(super) use node_zones::NodeZones;
+pub(super) use survey::{ZoneReport, ZoneSurvey};
+pub(super) use warning::warning;

@@ -1,0 +1,116 @@
+//! What one poll of a mesh has found out about its zones.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Client, ResourceExt};
+
+use super::node_zones::NodeZones;
+use crate::build::labels;
+use crate::controllers::mesh::daemons::Responses;
+use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+use crate::k8s::pods::{is_ready, is_terminating};
+
+/// A smaller mesh that spans three zones has one daemon in each, and needs neither the rule nor a warning.
+pub(super) const MIN_REPLICAS: usize = 4;
+
+/// What a daemon says about its zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ZoneReport {
+    /// It is older than version 0.8, and would reject a peers file with the rule.
+    Unsupported,
+    /// Its pod had no zone when it started.
+    Unknown,
+    Known,
+}
+
+impl ZoneReport {
+    pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Self {
+        match metrics.value("overlay_zone_known") {
+            None => Self::Unsupported,
+            Some(0) => Self::Unknown,
+            Some(_) => Self::Known,
+        }
+    }
+}
+
+/// A daemon whose pod is scheduled.
+#[derive(Clone, Debug)]
+pub(super) struct Daemon {
+    pub node: String,
+    /// The zone of its pod, or else that of its node.
+    pub zone: Option<String>,
+    pub has_zone_label: bool,
+    /// The revision of its pod's template.
+    pub revision: String,
+    /// Whether its pod is ready, and it has answered if it was asked.
+    pub is_reachable: bool,
+    /// None if it has not answered. In a large mesh, only a sample is asked.
+    pub report: Option<ZoneReport>,
+}
+
+impl Daemon {
+    fn of(pod: &Pod, response: Option<Option<ZoneReport>>) -> Option<Self> {
+        let zone = pod.labels().get(labels::ZONE).filter(|zone| !zone.is_empty()).cloned();
+        let is_silent = response == Some(None);
+        Some(Self {
+            node: pod.spec.as_ref()?.node_name.clone()?,
+            has_zone_label: zone.is_some(),
+            zone,
+            revision: pod.labels().get(labels::POD_REVISION).cloned().unwrap_or_default(),
+            is_reachable: is_ready(pod) && !is_terminating(pod) && !is_silent,
+            report: response.flatten(),
+        })
+    }
+
+    pub(super) fn knows_zone(&self) -> bool {
+        self.has_zone_label && self.report.is_none_or(|report| report == ZoneReport::Known)
+    }
+}
+
+/// The scheduled daemons of a mesh.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ZoneSurvey {
+    /// By the name of the pod.
+    pub(super) daemons: BTreeMap<String, Daemon>,
+    /// Whether a daemon reports a partition.
+    pub(super) is_partitioned: bool,
+    /// Whether a pod has no zone, and that of its node could not be read.
+    pub(super) lacks_node_zones: bool,
+}
+
+impl ZoneSurvey {
+    pub(crate) fn new(pods: &[Pod], reports: &Responses<ZoneReport>, is_partitioned: bool) -> Self {
+        let mut daemons = BTreeMap::new();
+        for pod in pods {
+            let name = pod.name_any();
+            if let Some(daemon) = Daemon::of(pod, reports.get(&name).copied()) {
+                daemons.insert(name, daemon);
+            }
+        }
+        Self { daemons, is_partitioned, lacks_node_zones: false }
+    }
+
+    /// Gives the daemons whose pods have no zone that of their nodes.
+    pub(crate) async fn add_node_zones(&mut self, node_zones: &NodeZones, client: &Client) {
+        if self.daemons.len() < MIN_REPLICAS || self.daemons.values().all(|daemon| daemon.has_zone_label) {
+            return;
+        }
+        let Some(zones) = node_zones.get(client).await else {
+            self.lacks_node_zones = true;
+            return;
+        };
+        for daemon in self.daemons.values_mut().filter(|daemon| !daemon.has_zone_label) {
+            daemon.zone = zones.get(&daemon.node).cloned();
+        }
+    }
+
+    pub(super) fn has_older_daemon(&self) -> bool {
+        self.daemons.values().any(|daemon| daemon.report == Some(ZoneReport::Unsupported))
+    }
+
+    /// Whether a daemon of this revision has shown that its image supports the rule.
+    pub(super) fn is_supported_by(&self, revision: &str) -> bool {
+        self.daemons.values().any(|daemon| daemon.revision == revision && daemon.report == Some(ZoneReport::Known))
+    }
+}

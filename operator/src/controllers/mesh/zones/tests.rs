@@ -1,0 +1,138 @@
+use k8s_openapi::api::apps::v1::StatefulSet;
+use overlay_core::topology;
+use serde_json::json;
+
+use super::survey::Daemon;
+use super::*;
+use crate::api::{OverlayNode, OverlayNodeStatus};
+
+struct Mesh {
+    node: OverlayNode,
+    survey: ZoneSurvey,
+    image: &'static str,
+    latest_revision: &'static str,
+}
+
+type Change = fn(&mut Mesh);
+
+impl Mesh {
+    /// A healthy mesh with a daemon for each letter, which is its zone. Each has a node of its own.
+    fn new(zones: &str, change: Change) -> Self {
+        let node = OverlayNode::new("mesh", serde_json::from_value(json!({ "replicas": zones.len() })).unwrap());
+        let mut survey = ZoneSurvey::default();
+        for (ordinal, zone) in zones.chars().enumerate() {
+            let daemon = Daemon {
+                node: format!("node-{ordinal}"),
+                zone: Some(zone.to_string()),
+                has_zone_label: true,
+                revision: "1".to_owned(),
+                is_reachable: true,
+                report: Some(ZoneReport::Known),
+            };
+            survey.daemons.insert(format!("mesh-{ordinal}"), daemon);
+        }
+        let mut mesh = Self { node, survey, image: "running", latest_revision: "1" };
+        change(&mut mesh);
+        mesh
+    }
+
+    fn first(&mut self) -> &mut Daemon {
+        self.survey.daemons.get_mut("mesh-0").unwrap()
+    }
+
+    fn is_on(&self, was_on: bool) -> bool {
+        let pod = json!({ "containers": [{ "name": "overlay-daemon", "image": "running" }] });
+        let set =
+            json!({ "spec": { "template": { "spec": pod } }, "status": { "updateRevision": self.latest_revision } });
+        let mut set: StatefulSet = serde_json::from_value(set).unwrap();
+        switch::annotate(&mut set, was_on);
+        switch::is_on(&self.node, Some(&set), self.image, &self.survey)
+    }
+}
+
+fn before_1_35(mesh: &mut Mesh) {
+    for daemon in mesh.survey.daemons.values_mut() {
+        daemon.has_zone_label = false;
+        daemon.report = Some(ZoneReport::Unknown);
+    }
+}
+
+fn one_node_in_each_zone(mesh: &mut Mesh) {
+    before_1_35(mesh);
+    for daemon in mesh.survey.daemons.values_mut() {
+        daemon.node = daemon.zone.clone().unwrap();
+    }
+}
+
+/// A ring of six, whose zones are a, b, c, a, b, c.
+fn alternating_ring(mesh: &mut Mesh) {
+    mesh.node.spec.gossip.fanout = 2;
+    let plan = topology::plan(6, 2);
+    let mut ring = vec![0];
+    while let Some(next) = plan[ring[ring.len() - 1] as usize].iter().find(|peer| !ring.contains(peer)) {
+        ring.push(*next);
+    }
+    for (ordinal, zone) in ring.into_iter().zip("abcabc".chars()) {
+        mesh.survey.daemons.get_mut(&format!("mesh-{ordinal}")).unwrap().zone = Some(zone.to_string());
+    }
+}
+
+#[test]
+fn the_rule_is_on_where_all_daemons_can_follow_it_and_stays_as_it_is_in_an_outage() {
+    const ON: [bool; 2] = [true, true];
+    const OFF: [bool; 2] = [false, false];
+    const UNCHANGED: [bool; 2] = [false, true];
+    let cases: [(&str, &str, Change, [bool; 2]); 15] = [
+        ("three zones", "abcab", |_| {}, ON),
+        ("unequal zones", "aaabc", |_| {}, ON),
+        ("one was not asked", "abcab", |mesh| mesh.first().report = None, ON),
+        ("one in each zone", "abc", |_| {}, OFF),
+        ("two zones", "ababa", |_| {}, OFF),
+        ("too few peers", "aaabc", |mesh| mesh.node.spec.gossip.fanout = 2, OFF),
+        ("it shrinks to two zones", "ababc", |mesh| mesh.node.spec.replicas = 4, OFF),
+        ("no labels", "abcab", before_1_35, OFF),
+        ("a label came late", "abcab", |mesh| mesh.first().report = Some(ZoneReport::Unknown), OFF),
+        ("an older daemon", "abcab", |mesh| mesh.first().report = Some(ZoneReport::Unsupported), OFF),
+        ("another image", "abcab", |mesh| mesh.image = "other", OFF),
+        ("no pod of the new template yet", "abcab", |mesh| mesh.latest_revision = "2", UNCHANGED),
+        ("a partition", "abcab", |mesh| mesh.survey.is_partitioned = true, UNCHANGED),
+        ("one is unreachable", "ababa", |mesh| mesh.first().is_reachable = false, UNCHANGED),
+        ("one is pending", "ababa", |mesh| mesh.node.spec.replicas = 6, UNCHANGED),
+    ];
+    for (case, zones, change, expected) in cases {
+        let mesh = Mesh::new(zones, change);
+        assert_eq!([mesh.is_on(false), mesh.is_on(true)], expected, "{case}");
+    }
+}
+
+#[test]
+fn a_mesh_in_three_zones_is_told_what_to_change_unless_it_survives() {
+    let cases: [(&str, Change, Option<&str>); 10] = [
+        ("abcab", |_| {}, None),
+        ("ababa", before_1_35, None),
+        ("abc", before_1_35, None),
+        ("abcd", before_1_35, None),
+        ("abcab", one_node_in_each_zone, None),
+        ("abcab", before_1_35, Some("Kubernetes 1.35")),
+        ("abcab", |mesh| mesh.first().report = Some(ZoneReport::Unsupported), Some("upgrade them")),
+        ("aaabc", |mesh| mesh.node.spec.gossip.fanout = 2, Some("two other zones: raise spec.gossip.fanout")),
+        ("abcabc", alternating_ring, Some("only through a: raise spec.gossip.fanout")),
+        ("aaabc", |mesh| mesh.node.spec.readiness.min_peers = 2, Some("without a: lower spec.readiness.minPeers to 1")),
+    ];
+    for (zones, change, expected) in cases {
+        let mesh = Mesh::new(zones, change);
+        match (warning(&mesh.node, &mesh.survey), expected) {
+            (Some(warning), Some(part)) => assert!(warning.contains(part), "{zones}: {warning}"),
+            (warning, expected) => assert_eq!(warning.as_deref(), expected, "{zones}"),
+        }
+    }
+}
+
+#[test]
+fn a_warning_outlasts_the_restart_of_a_pod() {
+    let mut mesh = Mesh::new("abcab", before_1_35);
+    let before = warning(&mesh.node, &mesh.survey).unwrap();
+    mesh.node.status = Some(OverlayNodeStatus { warnings: vec![before.clone()], ..OverlayNodeStatus::default() });
+    mesh.survey.daemons.remove("mesh-2");
+    assert_eq!(warning(&mesh.node, &mesh.survey), Some(before));
+}

@@ -1,0 +1,58 @@
+//! A zone of two nodes stops under load.
+
+use anyhow::{Result, ensure};
+use overlay_tests::cluster::world::{APPS, World};
+use overlay_tests::wait;
+
+use crate::load::Load;
+use crate::losses::{lose, wait_until_whole};
+use crate::scheduling::ZONE;
+use crate::{daemons_by_node, with_mesh};
+
+const ZONES: [&str; 4] = ["zone-a", "zone-a", "zone-b", "zone-c"];
+const SPEC: &str = r#"{
+    replicas: 5, drain: {delay: 1s},
+    topologySpreadConstraints: [{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}],
+    sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put], values: {read: ["*"], write: ["*"]}}}"#;
+
+pub(crate) fn a_lost_zone_harms_no_other(world: &World) -> Result<()> {
+    let nodes = world.cluster.nodes();
+    for (node, zone) in nodes.iter().zip(ZONES) {
+        world.kubectl(&format!("label node {} {ZONE}={zone}", node.name()))?;
+    }
+    with_mesh(world, SPEC, || {
+        wait_for_rule(world, true)?;
+        let daemons = daemons_by_node(world)?;
+        ensure!(daemons.len() == nodes.len(), "the daemons are on {daemons:?}");
+        let members = world.kubectl(&format!("exec -n {APPS} mesh-0 -- overlay-daemon members"))?;
+        ensure!(members.contains("ZONE"), "{members}");
+
+        let load = Load::start_with_values(world, "zone", "values")?;
+        let lost = &nodes[..2];
+        let others = lose(world, &load, lost)?;
+        let faults = [load.losses(&others)?, load.gaps(&others)].concat();
+        ensure!(faults.is_empty(), "without the zone:\n{}", faults.join("\n"));
+
+        // The lost daemons return in the two other zones, which ends the rule.
+        for node in lost {
+            let pods = format!("-l overlay.rustyonions.io/name=mesh --field-selector spec.nodeName={}", node.name());
+            world.kubectl(&format!("delete pods -n {APPS} {pods} --force --grace-period=0"))?;
+        }
+        wait_for_rule(world, false)?;
+        load.wait_for_progress(&others)?;
+        load.wait_until_current(&others)?;
+        let faults = [load.losses(&others)?, load.gaps(&others)].concat();
+        ensure!(faults.is_empty(), "after the replacement:\n{}", faults.join("\n"));
+        Ok(())
+    })
+}
+
+/// Waits until all daemons run peers files with, or without, the rule for zones.
+fn wait_for_rule(world: &World, is_on: bool) -> Result<()> {
+    wait_until_whole(world)?;
+    wait::until_true("the operator to switch the rule for zones", || {
+        Ok(world.kubectl(&format!("get configmap -n {APPS} mesh-config -o yaml"))?.contains("exclude_own_zone")
+            == is_on)
+    })?;
+    wait_until_whole(world)
+}

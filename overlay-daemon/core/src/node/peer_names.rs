@@ -12,10 +12,16 @@ use crate::config::{Peer, PeerIndex, PeerTable};
 use crate::identity::{Incarnation, SpiffeId};
 use crate::record::Name;
 
+/// The latest HELLO of a peer that is listed under an alias.
+#[derive(Debug)]
+struct Aliased {
+    name: String,
+    process: Incarnation,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PeerNames {
-    /// The name in the HELLO of each peer that is listed under an alias.
-    hello_names: BTreeMap<PeerIndex, String>,
+    aliased: BTreeMap<PeerIndex, Aliased>,
 }
 
 impl PeerNames {
@@ -27,7 +33,7 @@ impl PeerNames {
 
     /// What a configured peer calls itself, as far as that is known.
     pub(super) fn of<'a>(&'a self, index: PeerIndex, peer: &'a Peer) -> &'a str {
-        self.hello_names.get(&index).unwrap_or(&peer.name)
+        self.aliased.get(&index).map_or(&peer.name, |aliased| &aliased.name)
     }
 
     /// Finds a daemon's entry in the peers file.
@@ -52,50 +58,63 @@ impl PeerNames {
         let is_pod = |peer: &Peer| peer.identity == *identity && identity.without_pod() != *identity;
         let found = with_identity()
             .find(|(_, peer)| peer.name == name)
-            .or_else(|| with_identity().find(|(index, _)| self.hello_names.get(index).is_some_and(|own| own == name)))
+            .or_else(|| {
+                with_identity().find(|(index, _)| self.aliased.get(index).is_some_and(|peer| peer.name == name))
+            })
             .or_else(|| with_identity().find(|(_, peer)| is_pod(peer)));
         found.map(|(index, _)| index)
     }
 
     /// Remembers the name in a peer's HELLO, to recognize the peer when it dials. Returns whether the name has changed.
-    pub(super) fn learn(&mut self, table: &PeerTable, index: PeerIndex, name: &str) -> bool {
+    pub(super) fn learn(&mut self, table: &PeerTable, index: PeerIndex, name: &str, process: Incarnation) -> bool {
         if table.get(index).is_none_or(|peer| peer.name == name) {
-            return self.hello_names.remove(&index).is_some();
+            return self.forget(index);
         }
-        let previous = self.hello_names.insert(index, name.to_owned());
-        previous.as_deref() != Some(name)
+        let previous = self.aliased.insert(index, Aliased { name: name.to_owned(), process });
+        previous.is_none_or(|previous| previous.name != name)
+    }
+
+    /// Forgets who is behind an alias. Returns whether that was known.
+    pub(super) fn forget(&mut self, index: PeerIndex) -> bool {
+        self.aliased.remove(&index).is_some()
     }
 
     /// Handles a new peers file. It forgets the entries that have changed, and the names that an entry has taken.
     pub(super) fn handle_peers(&mut self, table: &PeerTable, is_same: impl Fn(PeerIndex) -> bool) {
-        self.hello_names.retain(|index, name| is_same(*index) && !is_listed(table, name));
+        self.aliased.retain(|index, peer| is_same(*index) && !is_listed(table, &peer.name));
+    }
+
+    /// Why the daemon behind an alias must not be a peer: it has the name of this daemon, or of another of its peers.
+    ///
+    /// Gossip takes two daemons of one name for restarts of each other. It would not miss one during a cut, and would call
+    /// stale data current.
+    pub(super) fn conflict(
+        &self,
+        cx: &Context,
+        index: PeerIndex,
+        name: &str,
+        process: Incarnation,
+    ) -> Option<PeerProblem> {
+        if cx.peers.get(index)?.name == name {
+            return None;
+        }
+        let mut other_aliases = self.aliased.iter().filter(|(other, _)| **other != index);
+        let is_behind_other_alias = other_aliases.any(|(_, peer)| peer.name == name && peer.process != process);
+        let owner = if name == cx.hello.name {
+            "this daemon"
+        } else if is_listed(&cx.peers, name) || is_behind_other_alias {
+            "another peer"
+        } else {
+            return None;
+        };
+        // An outdated DNS answer can cause this for a moment, so it counts as a failed dial.
+        Some(PeerProblem::Unreachable(format!(
+            "the daemon at its address is called {name:?}, as {owner} is: correct the address, or rename one of the two. \
+             Meshes of the same name can't be joined"
+        )))
     }
 }
 
 fn is_listed(table: &PeerTable, name: &str) -> bool {
     table.iter().any(|(_, peer)| peer.name == name)
-}
-
-/// Why the daemon behind an alias must not be a peer: it has the name of this daemon, or of another of its peers.
-///
-/// Gossip takes two daemons of one name for restarts of each other. It would not miss one during a cut, and would call
-/// stale data current.
-pub(super) fn name_conflict(cx: &Context, index: PeerIndex, name: &str, process: Incarnation) -> Option<PeerProblem> {
-    if cx.peers.get(index)?.name == name {
-        return None;
-    }
-    let mut other_peers = cx.sessions.peers().filter(|(.., peer)| peer.index.is_some_and(|other| other != index));
-    let is_behind_other_alias = other_peers.any(|(.., peer)| peer.name == name && peer.incarnation != process);
-    let owner = if name == cx.hello.name {
-        "this daemon"
-    } else if is_listed(&cx.peers, name) || is_behind_other_alias {
-        "another peer"
-    } else {
-        return None;
-    };
-    // An outdated DNS answer can cause this for a moment, so it counts as a failed dial.
-    Some(PeerProblem::Unreachable(format!(
-        "the daemon at its address is called {name:?}, as {owner} is: correct the address, or rename one of the two. \
-         Meshes of the same name can't be joined"
-    )))
 }

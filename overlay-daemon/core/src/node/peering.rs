@@ -14,7 +14,7 @@ use super::context::Context;
 use super::events::{Output, SessionId};
 use super::gossip_streams::GossipStreams;
 use super::peer_health::PeerHealthTable;
-use super::peer_names::{PeerNames, name_conflict};
+use super::peer_names::PeerNames;
 use super::peer_problem::PeerProblem;
 use super::placement::Placement;
 use super::session_state::{PeerSession, SessionKind};
@@ -126,13 +126,18 @@ impl Peering {
             }
             return;
         };
-        if let Some(problem) = name_conflict(cx, index, &daemon.name, daemon.incarnation) {
+        if let Some(problem) = self.names.conflict(cx, index, &daemon.name, daemon.incarnation) {
+            // Otherwise two aliases that have swapped their daemons would lock each other out.
+            let was_known = self.names.forget(index);
+            if was_known {
+                cx.gossip.handle_peers(self.names.all(&cx.peers), time.now);
+            }
             self.health.note_problem(cx, index, problem);
             return cx.sessions.close(id, None);
         }
 
         // The peer may have dialed earlier under this name, without being recognized. Match such sessions again.
-        let is_new_name = self.names.learn(&cx.peers, index, &daemon.name);
+        let is_new_name = self.names.learn(&cx.peers, index, &daemon.name, daemon.incarnation);
         if is_new_name {
             cx.gossip.handle_peers(self.names.all(&cx.peers), time.now);
             self.recognize_daemons(cx, time);
@@ -334,7 +339,7 @@ impl Peering {
         let mut conflicts = Vec::new();
         for (id, _, peer) in cx.sessions.peers() {
             let Some(index) = peer.index else { continue };
-            if let Some(problem) = name_conflict(cx, index, &peer.name, peer.incarnation) {
+            if let Some(problem) = self.names.conflict(cx, index, &peer.name, peer.incarnation) {
                 conflicts.push((id, index, problem));
             }
         }

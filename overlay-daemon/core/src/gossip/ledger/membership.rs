@@ -153,6 +153,7 @@ impl Membership {
         if self.is_reachability_stale {
             let rows = zones::reliable_rows(&self.rows, self.own);
             self.reachability = Reachability::new(&rows, self.own, has_retirement);
+            self.reachability.rank = zones::rank(&self.rows, &self.reachability, self.own);
             self.is_reachability_stale = false;
         }
     }

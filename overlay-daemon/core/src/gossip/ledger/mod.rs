@@ -128,6 +128,8 @@ impl Ledger {
         self.newcomers.review_introduction(snapshot, &self.table.membership);
         let peers = self.newcomers.peers_for_row(snapshot, &self.table.membership, now);
         self.table.membership.change_own_row(|row| row.peers = peers);
+        self.table.update_reachability();
+        // This depends on who is missing, and may change the row again.
         self.table.membership.review_zone(self.excluded_zone);
         self.table.update_reachability();
         self.newcomers.note_reached(&self.table.membership, now);
@@ -434,7 +436,6 @@ impl Ledger {
         // Whoever gets the new row must know of the messages that only this node or zone may have.
         self.declare_confirmed();
         self.excluded_zone = zone;
-        self.table.membership.review_zone(zone);
         self.table.membership.change_own_row(|row| row.excluded_node = node);
     }
 

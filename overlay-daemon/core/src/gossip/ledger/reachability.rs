@@ -61,7 +61,7 @@ pub(super) struct Reachability {
     pub(super) gap_due: BTreeSet<Incarnation>,
     /// Those of them that are only named in the row of a missing origin. They may have no count yet.
     pub(super) only_named: BTreeSet<Incarnation>,
-    /// How many running, reachable origins have a lower id than this daemon.
+    /// This daemon's turn to retire an origin. `Membership` sets it, from the rows with their zones.
     pub(super) rank: u64,
     /// Whether this daemon is stopping, but must stay to forward the last row of a peer that is stopping too.
     pub(super) has_dependant: bool,
@@ -95,7 +95,6 @@ impl Reachability {
             has_older: reachable_rows.iter().any(|row| has_older_peer(row)),
             is_split: absent.has_confirming_pair || may_have_unknown_pair,
             has_unknown_daemon,
-            rank: running.iter().filter(|origin| **origin < own).count() as u64,
             has_dependant: own_row.is_some_and(|row| has_dependant(rows, row, &running)),
             closer_peers: own_row.map(|row| closer_peers(rows, row, &running)).unwrap_or_default(),
             lacks_session: own_row.is_some_and(|row| lacks_session(row, &reachable_rows)),

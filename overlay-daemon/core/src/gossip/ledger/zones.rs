@@ -41,3 +41,12 @@ pub(super) fn awaits_retirement(rows: &Rows, reachability: &Reachability) -> boo
     let mut ended = reachability.ended.iter().filter_map(|origin| rows.get(origin));
     reachability.missing.is_empty() && ended.any(may_rely)
 }
+
+/// How many running daemons may retire an origin before the daemon `own`. Those that rely on the rule go first, because
+/// any other, such as a static peer without it, would report a gap for a lost zone.
+pub(super) fn rank(rows: &Rows, reachability: &Reachability, own: Incarnation) -> u64 {
+    let turn = |row: &Row| (row.excluded_zone.is_none(), row.origin);
+    let Some(own_turn) = rows.get(&own).map(turn) else { return 0 };
+    let earlier = rows.values().filter(|row| row.stage == Stage::Running && turn(row) < own_turn);
+    earlier.filter(|row| reachability.reachable.contains(&row.origin)).count() as u64
+}

@@ -224,6 +224,11 @@ fn an_alias_is_refused_if_its_daemon_has_a_name_that_is_taken() {
         let cause = format!("far: the daemon at its address is called {name:?}, as {owner} is");
         let log = sim.take_log(0);
         assert!(log.last().unwrap().starts_with(&cause), "{log:?}");
+
+        sim.cut(0, 1);
+        sim.dial(0, 2);
+        sim.run(1_000);
+        assert_eq!(ready_peers(&sim), [0, 0, 0], "{name} while {other_entry} is cut off");
     }
 }
 

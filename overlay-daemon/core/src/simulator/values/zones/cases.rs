@@ -2,6 +2,7 @@
 
 use super::site::{Site, in_zones};
 use crate::counts::Cause;
+use crate::seeds::for_each_seed;
 use crate::simulator::directed::{FANOUT, SEED, assert_cause};
 use crate::simulator::ground_truth::RECOVERY_MS;
 use crate::simulator::network::Crash;
@@ -99,4 +100,38 @@ fn in_one_zone_a_daemon_that_starts_while_two_peers_are_down_accepts_writes() {
     site.scene.crash_together(&[0, 3, 4], Crash::Process);
     site.scene.start(0);
     assert_writable(&mut site, 0);
+}
+
+#[test]
+fn a_peer_without_the_rule_reports_no_gap_for_a_lost_zone() {
+    for_each_seed(0..8, |seed| {
+        let mut site = Site::start(in_zones(Random::new(seed), &[2, 1, 1, 3], FANOUT));
+        site.clients.truncate(3);
+        site.scene.excludes_own_zone = true;
+        for host in site.daemons_outside(3) {
+            site.scene.reload_peers(host);
+        }
+        site.work(4_000);
+        let lost = site.daemons_in(0);
+        site.scene.crash_together(&lost, Crash::Machine);
+        site.work(RECOVERY_MS);
+        site.recover();
+        site.assert_unharmed_outside(0);
+    });
+}
+
+#[test]
+fn a_mesh_that_shrinks_by_its_lost_zone_reports_no_gap() {
+    let mut world = in_zones(Random::new(SEED), &[2, 1, 2], FANOUT);
+    world.zones = vec![0, 1, 0, 2, 2];
+    world.excludes_own_zone = true;
+    let mut site = Site::start(world);
+    site.work(4_000);
+    site.scene.crash_together(&[3, 4], Crash::Machine);
+    site.work(RECOVERY_MS);
+    site.scene.subscribers.retain(|_, subscriber| subscriber.settings.addresses != [3]);
+    site.scene.replan(3);
+    site.set_rule(false);
+    site.work(RECOVERY_MS);
+    site.assert_unharmed_outside(2);
 }

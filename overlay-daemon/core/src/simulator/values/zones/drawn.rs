@@ -132,12 +132,16 @@ fn replace(site: &mut Site, zone: usize) {
 /// Returns whether the mesh had to survive unharmed.
 fn lose_a_zone(seed: u64) -> bool {
     let (mut site, operation) = draw_site(seed);
-    let zone = site.scene.random().index(site.clients.len());
+    // A larger zone is drawn more often.
+    let zones = site.scene.zones.clone();
+    let zone = site.scene.random().pick(&zones);
     let fault = site.scene.random().pick(&[Fault::Cut, Fault::CutAndRestart, Fault::Loss, Fault::CutAndLoss]);
     trace!(site.scene.network, "{fault:?} of zone {zone} of {:?}, during {operation:?}", site.scene.zones);
     let stopped = begin(&mut site, operation);
+    let has_one_in_each_zone = zones.len() == site.clients.len();
+    let is_protected = site.scene.excludes_own_zone || has_one_in_each_zone;
     // A stopped daemon in another zone is a second fault.
-    let is_promised = site.scene.excludes_own_zone && stopped.is_none_or(|host| site.scene.zones[host] == zone);
+    let is_promised = is_protected && stopped.is_none_or(|host| site.scene.zones[host] == zone);
 
     cause(&mut site, fault, zone);
     site.work(RECOVERY_MS);

@@ -40,12 +40,13 @@ pub(super) fn in_zones(mut random: Random, sizes: &[usize], fanout: u32) -> Worl
     world
 }
 
-/// Whether each daemon has peers in two other zones. The operator turns the rule on only then.
+/// Whether the operator would turn the rule on: each daemon has peers in two other zones, and there are more than three.
 pub(super) fn qualifies(world: &World) -> bool {
-    world.plan.iter().enumerate().all(|(host, peers)| {
-        let zones: BTreeSet<usize> = peers.iter().chain([&host]).map(|daemon| world.zones[*daemon]).collect();
-        zones.len() >= 3
-    })
+    world.plan.len() > 3
+        && world.plan.iter().enumerate().all(|(host, peers)| {
+            let zones: BTreeSet<usize> = peers.iter().chain([&host]).map(|daemon| world.zones[*daemon]).collect();
+            zones.len() >= 3
+        })
 }
 
 impl Site {

@@ -87,6 +87,11 @@ impl<'a> Load<'a> {
         nodes.iter().filter_map(|node| self.first_with(SUBSCRIBER, *node, &["gap: "])).collect()
     }
 
+    /// The partitions that the subscribers on `nodes` were told of.
+    pub(crate) fn partitions(&self, nodes: &[Node]) -> Vec<String> {
+        nodes.iter().filter_map(|node| self.first_with(SUBSCRIBER, *node, &["partition"])).collect()
+    }
+
     /// What the mesh has accepted on any node, and the applications on `nodes` don't get, or not in order.
     pub(crate) fn losses(&self, nodes: &[Node]) -> Result<Vec<String>> {
         let mut losses = Vec::new();

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use overlay_tests::cluster::world::{APPS, World};
-use overlay_tests::wait;
+use overlay_tests::wait::{self, Poll};
 
 use crate::load::Load;
 use crate::losses::{lose, wait_until_whole};
@@ -30,15 +30,17 @@ pub(crate) fn a_lost_zone_harms_no_other(world: &World) -> Result<()> {
         let load = Load::start_with_values(world, "zone", "values")?;
         let lost = &nodes[..2];
         let others = lose(world, &load, lost)?;
-        let faults = [load.losses(&others)?, load.gaps(&others)].concat();
+        let faults = [load.losses(&others)?, load.gaps(&others), load.partitions(&others)].concat();
         ensure!(faults.is_empty(), "without the zone:\n{}", faults.join("\n"));
 
         // The lost daemons return in the two other zones, which ends the rule.
+        let with_rule = running_hash(world)?;
         for node in lost {
             let pods = format!("-l overlay.rustyonions.io/name=mesh --field-selector spec.nodeName={}", node.name());
             world.kubectl(&format!("delete pods -n {APPS} {pods} --force --grace-period=0"))?;
         }
         wait_for_rule(world, false)?;
+        wait::until_true("the daemons to drop the rule", || Ok(running_hash(world)? != with_rule))?;
         load.wait_for_progress(&others)?;
         load.wait_until_current(&others)?;
         let faults = [load.losses(&others)?, load.gaps(&others)].concat();
@@ -47,12 +49,20 @@ pub(crate) fn a_lost_zone_harms_no_other(world: &World) -> Result<()> {
     })
 }
 
-/// Waits until all daemons run peers files with, or without, the rule for zones.
+/// Waits until the peers files have, or lack, the rule for zones.
 fn wait_for_rule(world: &World, is_on: bool) -> Result<()> {
     wait_until_whole(world)?;
     wait::until_true("the operator to switch the rule for zones", || {
         Ok(world.kubectl(&format!("get configmap -n {APPS} mesh-config -o yaml"))?.contains("exclude_own_zone")
             == is_on)
     })?;
-    wait_until_whole(world)
+    running_hash(world).map(drop)
+}
+
+/// Waits until all daemons run the same files, and returns their hash.
+fn running_hash(world: &World) -> Result<String> {
+    wait::until("all daemons to load their files", || {
+        let hash = world.kubectl(&format!("get overlaynode -n {APPS} mesh -o jsonpath={{.status.runningHash}}"))?;
+        Ok(if hash.is_empty() { Poll::Pending(hash) } else { Poll::Ready(hash) })
+    })
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 
 use super::rolling::earlier_daemons;
 use super::trust::tls_source::CertificateMode;
+use super::zones::ZoneRule;
 use crate::api::{OverlayNode, Release, TlsSource};
 use crate::controllers::dereference::Existing;
 use crate::key_secrets::InstallationKeys;
@@ -28,7 +29,7 @@ pub(super) struct Dereferenced<'a> {
     /// While the mesh [grows](super::rolling::growth), the ordinal of the first new daemon that has yet to join.
     pub first_newcomer: Option<u32>,
     /// Whether the daemons get the rule for [zones](super::zones).
-    pub exclude_own_zone: bool,
+    pub zone_rule: ZoneRule<'a>,
 }
 
 impl Dereferenced<'_> {

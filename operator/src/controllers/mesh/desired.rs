@@ -14,7 +14,6 @@ use super::rolling::{earlier_daemons, growth};
 use super::trust::credentials::{MeshProfile, ValidCredentials};
 use super::trust::renewal::credentials_for;
 use super::validate::ValidatedNode;
-use super::zones;
 use crate::api::TlsStatus;
 use crate::build::{self, BuildError, Inputs, MeshClient, Objects, labels, names};
 use crate::controllers::problem::{Problem, Reason};
@@ -108,7 +107,7 @@ impl<'a> DesiredMesh<'a> {
         let mut objects = build::objects(&self.inputs()).map_err(|error| build_problem(&error))?;
         // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
-        zones::switch::annotate(&mut objects.stateful_set, self.mesh.exclude_own_zone);
+        self.mesh.zone_rule.annotate(&mut objects.stateful_set);
         Ok(objects)
     }
 }

@@ -127,7 +127,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         tls_source,
         cluster_assigns_user: template.cluster_assigns_user,
         first_newcomer: growth::first_newcomer(reader, scaled, set, &template.decision.image).await?,
-        exclude_own_zone: zones::switch::is_on(scaled, set, &template.decision.image, &partial.answers.zones),
+        zone_rule: zones::ZoneRule::next(scaled, set, &template.decision.image, &partial.answers.zones),
     };
 
     // Validate and build, without any request.

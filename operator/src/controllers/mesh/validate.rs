@@ -9,6 +9,7 @@ use overlay_core::identity::SpiffeId;
 use super::dereferenced::Dereferenced;
 use super::rolling::earlier_daemons;
 use super::trust::tls_source::uses_pod_identities;
+use super::zones::ZoneRule;
 use crate::api::{OverlayNode, TlsSource};
 use crate::build::{self, Layout, names};
 use crate::controllers::problem::Problem;
@@ -46,7 +47,7 @@ pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<Va
     let pod_identities = uses_pod_identities(mesh.certificate_mode(), set, mesh.existing.config_map.as_deref());
     let mut valid = configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)?;
     for file in &mut valid.peers {
-        file.exclude_own_zone = mesh.exclude_own_zone;
+        file.exclude_own_zone = mesh.zone_rule != ZoneRule::Off;
     }
     Ok(valid)
 }

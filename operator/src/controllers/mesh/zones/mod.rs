@@ -14,7 +14,7 @@
 mod node_zones;
 mod survey;
 mod spread;
-pub(super) mod switch;
+mod switch;
 mod warning;
 
 #[cfg(test)]
@@ -22,4 +22,5 @@ mod tests;
 
 pub(super) use node_zones::NodeZones;
 pub(super) use survey::{ZoneReport, ZoneSurvey};
+pub(super) use switch::ZoneRule;
 pub(super) use warning::warning;

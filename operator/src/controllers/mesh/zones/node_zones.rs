@@ -18,12 +18,12 @@ use crate::log_target;
 const MAX_AGE: Duration = Duration::from_secs(300);
 const NODES_PER_PAGE: u32 = 100;
 
-/// The zone of each node that has one, by the node's name.
-pub(super) type ZonesByNode = BTreeMap<String, String>;
+/// The zone of each node, by its name. A node without an entry has not been listed yet.
+pub(super) type ZonesByNode = BTreeMap<String, Option<String>>;
 
 #[derive(Default)]
 struct Cached {
-    zones: Option<Arc<ZonesByNode>>,
+    zones: Arc<ZonesByNode>,
     asked_at: Option<Instant>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct NodeZones(Mutex<Cached>);
 
 impl NodeZones {
     /// The last list that has succeeded. One caller renews it when it is old, and the others don't wait for that.
-    pub(super) async fn get(&self, client: &Client) -> Option<Arc<ZonesByNode>> {
+    pub(super) async fn get(&self, client: &Client) -> Arc<ZonesByNode> {
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         {
             let mut cached = lock();
@@ -43,7 +43,7 @@ impl NodeZones {
             cached.asked_at = Some(Instant::now());
         }
         match list(client).await {
-            Ok(zones) => lock().zones = Some(Arc::new(zones)),
+            Ok(zones) => lock().zones = Arc::new(zones),
             Err(error) => {
                 tracing::warn!(target: log_target::STEPS, "cannot read the zones of nodes: {}", describe(&error))
             }
@@ -53,11 +53,10 @@ impl NodeZones {
 }
 
 async fn list(client: &Client) -> kube::Result<ZonesByNode> {
-    let mut pages =
-        Pages::new(Api::<Node>::all(client.clone()), ListParams::default().labels(ZONE).limit(NODES_PER_PAGE));
+    let mut pages = Pages::new(Api::<Node>::all(client.clone()), ListParams::default().limit(NODES_PER_PAGE));
     let mut zones = ZonesByNode::new();
     while let Some(nodes) = pages.next_page().await? {
-        zones.extend(nodes.iter().filter_map(|node| Some((node.name_any(), node.labels().get(ZONE)?.clone()))));
+        zones.extend(nodes.iter().map(|node| (node.name_any(), node.labels().get(ZONE).cloned())));
     }
     Ok(zones)
 }

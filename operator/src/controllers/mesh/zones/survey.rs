@@ -7,7 +7,7 @@ use kube::{Client, ResourceExt};
 
 use super::node_zones::NodeZones;
 use crate::build::labels;
-use crate::controllers::mesh::daemons::Responses;
+use crate::controllers::mesh::daemons::{Responses, container_status};
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 use crate::k8s::pods::{is_ready, is_terminating};
 
@@ -45,6 +45,8 @@ pub(super) struct Daemon {
     pub revision: String,
     /// Whether its pod is ready, and it has answered if it was asked.
     pub is_reachable: bool,
+    /// Whether its container has restarted, and is not ready.
+    pub is_crashing: bool,
     /// None if it has not answered. In a large mesh, only a sample is asked.
     pub report: Option<ZoneReport>,
 }
@@ -59,6 +61,7 @@ impl Daemon {
             zone,
             revision: pod.labels().get(labels::POD_REVISION).cloned().unwrap_or_default(),
             is_reachable: is_ready(pod) && !is_terminating(pod) && !is_silent,
+            is_crashing: container_status(pod).is_some_and(|container| container.restart_count > 0 && !container.ready),
             report: response.flatten(),
         })
     }
@@ -75,7 +78,7 @@ pub(crate) struct ZoneSurvey {
     pub(super) daemons: BTreeMap<String, Daemon>,
     /// Whether a daemon reports a partition.
     pub(super) is_partitioned: bool,
-    /// Whether a pod has no zone, and that of its node could not be read.
+    /// Whether a pod has no zone, and that of its node could not be read yet.
     pub(super) lacks_node_zones: bool,
 }
 
@@ -96,12 +99,12 @@ impl ZoneSurvey {
         if self.daemons.len() < MIN_REPLICAS || self.daemons.values().all(|daemon| daemon.has_zone_label) {
             return;
         }
-        let Some(zones) = node_zones.get(client).await else {
-            self.lacks_node_zones = true;
-            return;
-        };
+        let zones = node_zones.get(client).await;
         for daemon in self.daemons.values_mut().filter(|daemon| !daemon.has_zone_label) {
-            daemon.zone = zones.get(&daemon.node).cloned();
+            match zones.get(&daemon.node) {
+                Some(zone) => daemon.zone.clone_from(zone),
+                None => self.lacks_node_zones = true,
+            }
         }
     }
 

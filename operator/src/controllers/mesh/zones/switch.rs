@@ -1,50 +1,77 @@
-//! Switches the rule for zones on and off. An annotation of the StatefulSet holds the state, which so changes together
-//! with the image.
+//! Switches the rule for zones on and off.
 //!
 //! The rule is on for all daemons or for none. A mesh that would not survive the loss of a zone anyway would otherwise
 //! pay for it with slower writes.
+
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::ResourceExt;
 
 use super::spread::{Spread, replicas};
-use super::survey::{MIN_REPLICAS, ZoneSurvey};
+use super::survey::{Daemon, MIN_REPLICAS, ZoneSurvey};
 use crate::api::OverlayNode;
 use crate::controllers::mesh::rolling::stateful_set;
 
+/// The annotation of a StatefulSet that holds its [`ZoneRule`].
 const ANNOTATION: &str = "overlay.rustyonions.io/exclude-own-zone";
 
-/// Whether the peers files get the rule. `image` is the image that is about to be applied.
-pub(crate) fn is_on(node: &OverlayNode, set: Option<&StatefulSet>, image: &str, survey: &ZoneSurvey) -> bool {
-    let Some(set) = set else { return false };
-    // The daemon of another image may be an older one, which would not start with the rule.
-    if stateful_set::image(set) != Some(image) || survey.has_older_daemon() {
-        return false;
+/// Whether the peers files have the rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ZoneRule<'a> {
+    Off,
+    /// The daemon of any other image may be an older one, which would not start with the rule.
+    On {
+        proven_image: &'a str,
+    },
+}
+
+impl<'a> ZoneRule<'a> {
+    /// Decides the state for the `image` that is about to be applied.
+    pub(crate) fn next(node: &OverlayNode, set: Option<&'a StatefulSet>, image: &'a str, survey: &ZoneSurvey) -> Self {
+        let Some(set) = set else { return Self::Off };
+        let stored = set.annotations().get(ANNOTATION).map_or(Self::Off, |proven_image| Self::On { proven_image });
+        let on = Self::On { proven_image: image };
+
+        // The rule ends at any time if it keeps daemons from starting, or from accepting writes.
+        let may_prevent_start = stored != on && survey.daemons.values().any(|daemon| daemon.is_crashing);
+        if may_prevent_start || survey.has_older_daemon() || is_in_one_zone(survey) {
+            return Self::Off;
+        }
+
+        // Otherwise it outlasts every outage: without a zone, the others are current only because of it.
+        let Some(daemons) = replicas(node, survey) else { return stored };
+        if survey.is_partitioned || !survey.daemons.values().all(|daemon| daemon.is_reachable) {
+            return stored;
+        }
+
+        let is_supported = stored == on || is_proven(set, image, survey);
+        if is_supported && qualifies(node, &daemons) { on } else { Self::Off }
     }
 
-    // While a zone is lost, the others are current only because of the rule.
-    let was_on = set.annotations().contains_key(ANNOTATION);
-    let Some(daemons) = replicas(node, survey) else { return was_on };
-    if !daemons.iter().all(|daemon| daemon.is_reachable) {
-        return was_on;
+    /// Stores the state in the newly built StatefulSet. Server-side apply removes an annotation that it lacks.
+    pub(crate) fn annotate(self, set: &mut StatefulSet) {
+        if let Self::On { proven_image } = self {
+            set.annotations_mut().insert(ANNOTATION.to_owned(), proven_image.to_owned());
+        }
     }
+}
 
-    let qualifies = daemons.len() >= MIN_REPLICAS
+fn is_in_one_zone(survey: &ZoneSurvey) -> bool {
+    let zones: BTreeSet<_> = survey.daemons.values().map(|daemon| &daemon.zone).collect();
+    zones.len() <= 1
+}
+
+fn qualifies(node: &OverlayNode, daemons: &[&Daemon]) -> bool {
+    daemons.len() >= MIN_REPLICAS
         && daemons.iter().all(|daemon| daemon.knows_zone())
-        && Spread::new(node, &daemons).is_some_and(|spread| spread.first_with_too_few_zones().is_none());
-    qualifies && (was_on || may_begin(set, survey))
+        && Spread::new(node, daemons).is_some_and(|spread| spread.first_with_too_few_zones().is_none())
 }
 
-/// Whether all daemons hear each other, and support the rule, as will those that a rolling restart has yet to start.
-fn may_begin(set: &StatefulSet, survey: &ZoneSurvey) -> bool {
+/// Whether all daemons support the rule, including those that a rolling restart to `image` has yet to start.
+fn is_proven(set: &StatefulSet, image: &str, survey: &ZoneSurvey) -> bool {
     let Some(latest) = stateful_set::latest_revision(set) else { return false };
-    let mut revisions = survey.daemons.values().map(|daemon| daemon.revision.as_str()).chain([latest]);
-    !survey.is_partitioned && revisions.all(|revision| survey.is_supported_by(revision))
-}
-
-/// Stores the state in the newly built StatefulSet. Server-side apply removes an annotation that it lacks.
-pub(crate) fn annotate(set: &mut StatefulSet, is_on: bool) {
-    if is_on {
-        set.annotations_mut().insert(ANNOTATION.to_owned(), "true".to_owned());
-    }
+    let revisions: BTreeSet<&str> =
+        survey.daemons.values().map(|daemon| daemon.revision.as_str()).chain([latest]).collect();
+    stateful_set::image(set) == Some(image) && revisions.iter().all(|revision| survey.is_supported_by(revision))
 }

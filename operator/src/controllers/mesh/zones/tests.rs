@@ -27,6 +27,7 @@ impl Mesh {
                 has_zone_label: true,
                 revision: "1".to_owned(),
                 is_reachable: true,
+                is_crashing: false,
                 report: Some(ZoneReport::Known),
             };
             survey.daemons.insert(format!("mesh-{ordinal}"), daemon);
@@ -45,8 +46,10 @@ impl Mesh {
         let set =
             json!({ "spec": { "template": { "spec": pod } }, "status": { "updateRevision": self.latest_revision } });
         let mut set: StatefulSet = serde_json::from_value(set).unwrap();
-        switch::annotate(&mut set, was_on);
-        switch::is_on(&self.node, Some(&set), self.image, &self.survey)
+        if was_on {
+            ZoneRule::On { proven_image: "running" }.annotate(&mut set);
+        }
+        ZoneRule::next(&self.node, Some(&set), self.image, &self.survey) != ZoneRule::Off
     }
 }
 
@@ -62,6 +65,26 @@ fn one_node_in_each_zone(mesh: &mut Mesh) {
     for daemon in mesh.survey.daemons.values_mut() {
         daemon.node = daemon.zone.clone().unwrap();
     }
+}
+
+fn crashing(mesh: &mut Mesh) {
+    mesh.first().is_reachable = false;
+    mesh.first().is_crashing = true;
+}
+
+fn new_image_in_outage(mesh: &mut Mesh) {
+    mesh.image = "other";
+    mesh.first().is_reachable = false;
+}
+
+fn new_image_crashing(mesh: &mut Mesh) {
+    mesh.image = "other";
+    crashing(mesh);
+}
+
+fn shrinking_in_outage(mesh: &mut Mesh) {
+    mesh.node.spec.replicas = 4;
+    mesh.survey.daemons.get_mut("mesh-4").unwrap().is_reachable = false;
 }
 
 /// A ring of six, whose zones are a, b, c, a, b, c.
@@ -82,7 +105,7 @@ fn the_rule_is_on_where_all_daemons_can_follow_it_and_stays_as_it_is_in_an_outag
     const ON: [bool; 2] = [true, true];
     const OFF: [bool; 2] = [false, false];
     const UNCHANGED: [bool; 2] = [false, true];
-    let cases: [(&str, &str, Change, [bool; 2]); 15] = [
+    let cases: [(&str, &str, Change, [bool; 2]); 20] = [
         ("three zones", "abcab", |_| {}, ON),
         ("unequal zones", "aaabc", |_| {}, ON),
         ("one was not asked", "abcab", |mesh| mesh.first().report = None, ON),
@@ -95,8 +118,13 @@ fn the_rule_is_on_where_all_daemons_can_follow_it_and_stays_as_it_is_in_an_outag
         ("an older daemon", "abcab", |mesh| mesh.first().report = Some(ZoneReport::Unsupported), OFF),
         ("another image", "abcab", |mesh| mesh.image = "other", OFF),
         ("no pod of the new template yet", "abcab", |mesh| mesh.latest_revision = "2", UNCHANGED),
-        ("a partition", "abcab", |mesh| mesh.survey.is_partitioned = true, UNCHANGED),
+        ("a partition", "ababa", |mesh| mesh.survey.is_partitioned = true, UNCHANGED),
         ("one is unreachable", "ababa", |mesh| mesh.first().is_reachable = false, UNCHANGED),
+        ("the others share a zone", "aaaaa", |mesh| mesh.node.spec.replicas = 6, OFF),
+        ("the old image crashes", "abcab", crashing, UNCHANGED),
+        ("another image in an outage", "abcab", new_image_in_outage, UNCHANGED),
+        ("that image crashes", "abcab", new_image_crashing, OFF),
+        ("it shrinks by a lost pod", "ababc", shrinking_in_outage, UNCHANGED),
         ("one is pending", "ababa", |mesh| mesh.node.spec.replicas = 6, UNCHANGED),
     ];
     for (case, zones, change, expected) in cases {

@@ -29,7 +29,7 @@ use overlay_tests::local_mesh::Mesh;
 use overlay_tests::oap::{Client, LocalClient};
 use overlay_tests::programs::{ensure_same_members, recorded, releases};
 use overlay_tests::trust::NODE;
-use overlay_tests::wait::DEADLINE;
+use overlay_tests::wait::{self, DEADLINE, Poll};
 use overlay_tests::{http, programs};
 use overlay_transport::kms::Keys;
 use serde_json::{Value, json};
@@ -122,6 +122,16 @@ fn outputs_have_all_members(release: &Path, mesh: &Mesh, socket: &Path) -> Resul
     let received = received.lines().last().context("nothing received")?.to_owned();
     ensure_same_members(&release.join("sub.json"), &serde_json::from_str(&received)?)?;
     ensure_same_members(&release.join("status.json"), &serde_json::from_str(&status)?)?;
+    let members = release.join("members.json");
+    if members.exists() {
+        wait::until("the view of a mesh whose links are measured", || {
+            let view = run(daemon()?.args(["members", "--output", "json", "--socket"]).arg(socket))?;
+            Ok(match ensure_same_members(&members, &serde_json::from_str(&view)?) {
+                Ok(()) => Poll::Ready(()),
+                Err(error) => Poll::Pending(error.to_string()),
+            })
+        })?;
+    }
     let local = release.join("local.json");
     if local.exists() { ensure_same_members(&local, &mesh.event("ready")?) } else { Ok(()) }
 }

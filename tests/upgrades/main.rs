@@ -56,6 +56,7 @@ const FOURTH: Release = Release { commit: "f94c602", tag: "0.3.0", has_values: t
 const FIFTH: Release = Release { commit: "e0edebb", tag: "0.4.0", ..FOURTH };
 const SIXTH: Release = Release { commit: "28129b68", tag: "0.5.0", ..FIFTH };
 const SEVENTH: Release = Release { commit: "a2dc74e4", tag: "0.6.0", ..SIXTH };
+const EIGHTH: Release = Release { commit: "d4a72918", tag: "0.7.0", ..SEVENTH };
 
 const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
@@ -65,13 +66,17 @@ const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_e0edebb", |()| upgrade_and_rollback_lose_nothing(&FIFTH)),
     ("upgrade_and_rollback_28129b68", |()| upgrade_and_rollback_lose_nothing(&SIXTH)),
     ("upgrade_and_rollback_a2dc74e4", |()| upgrade_and_rollback_lose_nothing(&SEVENTH)),
+    ("upgrade_and_rollback_d4a72918", |()| upgrade_and_rollback_lose_nothing(&EIGHTH)),
     ("pods_keep_their_files_e0edebb", |()| pods_keep_their_files(&FIFTH)),
     ("pods_keep_their_files_28129b68", |()| pods_keep_their_files(&SIXTH)),
     ("pods_keep_their_files_a2dc74e4", |()| pods_keep_their_files(&SEVENTH)),
+    ("pods_keep_their_files_d4a72918", |()| pods_keep_their_files(&EIGHTH)),
     ("a_recorded_rollout_goes_on_28129b68", |()| a_recorded_rollout_goes_on(&SIXTH)),
     ("a_recorded_rollout_goes_on_a2dc74e4", |()| a_recorded_rollout_goes_on(&SEVENTH)),
+    ("a_recorded_rollout_goes_on_d4a72918", |()| a_recorded_rollout_goes_on(&EIGHTH)),
     ("rollouts_survive_28129b68", |()| rollouts_survive(&SIXTH)),
     ("rollouts_survive_a2dc74e4", |()| rollouts_survive(&SEVENTH)),
+    ("rollouts_survive_d4a72918", |()| rollouts_survive(&EIGHTH)),
     ("a_held_mesh_delays_no_other_f94c602", |()| a_held_mesh_delays_no_other(&FOURTH)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
@@ -80,6 +85,7 @@ const CASES: &[Case<()>] = &[
     ("pinned_daemons_e0edebb", |()| pinned_daemons_work(&FIFTH)),
     ("pinned_daemons_28129b68", |()| pinned_daemons_work(&SIXTH)),
     ("pinned_daemons_a2dc74e4", |()| pinned_daemons_work(&SEVENTH)),
+    ("pinned_daemons_d4a72918", |()| pinned_daemons_work(&EIGHTH)),
 ];
 
 fn main() -> ExitCode {

@@ -1,0 +1,5 @@
+apiVersion: overlay.rustyonions.io/v1alpha1
+kind: OverlayNode
+metadata:
+  name: least
+spec: {}

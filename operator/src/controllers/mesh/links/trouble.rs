@@ -77,7 +77,7 @@ impl LinkTrouble {
             Self::Partitioned => format!("{headline} ({})", describe_links(daemons, snapshot)),
             // One missing daemon harms nobody yet, but it is a peer of whichever goes missing next.
             Self::LinksMissing if snapshot.may_miss_static_peer() => format!(
-                "{headline} ({}), and while a static peer is off, readers are not current whenever a replica restarts or a second static peer has not started: {STATIC_PEER_REMEDY}",
+                "{headline} ({}). While a static peer is off, readers are not current whenever a replica restarts or another member is missing: {STATIC_PEER_REMEDY}",
                 describe_links(daemons, snapshot)
             ),
             Self::LinksMissing => format!(

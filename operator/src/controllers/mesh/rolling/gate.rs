@@ -27,6 +27,8 @@ pub(super) enum Wait {
     Objects { name: String, count: usize },
     #[error("{0}")]
     Values(Risk),
+    #[error("{0} is not known to have loaded its latest peers file")]
+    PeersFile(String),
     #[error("{0} does not run, and the smaller mesh would not be current until it does. Bring it back")]
     MissingReplica(String),
     #[error(

@@ -12,6 +12,7 @@ use std::ops::Range;
 use super::gate::Wait;
 use super::survey::Member;
 use crate::api::StaticPeer;
+use crate::controllers::mesh::daemons::Report;
 
 /// One step of a scale-down.
 pub(super) struct Removal<'a> {
@@ -59,6 +60,16 @@ impl Removal<'_> {
         if !are_all_running {
             return Some(Wait::MissingStaticPeer(one_of(&names)));
         }
+        // The sessions of a daemon that restarts, or has yet to read its peers file, say nothing about who lists it.
+        for ordinal in self.removed.clone().filter(|ordinal| self.runs_or_restarts(*ordinal)) {
+            let member = self.members.get(ordinal)?;
+            if member.will_settle() {
+                return Some(Wait::Pod(member.name.clone()));
+            }
+            if self.report_with_latest_peers(ordinal).is_none() {
+                return Some(Wait::PeersFile(member.name.clone()));
+            }
+        }
         // A session counts only while both sides list each other.
         let listed = self.removed.clone().rfind(|ordinal| self.static_sessions(*ordinal) > 0)?;
         Some(Wait::ListedByStaticPeer { peer: one_of(&names), replica: self.members.get(listed)?.name.clone() })
@@ -67,14 +78,16 @@ impl Removal<'_> {
     /// A lower bound for a daemon's sessions with the static peers of the spec. A daemon reports only the number of its
     /// sessions, so these are the ones that no replica explains.
     fn static_sessions(&self, ordinal: usize) -> usize {
-        let Some(report) = self.members.get(ordinal).and_then(|member| member.report) else { return 0 };
-        // With an earlier peers file, it may count a peer that has been removed since.
-        if report.configured_peers != self.peers(ordinal).count() + self.static_peers.len() {
-            return 0;
-        }
+        let Some(report) = self.report_with_latest_peers(ordinal) else { return 0 };
         let may_be_connected = |peer: &&Member| (peer.is_alive() || peer.will_settle()) && peer.sessions() != Some(0);
         let replicas = self.peers(ordinal).filter_map(|peer| self.members.get(peer)).filter(may_be_connected);
         report.sessions.unwrap_or(0).saturating_sub(replicas.count())
+    }
+
+    /// With an earlier peers file, a daemon may count a peer that has been removed since.
+    fn report_with_latest_peers(&self, ordinal: usize) -> Option<Report> {
+        let peers = self.peers(ordinal).count() + self.static_peers.len();
+        self.members.get(ordinal)?.report.filter(|report| report.configured_peers == peers)
     }
 
     fn runs_or_restarts(&self, ordinal: usize) -> bool {

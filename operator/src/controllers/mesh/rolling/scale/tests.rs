@@ -213,4 +213,11 @@ fn a_static_peer_that_has_dropped_the_removed_daemons_hides_no_broken_link() {
 fn a_restart_of_the_removed_daemon_does_not_end_the_wait() {
     let up = ready().configured_peers(4).sessions(3);
     assert_eq!(WITH_STATIC_PEER.step(&[up, up, up, terminating()]).replicas, 4);
+
+    // Only some daemons have lost their session with it so far.
+    let mut daemons = with_sessions(5, [5, 5, 5, 4, 4]);
+    daemons[4] = terminating();
+    WITH_STATIC_PEER.waits(&daemons, "m-4 is stopping");
+    daemons[4] = ready().configured_peers(6).sessions(5);
+    WITH_STATIC_PEER.waits(&daemons, "m-4 is not known to have loaded");
 }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use overlay_core::config::{self, DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_core::config::{DaemonConfig, Peer, PeersConfig, Profile};
 use overlay_core::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::network::{Host, Network};

@@ -393,5 +393,19 @@ fn has_drained(name: Name, unreachable: &RowsByName<'_>) -> bool {
 /// Whether an origin and its absent peer may confirm each other's messages. Without a row of the peer, they may.
 fn may_confirm_each_other(row: &Row, peer: Name, unreachable: &RowsByName<'_>) -> bool {
     let Some(peer_rows) = unreachable.get(&peer) else { return true };
-    peer_rows.iter().any(|peer_row| row.may_confirm(peer_row))
+    let is_latest = |row: &Row| !has_drained_for_successor(row, unreachable);
+    is_latest(row) && peer_rows.iter().any(|peer_row| row.may_confirm(peer_row) && is_latest(peer_row))
+}
+
+/// Whether an origin has drained, and the row of its successor is known too. Only that row says where the daemon runs,
+/// and what it excludes. A peer that had synced with the first and now names the second proves their order.
+fn has_drained_for_successor(row: &Row, unreachable: &RowsByName<'_>) -> bool {
+    let rows_of = |name: Name| unreachable.get(&name).into_iter().flatten();
+    let has_row = |origin: Incarnation| rows_of(row.name).any(|namesake| namesake.origin == origin);
+    let is_witness = |peer: &&Row| {
+        has_live_contact(row, peer.origin)
+            && names_another_process(peer, row)
+            && processes_named(peer, row.name).any(has_row)
+    };
+    row.stage == Stage::Done && row.peers.iter().flat_map(|(name, _)| rows_of(*name)).any(is_witness)
 }

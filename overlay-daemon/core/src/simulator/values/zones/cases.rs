@@ -135,3 +135,19 @@ fn a_mesh_that_shrinks_by_its_lost_zone_reports_no_gap() {
     site.work(RECOVERY_MS);
     site.assert_unharmed_outside(2);
 }
+
+#[test]
+fn the_last_row_of_a_daemon_from_before_the_rule_causes_no_doubt() {
+    let mut site = site(&[2, 2, 1]);
+    site.work(4_000);
+    let lost = site.daemons_in(0);
+    site.scene.stop(lost[1]);
+    site.scene.start(lost[1]);
+    site.scene.await_ready();
+    site.set_rule(true);
+    site.work(500);
+    // The drained process is not retired yet.
+    site.scene.crash_together(&lost, Crash::Process);
+    site.work(RECOVERY_MS);
+    site.assert_unharmed_outside(0);
+}

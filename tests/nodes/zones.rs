@@ -24,8 +24,10 @@ pub(crate) fn a_lost_zone_harms_no_other(world: &World) -> Result<()> {
         wait_for_rule(world, true)?;
         let daemons = daemons_by_node(world)?;
         ensure!(daemons.len() == nodes.len(), "the daemons are on {daemons:?}");
-        let members = world.kubectl(&format!("exec -n {APPS} mesh-0 -- overlay-daemon members"))?;
-        ensure!(members.contains("ZONE"), "{members}");
+        let members = || world.kubectl(&format!("exec -n {APPS} mesh-0 -- overlay-daemon members"));
+        for part in ["into another zone"].into_iter().chain(ZONES) {
+            wait::until_text(part, members)?;
+        }
 
         let load = Load::start_with_values(world, "zone", "values")?;
         let lost = &nodes[..2];

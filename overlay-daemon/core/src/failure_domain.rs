@@ -11,8 +11,8 @@ const NO_OTHER_NODE: Rejection = Rejection::unavailable(
      Each peer that this daemon has not met yet counts as one on another node",
 );
 const NO_OTHER_ZONE: Rejection = Rejection::unavailable(
-    "no peer in another zone is connected that could keep the second copy, which exclude_own_zone in the mesh's peers \
-     files requires: `overlay-daemon members` shows the zones, and the missing peers",
+    "no peer in another zone is connected that could keep the second copy: start the missing peers, or remove them. \
+     The rule holds while any daemon has exclude_own_zone, even a missing one",
 );
 
 /// What a peer shares with this daemon. The best holder of a second copy comes first.

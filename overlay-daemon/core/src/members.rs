@@ -13,6 +13,9 @@ pub struct MeshView {
     pub daemon: String,
     /// Its cap, in frames a second to each peer.
     pub burst_frames: u32,
+    /// Whether it follows the rule for zones, because of its own peers file or that of another daemon.
+    #[serde(default)]
+    pub excludes_own_zone: bool,
     /// All daemons, this one included.
     pub members: Vec<Member>,
     /// Its link to each configured peer.

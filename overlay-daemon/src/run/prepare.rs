@@ -29,7 +29,9 @@ pub struct RunArgs {
     pub require_landlock: bool,
 }
 
+/// Drops the spaces around a label. The carriage return of a file with CRLF would make two zones of one.
 fn parse_label<const MAX_BYTES: usize>(label: &str) -> Result<String, String> {
+    let label = label.trim();
     let fits = label.len() <= MAX_BYTES;
     fits.then(|| label.to_owned()).ok_or_else(|| format!("must have at most {MAX_BYTES} bytes"))
 }
@@ -65,5 +67,18 @@ impl Prepared {
         let node = args.node.clone().filter(|label| !label.is_empty());
         let zone = args.zone.clone().filter(|label| !label.is_empty());
         Ok(Self { files, config, peers, node, zone, confinement })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_is_the_same_with_any_line_ending() {
+        for text in ["eu-1a", "eu-1a\r", " eu-1a\t\r\n"] {
+            assert_eq!(parse_label::<5>(text).as_deref(), Ok("eu-1a"));
+        }
+        assert!(parse_label::<4>("eu-1a").is_err());
     }
 }

@@ -134,7 +134,11 @@ fn summary(view: &MeshView, entries: &[Entry<'_>]) -> Vec<String> {
         count => format!(" {count} links are in trouble."),
     };
     let text = format!("{} sees {} {daemons}: {}.{links}", ascii(&view.daemon), entries.len(), counts.join(", "));
-    wrap(&text, WIDTH)
+    let mut lines = wrap(&text, WIDTH);
+    if view.excludes_own_zone {
+        lines.push("It puts the second copy of each write into another zone.".to_owned());
+    }
+    lines
 }
 
 fn daemons(entries: &[Entry<'_>], detail: Detail) -> Vec<String> {

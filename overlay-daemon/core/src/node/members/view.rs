@@ -52,7 +52,14 @@ impl Members {
                 link.state = link.state.min(shown.state);
             }
         }
-        MeshView { format: FORMAT, daemon: own.name, burst_frames: cx.config.gossip.burst_frames, members, links }
+        MeshView {
+            format: FORMAT,
+            daemon: own.name,
+            burst_frames: cx.config.gossip.burst_frames,
+            excludes_own_zone: cx.gossip.exclusions().own_zone,
+            members,
+            links,
+        }
     }
 
     fn own_link(&self, cx: &Context, peering: &Peering, index: PeerIndex, peer: &Peer, now: Millis) -> OwnLink {

@@ -172,7 +172,7 @@ fn a_missing_static_peer_is_reported_with_its_effect_and_remedy() {
     };
     for (snapshot, expected) in [
         (mesh("a b c far", &[2; 3], ""), "readers are not current whenever a replica restarts"),
-        (mesh("a b c far new", &[3; 3], ""), "has not started: start each static peer or remove it"),
+        (mesh("a b c far new", &[3; 3], ""), "member is missing: start each static peer or remove it"),
         (mesh("a b c far new", &[2; 3], PARTITION), "probably far, new): start each static peer or remove it"),
         (mesh("a b c far", &[3; 3], PARTITION), "static peers list only daemons that run"),
     ] {

@@ -1,7 +1,7 @@
 //! A zone of two nodes stops under load.
 
 use anyhow::{Result, ensure};
-use overlay_tests::cluster::world::{APPS, World};
+use overlay_tests::cluster::world::{APPS, SYSTEM, World};
 use overlay_tests::wait::{self, Poll};
 
 use crate::load::Load;
@@ -40,6 +40,9 @@ pub(crate) fn a_lost_zone_harms_no_other(world: &World) -> Result<()> {
         for node in lost {
             let pods = format!("-l overlay.rustyonions.io/name=mesh --field-selector spec.nodeName={}", node.name());
             world.kubectl(&format!("delete pods -n {APPS} {pods} --force --grace-period=0"))?;
+            // Both of the operator's pods may have been there, and Kubernetes would evict them only after five minutes.
+            let pods = format!("--field-selector spec.nodeName={}", node.name());
+            world.kubectl(&format!("delete pods -n {SYSTEM} {pods} --force --grace-period=0"))?;
         }
         wait_for_rule(world, false)?;
         wait::until_true("the daemons to drop the rule", || Ok(running_hash(world)? != with_rule))?;

@@ -1,5 +1,6 @@
 //! Tests that need a real etcd and API server, but neither a node nor root.
 
+mod certificate_request;
 mod control_plane;
 mod faults;
 

@@ -9,7 +9,7 @@ use k8s_openapi::ByteString;
 use overlay_tests::operator::NAMESPACE as OPERATOR_NAMESPACE;
 use overlay_tests::programs;
 use overlay_tests::wait::{self, Poll};
-use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -19,12 +19,12 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::faults::backed_up_metadata;
 use super::world::World;
+use crate::certificate_request::{Request, SIGNER};
 
 const NAMESPACE: &str = "pod-certificates";
 const MESH: &str = "own";
 const ONE_POD: &str = "{replicas: 1, tls: {source: PodCertificate}}";
 const NODE: &str = "by-hand";
-const SIGNER: &str = "overlay.rustyonions.io/mesh";
 
 /// A Node, as a kubelet registers it. Deleted when dropped.
 struct Kubelet<'a> {
@@ -92,31 +92,12 @@ pub(crate) fn no_secret_contains_a_key(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// A kubelet's request for a pod.
-struct Request<'a> {
-    name: &'a str,
-    signer: &'a str,
-    pod: &'a str,
-    key: &'a KeyPair,
-}
-
 fn create(world: &World, request: &Request<'_>) -> Result<()> {
     let pod = world.admin().must_get(NAMESPACE, "pod", request.pod)?;
     let account = text(&pod["spec"]["serviceAccountName"]);
     let account = world.admin().must_get(NAMESPACE, "serviceaccount", account)?;
     let node = world.admin().must_get("default", "node", NODE)?;
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    let object = json!({
-        "apiVersion": "certificates.k8s.io/v1", "kind": "PodCertificateRequest",
-        "metadata": { "name": request.name, "namespace": NAMESPACE },
-        "spec": {
-            "signerName": request.signer, "podName": request.pod, "podUID": pod["metadata"]["uid"],
-            "serviceAccountName": account["metadata"]["name"], "serviceAccountUID": account["metadata"]["uid"],
-            "nodeName": NODE, "nodeUID": node["metadata"]["uid"], "maxExpirationSeconds": 86_400,
-            "stubPKCS10Request": ByteString(params.serialize_request(request.key)?.der().to_vec()),
-        },
-    });
+    let object = request.manifest(&pod, &account, &node)?;
     world.admin().run_with(&["create", "-f", "-"], Some(&object.to_string())).map(|_| ())
 }
 

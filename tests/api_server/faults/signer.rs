@@ -1,14 +1,14 @@
 //! Each read of the signer fails. A denial is final, so a request must stay pending until the read works again.
 
 use anyhow::{Result, ensure};
-use k8s_openapi::ByteString;
 use overlay_tests::api_server::path;
-use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
+use rcgen::{KeyPair, PKCS_ED25519};
 use serde_json::{Value, json};
 
 use super::outage::Outage;
 use super::tenants::{Tenants, mesh};
 use super::world::{NAMESPACE, World, object};
+use crate::certificate_request::{Request, SIGNER};
 
 const REQUESTS: &str = "podcertificaterequests";
 
@@ -49,16 +49,6 @@ fn request_of_a_daemon(tenants: &Tenants<'_>) -> Result<Value> {
 
     let pod = api.get(&object("pods", "mesh-0"))?;
     let account = api.get(&object("serviceaccounts", "mesh"))?;
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    let stub = params.serialize_request(&KeyPair::generate_for(&PKCS_ED25519)?)?;
-    Ok(json!({
-        "metadata": { "name": "a" },
-        "spec": {
-            "signerName": "overlay.rustyonions.io/mesh", "stubPKCS10Request": ByteString(stub.der().to_vec()),
-            "podName": "mesh-0", "podUID": pod["metadata"]["uid"],
-            "serviceAccountName": "mesh", "serviceAccountUID": account["metadata"]["uid"],
-            "nodeName": node["metadata"]["name"], "nodeUID": node["metadata"]["uid"],
-        },
-    }))
+    let key = KeyPair::generate_for(&PKCS_ED25519)?;
+    Request { name: "a", signer: SIGNER, pod: "mesh-0", key: &key }.manifest(&pod, &account, &node)
 }

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay_core::config::PeersConfig;
+use overlay_core::config::{Application, PeersConfig};
 use overlay_core::identity::{SpiffeId, TenantId};
 use serde::Deserialize;
 
@@ -191,11 +191,17 @@ pub(super) fn plan(
 /// Finds the mistakes that the schema lets pass, and that [`plan`] would reject on any machine.
 pub(super) fn check(nodes: &[OverlayNode], trust_domain: &str) -> Result<(), PlanError> {
     for node in nodes {
-        let name = format!("{}/{}", names::namespace(node), names::name(node));
-        build::applications(node, &identity(node, trust_domain)?)
-            .map_err(|error| PlanError::Applications { node: name, error })?;
+        applications(node, &identity(node, trust_domain)?)?;
     }
     Ok(())
+}
+
+fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<Application>, PlanError> {
+    build::applications(node, identity).map_err(|error| PlanError::Applications { node: full_name(node), error })
+}
+
+fn full_name(node: &OverlayNode) -> String {
+    format!("{}/{}", names::namespace(node), names::name(node))
 }
 
 fn identity(node: &OverlayNode, trust_domain: &str) -> Result<SpiffeId, PlanError> {
@@ -273,17 +279,15 @@ fn plan_daemon(
     let directory = daemon_dir(root, namespace, &name);
     let trust = directory.join("trust");
     let layout = Layout::local(&directory, &trust, address, admin);
-    let node_name = || format!("{namespace}/{}", names::name(node));
     if layout.socket.as_os_str().len() > MAX_SOCKET_PATH {
-        return Err(PlanError::SocketPath { node: node_name(), path: layout.socket.display().to_string() });
+        return Err(PlanError::SocketPath { node: full_name(node), path: layout.socket.display().to_string() });
     }
     let mut config = build::daemon_config(node, &layout);
     let sidecars = sidecar_users(node).map(|user| sidecar_client(user, identity).map(|client| client.id));
     config.overlay.clients = Some(sidecars.collect::<Result<_, _>>()?);
-    config.applications =
-        build::applications(node, identity).map_err(|error| PlanError::Applications { node: node_name(), error })?;
+    config.applications = applications(node, identity)?;
     config.drain.delay_ms = config.drain.delay_ms.min(MAX_DRAIN_DELAY_MS);
-    let unwritable = |error: String| PlanError::Toml { node: node_name(), error };
+    let unwritable = |error: String| PlanError::Toml { node: full_name(node), error };
     Ok(Daemon {
         node: index,
         identity: identity.clone(),

@@ -42,7 +42,8 @@ use machine::Cores;
 #[derive(Parser)]
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
 #[command(after_help = "`tests/bench scale` simulates meshes of 100 and 1,000 daemons.\n\
-                        `tests/bench picture` draws tests/docs/results.svg from tests/RESULTS.md.")]
+                        `tests/bench picture` draws tests/docs/results.svg from tests/RESULTS.md.\n\
+                        OVERLAY_PROGRAMS may name a folder with both programs, which are then not built.")]
 struct Arguments {
     /// Rounds of each benchmark
     #[arg(long, default_value_t = 3, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -67,7 +67,7 @@ impl Load {
     ///
     /// A Guaranteed pod requests its limits, and an autoscaler counts these requests, so limits should be low. But the
     /// container runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these
-    /// amounts, that delays the pod by more than a second: see `tests/RESULTS.md`.
+    /// amounts, that delays the pod by more than a second.
     fn default_limit(self, resource: Resource, class: PodClass) -> &'static str {
         match (resource.name, class, self) {
             ("cpu", PodClass::Guaranteed, Self::SmallFilesFromVolume) => "70m",

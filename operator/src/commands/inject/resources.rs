@@ -66,8 +66,8 @@ impl Load {
     /// The limit of a container that needs a limit and has none.
     ///
     /// A Guaranteed pod requests its limits, and an autoscaler counts these requests, so limits should be low. But the
-    /// container runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these
-    /// amounts, that delays the pod by more than a second.
+    /// container runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. At these amounts, that
+    /// delays the pod by up to a second more than without a limit, and at 25m by five seconds.
     fn default_limit(self, resource: Resource, class: PodClass) -> &'static str {
         match (resource.name, class, self) {
             ("cpu", PodClass::Guaranteed, Self::SmallFilesFromVolume) => "70m",

@@ -52,6 +52,12 @@ pub fn namespace(node: &OverlayNode) -> &str {
     node.metadata.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE)
 }
 
+/// `NAMESPACE/NAME`, as messages name an OverlayNode.
+#[must_use]
+pub fn mesh_id(node: &OverlayNode) -> String {
+    format!("{}/{}", namespace(node), name(node))
+}
+
 /// The number of daemons. 0 if `spec.replicas` is negative.
 #[must_use]
 pub fn replicas(node: &OverlayNode) -> u32 {

@@ -7,7 +7,6 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::facts::mesh_id;
 use super::report::Report;
 use crate::api::{OverlayNode, OverlayNodeStatus};
 use crate::build::{labels, names};
@@ -31,7 +30,7 @@ pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Ti
 
     let stuck_after = STUCK_AFTER.max(STUCK_AFTER_PER_POD.saturating_mul(node.spec.replicas));
     for condition in notable {
-        let message = format!("{}: {}: {}", mesh_id(node), condition.reason, condition.message);
+        let message = format!("{}: {}: {}", names::mesh_id(node), condition.reason, condition.message);
         let is_stuck = now.duration_since(condition.last_transition_time.0) > stuck_after;
         match Reason::parse(&condition.reason) {
             Some(Reason::Paused) => report.warning(message, "remove spec.paused when the repair is done"),
@@ -56,7 +55,7 @@ pub(super) fn partition(node: &OverlayNode, status: &OverlayNodeStatus, report: 
         && Reason::parse(&degraded.reason) == Some(Reason::Partitioned)
     {
         let remedy = "check DNS, network policies and spec.peers.static";
-        report.warning(format!("{}: {}", mesh_id(node), degraded.message), remedy);
+        report.warning(format!("{}: {}", names::mesh_id(node), degraded.message), remedy);
     }
 }
 

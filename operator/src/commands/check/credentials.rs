@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::facts::{Facts, PodFacts, Workloads, mesh_id};
+use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
 use crate::api::{OverlayNode, RotationPhase};
 use crate::build::{client_secret_names, names};
@@ -31,7 +31,7 @@ pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
         });
         if !missing.is_empty() {
             let message =
-                format!("Secrets that new pods of {} need are missing: {}", mesh_id(node), short_list(&missing));
+                format!("Secrets that new pods of {} need are missing: {}", names::mesh_id(node), short_list(&missing));
             report.warning(message, "wait: a running operator issues them again within five minutes");
         }
     }
@@ -60,7 +60,7 @@ pub(super) fn left_behind(facts: &Facts, report: &mut Report) {
         let Some(trust) = node.status.as_ref().and_then(|status| status.trust.as_ref()) else { continue };
         for (kind, key) in [("CA", &trust.ca), ("token root", &trust.token_root)] {
             if let Some(id) = key.trusted.iter().find(|id| rotation.dropped.contains(id)) {
-                report.error(format!("{} still trusts the dropped {kind} {id}", mesh_id(node)), REMEDY);
+                report.error(format!("{} still trusts the dropped {kind} {id}", names::mesh_id(node)), REMEDY);
             }
         }
     }
@@ -96,7 +96,7 @@ struct Expiry {
 /// The expiry of the certificate that all daemons of a mesh share, if they do.
 fn shared_certificate(node: &OverlayNode) -> Option<Expiry> {
     let not_after = node.status.as_ref()?.tls.as_ref()?.not_after.as_ref()?;
-    Some(Expiry { holder: mesh_id(node), unix_seconds: not_after.0.as_second() })
+    Some(Expiry { holder: names::mesh_id(node), unix_seconds: not_after.0.as_second() })
 }
 
 /// The expiries that the daemons report in the gauge `metric`. Daemons without that gauge are left out.

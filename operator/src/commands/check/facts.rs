@@ -262,11 +262,6 @@ fn was_out_of_memory(container: &ContainerStatus) -> bool {
     ended.is_some_and(|ended| ended.reason.as_deref() == Some("OOMKilled"))
 }
 
-/// `NAMESPACE/NAME`, for messages.
-pub(super) fn mesh_id(node: &OverlayNode) -> String {
-    format!("{}/{}", names::namespace(node), names::name(node))
-}
-
 /// Major and minor number of a version such as `v1.37.2-eks`.
 pub(super) fn minor_version(text: &str) -> Option<(u32, u32)> {
     let mut numbers = text.trim_start_matches('v').split('.').map(|number| number.parse().ok());

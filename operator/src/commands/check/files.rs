@@ -3,16 +3,16 @@
 //! A change takes two steps. The operator writes the ConfigMap into the mesh (`status.configMaps`), and then the pods
 //! apply it (`status.files`). A step that is under way is at most a warning. A failure that needs a person is an error.
 
-use super::facts::{Workloads, mesh_id};
+use super::facts::Workloads;
 use super::report::Report;
 use super::status_warning::StatusWarning;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
-use crate::build;
+use crate::build::{self, names};
 
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
-        let mesh = mesh_id(node);
+        let mesh = names::mesh_id(node);
         // An application with an invalid entry keeps its previous files, so `status.files` may look healthy. The
         // operator does not apply the spec of a paused mesh.
         if !node.spec.paused && build::invalid_files(node).next().is_some() {

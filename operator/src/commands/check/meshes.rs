@@ -6,7 +6,7 @@
 use k8s_openapi::jiff::Timestamp;
 
 use super::conditions::{conditions, partition, remedy};
-use super::facts::{Facts, PodFacts, Workloads, mesh_id};
+use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
 use super::status_warning::StatusWarning;
 use crate::api::{OverlayNode, OverlayNodeStatus, equal_quantities};
@@ -48,7 +48,7 @@ pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) 
 
 /// Checks one mesh. `daemons` are the pods of all meshes, or None if they could not be listed.
 fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, report: &mut Report) {
-    let id = mesh_id(node);
+    let id = names::mesh_id(node);
     let namespace = names::namespace(node);
 
     // If no operator works on the mesh, then its status is stale, and further findings would mislead. If no operator
@@ -92,7 +92,7 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
 
 /// Checks that a mesh whose status says `Ready` really has its daemons, and that these are connected.
 fn confirm_readiness(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], report: &mut Report) {
-    let id = mesh_id(node);
+    let id = names::mesh_id(node);
     let namespace = names::namespace(node);
     let ready: Vec<_> = pods.iter().filter(|pod| pod.is_ready).collect();
     let lacking_peers = ready.iter().find(|pod| pod.lacks_peers());
@@ -126,10 +126,13 @@ fn value_troubles(
     if reports.iter().any(ValueReport::has_loaded) {
         let lost_at = status.values.as_ref().and_then(|values| Some(values.lost_at.as_ref()?.0));
         for trouble in values::troubles(node, &reports, lost_at, now) {
-            report.warning(format!("{}: {}: {}", mesh_id(node), trouble.reason(), trouble.effect()), trouble.remedy());
+            report.warning(
+                format!("{}: {}: {}", names::mesh_id(node), trouble.reason(), trouble.effect()),
+                trouble.remedy(),
+            );
         }
     } else if let Some(condition) = status.condition(values::CONDITION).filter(|condition| condition.status != "True") {
-        let message = format!("{}: {}: {}", mesh_id(node), condition.reason, condition.message);
+        let message = format!("{}: {}: {}", names::mesh_id(node), condition.reason, condition.message);
         report.warning(message, remedy(node, condition));
     }
 }

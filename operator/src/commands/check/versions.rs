@@ -6,9 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use super::facts::{PodFacts, Workloads, mesh_id, minor_version};
+use super::facts::{PodFacts, Workloads, minor_version};
 use super::report::{Report, short_list};
 use crate::api::{OverlayNode, UpgradePhase, Versions};
+use crate::build::names;
 
 /// Warns if this program and the operator differ in their minor versions, or a daemon is newer than the operator.
 pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
@@ -61,5 +62,5 @@ fn upgrades(workloads: &Workloads, report: &mut Report) {
 /// The meshes whose `status.upgrade` is in `phase`, as `NAMESPACE/NAME`.
 fn meshes_in_phase(workloads: &Workloads, phase: UpgradePhase) -> Vec<String> {
     let phase_of = |node: &OverlayNode| Some(node.status.as_ref()?.upgrade.as_ref()?.phase);
-    workloads.nodes().filter(|node| phase_of(node) == Some(phase)).map(mesh_id).collect()
+    workloads.nodes().filter(|node| phase_of(node) == Some(phase)).map(names::mesh_id).collect()
 }

@@ -65,7 +65,7 @@ struct Mesh {
 
 impl Mesh {
     fn of(node: &OverlayNode) -> Option<Self> {
-        let id = format!("{}/{}", names::namespace(node), names::name(node));
+        let id = names::mesh_id(node);
         Some(Self { id, copied: CopiedSecrets::of(node)?, trust: node.status.as_ref()?.trust.clone()? })
     }
 

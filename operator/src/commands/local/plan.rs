@@ -197,11 +197,7 @@ pub(super) fn check(nodes: &[OverlayNode], trust_domain: &str) -> Result<(), Pla
 }
 
 fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<Application>, PlanError> {
-    build::applications(node, identity).map_err(|error| PlanError::Applications { node: full_name(node), error })
-}
-
-fn full_name(node: &OverlayNode) -> String {
-    format!("{}/{}", names::namespace(node), names::name(node))
+    build::applications(node, identity).map_err(|error| PlanError::Applications { node: names::mesh_id(node), error })
 }
 
 fn identity(node: &OverlayNode, trust_domain: &str) -> Result<SpiffeId, PlanError> {
@@ -280,14 +276,14 @@ fn plan_daemon(
     let trust = directory.join("trust");
     let layout = Layout::local(&directory, &trust, address, admin);
     if layout.socket.as_os_str().len() > MAX_SOCKET_PATH {
-        return Err(PlanError::SocketPath { node: full_name(node), path: layout.socket.display().to_string() });
+        return Err(PlanError::SocketPath { node: names::mesh_id(node), path: layout.socket.display().to_string() });
     }
     let mut config = build::daemon_config(node, &layout);
     let sidecars = sidecar_users(node).map(|user| sidecar_client(user, identity).map(|client| client.id));
     config.overlay.clients = Some(sidecars.collect::<Result<_, _>>()?);
     config.applications = applications(node, identity)?;
     config.drain.delay_ms = config.drain.delay_ms.min(MAX_DRAIN_DELAY_MS);
-    let unwritable = |error: String| PlanError::Toml { node: full_name(node), error };
+    let unwritable = |error: String| PlanError::Toml { node: names::mesh_id(node), error };
     Ok(Daemon {
         node: index,
         identity: identity.clone(),

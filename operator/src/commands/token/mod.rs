@@ -145,7 +145,7 @@ fn check_counts(args: &CreateArgs) -> Result<(), TokenError> {
 
 /// Checks the arguments that depend on the OverlayNode.
 fn check(args: &CreateArgs, node: &OverlayNode) -> Result<(), TokenError> {
-    let id = || format!("{}/{}", names::namespace(node), names::name(node));
+    let id = || names::mesh_id(node);
     let clients: Vec<&str> = node.spec.auth.clients.iter().map(|client| client.name.as_str()).collect();
     if let Some(name) = args.client.as_deref().filter(|name| args.topics.is_empty() && !clients.contains(name)) {
         let advice = match &clients[..] {

@@ -109,6 +109,8 @@ enum Row {
     /// It needs root, iproute2, and a kernel with the token bucket filter (tbf).
     Links(links::Options),
     /// Values beside NATS KV and etcd: reads, a write to 100 watchers, 100,000 values to a new one, and what they cost
+    ///
+    /// The table of reads needs nginx.
     Values {
         /// Only these tables
         #[arg(long, value_enum, value_delimiter = ',', value_name = "TABLE,...", default_values_t = values::TABLES)]
@@ -120,6 +122,8 @@ enum Row {
     /// `go install github.com/hashicorp/consul-template@v0.41.1` builds the second.
     Files(files::Options),
     /// One object to all daemons at once, with a rate and beside nginx: time, copies, latency of messages
+    ///
+    /// It needs nginx and curl.
     Objects,
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
     Sessions,

@@ -48,12 +48,17 @@ test_static_daemon() {
 # The programs are instrumented, with the standard library and the C code of aws-lc and zstd: otherwise
 # ThreadSanitizer would miss their synchronisation. A race ends the program, and its test fails.
 test_with_thread_sanitizer() {
-    local host options cargo_with_source
+    local host options cargo_with_source crate optimised=()
     need_clients && need llvm-symbolizer:llvm && need_rust_source || return
     host=$(rustc -vV | sed -n "s/^host: //p")
+    # Most tests start the operator, which derives the CRD and compiles its rules. ThreadSanitizer pays for each call, so
+    # without inlining in these crates, that start takes most of the tier's time.
+    for crate in kube-core serde_json schemars antlr4rust cel regex-automata regex-syntax; do
+        optimised+=("--config=profile.dev.package.$crate."{opt-level=2,debug-assertions=false})
+    done
     RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=thread CFLAGS="-fsanitize=thread -fno-omit-frame-pointer" \
         CARGO_TARGET_DIR=$builds/tsan "${cargo_with_source[@]}" build -p overlay-daemon -p overlay-operator -p example-app \
-        -Zbuild-std --target "$host" || { fail "$tier: the programs cannot be built"; return; }
+        -Zbuild-std --target "$host" "${optimised[@]}" || { fail "$tier: the programs cannot be built"; return; }
     # ThreadSanitizer itself breaks the tests of amnesia: it writes a file, handles crashes and reserves terabytes.
     local skipped=("${tests_of_other_tiers[@]}" n1_a_crash_leaves_no_core_dump)
     # Some programs run as another user, who may enter neither the clone nor TMPDIR.

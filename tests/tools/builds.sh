@@ -51,7 +51,7 @@ test_with_thread_sanitizer() {
     local host options cargo_with_source crate optimised=()
     need_clients && need llvm-symbolizer:llvm && need_rust_source || return
     host=$(rustc -vV | sed -n "s/^host: //p")
-    # Most tests start the operator, which derives the CRD and compiles its rules. ThreadSanitizer pays for each call, so
+    # Most tests start the operator, which compiles the CRD's schema and rules. ThreadSanitizer pays for each call, so
     # without inlining in these crates, that start takes most of the tier's time.
     for crate in kube-core serde_json schemars antlr4rust cel regex-automata regex-syntax; do
         optimised+=("--config=profile.dev.package.$crate."{opt-level=2,debug-assertions=false})

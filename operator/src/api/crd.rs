@@ -48,6 +48,12 @@ pub fn crd_yaml() -> Result<String, CrdError> {
     Ok(format!("{HEADER}{}", serde_yaml::to_string(&crd_json()?)?))
 }
 
+/// The definition's schema of an OverlayNode, from the copy that `deploy/generate` writes. Deriving it from the types
+/// would take most of the time that `inject` and `local` need to start.
+pub(crate) fn crd_schema() -> Result<Value, serde_json::Error> {
+    serde_json::from_str(include_str!("schema.json"))
+}
+
 /// The definition could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum CrdError {

@@ -47,6 +47,7 @@ mod null_switches;
 mod crd;
 
 pub use clients::{Application, Client, ObjectAction, OctetStream, Permissions, Sidecar, ValuePermissions};
+pub(crate) use crd::crd_schema;
 pub use crd::{CrdError, crd, crd_json, crd_yaml};
 pub use duration::{Duration, DurationError};
 pub use file_status::{

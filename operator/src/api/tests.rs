@@ -17,6 +17,12 @@ fn the_committed_definition_is_the_generated_one() {
 }
 
 #[test]
+fn the_committed_schema_is_the_generated_one() {
+    let generated = &crd_json().unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    assert!(crd_schema().unwrap() == *generated, "run deploy/generate");
+}
+
+#[test]
 fn the_committed_definition_reads_back() {
     let read: Value = serde_yaml::from_str(COMMITTED).unwrap();
     assert_eq!(read, crd_json().unwrap());

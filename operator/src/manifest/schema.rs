@@ -22,8 +22,7 @@ struct Schema {
 
 /// `None` if the CRD is not a valid schema. Tests rule that out.
 static SCHEMA: LazyLock<Option<Schema>> = LazyLock::new(|| {
-    let mut definition = api::crd_json().ok()?;
-    let mut crd = definition.pointer_mut("/spec/versions/0/schema/openAPIV3Schema")?.take();
+    let mut crd = api::crd_schema().ok()?;
     crd.get_mut("properties")?.as_object_mut()?.remove("status");
     let mut strict = crd.clone();
     let properties = strict.get_mut("properties")?.as_object_mut()?;

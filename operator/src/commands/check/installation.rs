@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::facts::{Facts, Operator, minor_version};
 use super::report::{Report, short_list};
 use super::request::{Known, Unknown};
-use crate::api::crd_json;
+use crate::api::crd_schema;
 use crate::build::names;
 
 const OLDEST_KUBERNETES: (u32, u32) = (1, 29);
@@ -47,9 +47,9 @@ pub(super) fn crd(facts: &Facts, report: &mut Report) {
         return report.error("the cluster does not know OverlayNodes", format!("{REINSTALL}; {APPLY}"));
     }
     let Some(served) = report.value_or_finding("read the schema of OverlayNode", &facts.schema) else { return };
-    let expected = crd_json().unwrap_or_default();
+    let expected = crd_schema().unwrap_or_default();
     let version = env!("CARGO_PKG_VERSION");
-    let missing = missing_fields(&expected["spec"]["versions"][0]["schema"]["openAPIV3Schema"], served);
+    let missing = missing_fields(&expected, served);
     if missing.is_empty() {
         report.ok(format!("the CRD has every field of version {version}"));
     } else {

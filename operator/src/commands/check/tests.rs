@@ -5,7 +5,7 @@ use super::facts::{Operator, PodFacts, RotationFacts, Workloads};
 use super::report::Level::{self, Error, Skipped, Warning};
 use super::request::Unknown;
 use super::*;
-use crate::api::{OverlayNode, Versions, crd_json};
+use crate::api::{OverlayNode, Versions, crd_schema};
 
 fn day(day: i64) -> Timestamp {
     Timestamp::from_second(day * 86_400).unwrap()
@@ -32,7 +32,7 @@ fn healthy() -> Facts {
     Facts {
         now: day(1),
         kubernetes: "v1.37.2-eks".into(),
-        schema: Ok(crd_json().unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take()),
+        schema: Ok(crd_schema().unwrap()),
         namespace: "system".into(),
         operators: Ok(vec![Operator { replicas: 2, ready: 2, lease: Some("lease".into()), ..Operator::default() }]),
         lease: Ok(from_value(json!({ "holderIdentity": "one_1", "renewTime": day(1).to_string() })).unwrap()),

@@ -8,7 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use overlay_tests::control_plane::ControlPlane;
 use overlay_tests::operator::{NAMESPACE, helm_template};
 use overlay_tests::process::Process;
-use overlay_tests::{programs, wait};
+use overlay_tests::programs;
+use overlay_tests::wait::{self, Poll};
 use serde_json::json;
 
 use super::world::{World, find_condition};
@@ -27,6 +28,19 @@ pub(crate) fn metrics_name_a_mesh_that_is_not_ready(world: &World) -> Result<()>
     shows(Some("0"))?;
     world.admin().run(&["delete", "-n", "metric", "overlaynode", "mesh"])?;
     shows(None)
+}
+
+/// This deletes the meshes of all earlier cases too. Later cases often restart the operator, which would reconcile them all.
+pub(crate) fn deleted_meshes_leave_no_metrics(world: &World) -> Result<()> {
+    let metrics = || Ok(world.operator.borrow().get("/metrics")?.body);
+    world.apply_node("forgotten", "mesh", "{replicas: 0}")?;
+    wait::until_text(r#"namespace="forgotten""#, metrics)?;
+    world.admin().run(&["delete", "overlaynodes", "--all", "--all-namespaces", "--wait=false"])?;
+    wait::until("no series to name a mesh", || {
+        let text = metrics()?;
+        let remaining = text.lines().find(|line| line.contains("namespace=\""));
+        Ok(remaining.map_or(Poll::Ready(()), |series| Poll::Pending(series.to_owned())))
+    })
 }
 
 pub(crate) fn a_second_one_does_not_run(world: &World) -> Result<()> {

@@ -134,6 +134,7 @@ const CASES: &[Case<World>] = &[
     ("trust_keys_are_restored_into_a_new_cluster_and_rotated", trust::keys_are_restored_into_a_new_cluster_and_rotated),
     ("faults_a_restarted_operator_writes_nothing", faults::a_restarted_operator_writes_nothing),
     ("first_lists_a_late_one_changes_no_status", first_lists::a_late_one_changes_no_status),
+    ("installation_deleted_meshes_leave_no_metrics", installation::deleted_meshes_leave_no_metrics),
     (
         "first_lists_a_failing_one_hides_no_daemon_and_lifts_no_block",
         first_lists::a_failing_one_hides_no_daemon_and_lifts_no_block,

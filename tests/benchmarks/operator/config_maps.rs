@@ -1,5 +1,7 @@
 //! The operator's memory while many ConfigMaps wait in rollouts. Each mesh has its own namespace, and no pod runs.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use overlay_tests::control_plane::ControlPlane;
 use overlay_tests::kubectl::Kubectl;
@@ -7,6 +9,8 @@ use overlay_tests::operator::Operator;
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
+/// On two slow cores, 200 meshes take longer than a test may.
+const DEADLINE: Duration = Duration::from_secs(30 * 60);
 const CASES: [Case; 2] = [
     Case { meshes: 4, config_maps: 32, bytes: 1_000_000, aim_mib: 128 },
     Case { meshes: 200, config_maps: 4, bytes: 1_000, aim_mib: 256 },
@@ -88,7 +92,7 @@ impl Case {
     /// Waits until this field of every rollout's status names a version other than `previous`, and returns it.
     fn await_version(&self, admin: &Kubectl, field: &str, previous: &str) -> Result<String> {
         let path = format!("jsonpath={{.items[*].status.configMaps[*].rollout.{field}}}");
-        wait::until(field, || {
+        wait::within(DEADLINE, field, || {
             let listed = admin.run(&["get", "overlaynodes", "--all-namespaces", "-o", &path])?;
             let new: Vec<_> = listed.split_whitespace().filter(|version| *version != previous).collect();
             Ok(if new.len() == self.meshes * self.config_maps {

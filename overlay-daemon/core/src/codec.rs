@@ -131,9 +131,13 @@ fn be32(buf: &[u8], at: usize) -> Option<u32> {
 /// # Errors
 /// [`decode`] would reject the frame.
 pub fn header(frame: &Frame) -> Result<[u8; HEADER_LEN], FrameError> {
-    let whole = frame.wire_len();
-    let len = u32::try_from(whole).unwrap_or(u32::MAX);
-    if whole > MAX_FRAME_BYTES {
+    header_with_len(frame, frame.wire_len())
+}
+
+/// Like [`header`], for a frame of `wire_len` bytes whose payload continues in another buffer.
+pub(crate) fn header_with_len(frame: &Frame, wire_len: usize) -> Result<[u8; HEADER_LEN], FrameError> {
+    let len = u32::try_from(wire_len).unwrap_or(u32::MAX);
+    if wire_len > MAX_FRAME_BYTES {
         return Err(FrameError::TooLarge(len));
     }
     if !frame.cap.is_empty() && !frame.flags.has(Flags::START) {

@@ -4,10 +4,10 @@ use std::pin::pin;
 use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
-use overlay_core::codec::{self, FrameError};
-use overlay_core::frame::Frame;
+use overlay_core::codec::FrameError;
 use overlay_core::memory::WRITE_BYTES;
 use overlay_core::node::SessionId;
+use overlay_core::outbox::OutgoingFrame;
 use overlay_core::status::Reason;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -74,23 +74,28 @@ async fn send<W: AsyncWrite + Unpin>(batch: Batch, write: &mut W, context: &Sess
 
 /// Encodes the frames of one write into `out`: at most [`WRITE_BYTES`], or a single larger frame. If the
 /// last payload is large, it is returned instead of copied.
-fn encode_write(frames: &mut std::vec::IntoIter<Frame>, out: &mut BytesMut) -> Result<Bytes, FrameError> {
+fn encode_write(frames: &mut std::vec::IntoIter<OutgoingFrame>, out: &mut BytesMut) -> Result<Bytes, FrameError> {
     let mut count = 0;
     let mut bytes = 0;
-    let mut ends_large = false;
     for frame in frames.as_slice() {
-        if ends_large || (count > 0 && bytes + frame.wire_len() > WRITE_BYTES) {
+        if count > 0 && bytes + frame.wire_len() > WRITE_BYTES {
             break;
         }
-        ends_large = frame.payload.len() >= MIN_SHARED_BYTES;
         count += 1;
-        bytes += frame.wire_len() - if ends_large { frame.payload.len() } else { 0 };
+        bytes += frame.wire_len();
+        if frame.last_part().len() >= MIN_SHARED_BYTES {
+            bytes -= frame.last_part().len();
+            break;
+        }
     }
     out.clear();
     out.reserve(bytes);
-    frames.by_ref().take(count - usize::from(ends_large)).try_for_each(|frame| codec::encode(&frame, out))?;
-    let Some(last) = ends_large.then(|| frames.next()).flatten() else { return Ok(Bytes::new()) };
-    out.extend_from_slice(&codec::header(&last)?);
-    out.extend_from_slice(&last.cap);
-    Ok(last.payload)
+    for frame in frames.take(count) {
+        frame.encode_head(out)?;
+        if frame.last_part().len() >= MIN_SHARED_BYTES {
+            return Ok(frame.last_part().clone());
+        }
+        out.extend_from_slice(frame.last_part());
+    }
+    Ok(Bytes::new())
 }

@@ -4,8 +4,8 @@
 //! and among the expiring tokens. It can end by the client's END, by a rejection, or with its session. All of these go
 //! through [`Streams::close_stream`], so that no table keeps a stale entry.
 //!
-//! The engines don't know frames. They get events, and answer with commands: `Send` continues a stream, `Finish` ends
-//! it with success, and `Reject` ends it with an error.
+//! The engines don't know frames. They get events, and answer with commands: `Send` and `SendPiece` continue a stream,
+//! `Finish` ends it with success, and `Reject` ends it with an error.
 
 use bytes::Bytes;
 
@@ -22,6 +22,7 @@ use super::token_expiry::StreamTokens;
 use crate::admission::request_kind::Access;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::memory::FRAME_BYTES;
+use crate::outbox::OutgoingFrame;
 use crate::routine::STOPPING;
 use crate::session::Stream;
 use crate::status::{Reason, Refusal};
@@ -41,29 +42,15 @@ pub(super) struct Streams {
 impl Streams {
     /// Carries out a command of the object or value engine. Does nothing if the stream has been closed meanwhile.
     pub(super) fn handle_command(&mut self, cx: &mut Context, command: Command) {
-        let (Command::Send(to, _) | Command::Finish(to, _) | Command::Reject(to, ..)) = command;
+        let to = command.stream();
         let id = SessionId(to.session);
         let corr_id = to.corr_id;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(stream) = state.protocol.stream(corr_id) else { return };
-        // Only a client's stream is reset for lack of memory, and not if it is a download (`object_of` is Some).
-        // The memory for the pieces of a download was granted when they were requested.
-        let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
-        let opened_here = stream.opened_here;
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
-            // The side that opened a stream sends requests, and the other side sends responses. This daemon opens
-            // streams to exchange objects with its peers.
-            Command::Send(_, payload) if opened_here => cx.sessions.push_last(id, Frame { payload, ..request }),
-            Command::Send(..) if needs_memory && cx.sessions.is_out_of_memory() => {
-                self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
-            }
-            Command::Send(_, payload) => {
-                // `push_last` queues behind all earlier frames, so that no answer overtakes another.
-                cx.sessions.push_last(id, Frame::response(&request, PARTIAL, KEEPS_STREAM, payload));
-                self.downloads.handle_sent(to);
-                handle_interim_answer(cx, id, &request);
-            }
+            Command::Send(_, payload) => self.send_record(cx, id, request, payload, Bytes::new()),
+            Command::SendPiece { head, bytes, .. } => self.send_record(cx, id, request, head, bytes),
             Command::Finish(_, payload) => {
                 self.close_stream(cx, id, corr_id);
                 cx.sessions.push_last(id, Frame::response(&request, 200, ENDS_STREAM, payload));
@@ -78,6 +65,31 @@ impl Streams {
         if frames as u64 * FRAME_BYTES + bytes as u64 > MAX_WAITING_BYTES {
             cx.sessions.close(id, Some(Reason::Overflow));
         }
+    }
+
+    /// Continues the stream of `request` with a record, which is `payload` followed by `tail`.
+    fn send_record(&mut self, cx: &mut Context, id: SessionId, request: Frame, payload: Bytes, tail: Bytes) {
+        let corr_id = request.corr_id;
+        let to = stream_id(id, corr_id);
+        let Some(state) = cx.sessions.get(id) else { return };
+        // The side that opened a stream sends requests, and the other side sends responses. This daemon opens streams
+        // to exchange objects with its peers.
+        if state.protocol.stream(corr_id).is_some_and(|stream| stream.opened_here) {
+            cx.sessions.push_last(id, OutgoingFrame::new(Frame { payload, ..request }, tail));
+            return;
+        }
+        // Only a client's stream is reset for lack of memory, and not if it is a download (`object_of` is Some).
+        // The memory for the pieces of a download was granted when they were requested.
+        let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
+        if needs_memory && cx.sessions.is_out_of_memory() {
+            self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
+            return;
+        }
+        // `push_last` queues behind all earlier frames, so that no answer overtakes another.
+        let response = Frame::response(&request, PARTIAL, KEEPS_STREAM, payload);
+        cx.sessions.push_last(id, OutgoingFrame::new(response, tail));
+        self.downloads.handle_sent(to);
+        handle_interim_answer(cx, id, &request);
     }
 
     /// Closes a stream that the other side has ended, and confirms the END.

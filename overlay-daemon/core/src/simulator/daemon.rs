@@ -19,6 +19,7 @@ use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::Incarnation;
 use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
+use crate::outbox::OutgoingFrame;
 use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
 use crate::record::{Item, Record, ZONES_SINCE};
 use crate::transport::Transport;
@@ -378,7 +379,8 @@ impl Daemon {
 
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = self.clock.at(network.now).now;
-        while let Some((session, mut frames)) = self.node.poll_transmit(now) {
+        while let Some((session, batch)) = self.node.poll_transmit(now) {
+            let mut frames: Vec<Frame> = batch.into_iter().map(OutgoingFrame::into_received).collect();
             let socket = socket_of(session);
             for frame in &mut frames {
                 let receiver = self.remote_hosts[&socket];

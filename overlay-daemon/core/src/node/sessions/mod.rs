@@ -427,6 +427,7 @@ impl SessionTable {
 
     /// Takes everything that a session has queued.
     pub(super) fn take_queued(&mut self, id: SessionId, now: Millis) -> Vec<crate::frame::Frame> {
-        self.entries.get_mut(&id).map(|entry| entry.outbox.take(usize::MAX, now)).unwrap_or_default()
+        let batch = self.entries.get_mut(&id).map(|entry| entry.outbox.take(usize::MAX, now)).unwrap_or_default();
+        batch.into_iter().map(crate::outbox::OutgoingFrame::into_received).collect()
     }
 }

@@ -441,6 +441,9 @@ impl Mesh {
         match command {
             Command::Send(id, payload) if self.clients.contains_key(&id) => self.send_to_client(member, id, payload),
             Command::Send(id, payload) => self.send_to_peer(member, id, payload),
+            Command::SendPiece { to, head, bytes } => {
+                self.carry_out(member, Command::Send(to, [head, bytes].concat().into()));
+            }
             Command::Finish(id, payload) => {
                 let Some(ObjectRecord::Offer(offer)) = ObjectRecord::decode(payload) else { panic!("no offer") };
                 self.clients.get_mut(&id).unwrap().answer = Some(Ok(offer));

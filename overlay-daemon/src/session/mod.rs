@@ -33,6 +33,7 @@ use overlay_transport::{Connection, LocalConnection};
 mod context;
 mod reader;
 mod task_end;
+mod linger;
 mod writer;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
 //! Sessions over in-memory pipes, with a real hub.
 
+mod linger;
 mod single_writer;
 mod slow;
 mod turns;

@@ -11,9 +11,10 @@ use overlay_core::outbox::OutgoingFrame;
 use overlay_core::status::Reason;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::context::SessionContext;
+use super::linger::{LINGER, should_linger};
 use super::task_end::{CONNECTION_LOST, INVALID_FRAME, TaskEnd, WRITE_TIMEOUT};
 use crate::hub::Batch;
 
@@ -29,10 +30,16 @@ pub(super) async fn send_batches<W: AsyncWrite + Unpin>(
     mut next: oneshot::Receiver<Batch>,
     context: SessionContext,
 ) -> TaskEnd {
+    let mut idle_since = Instant::now();
     while let Ok(batch) = next.await {
+        let lingers = should_linger(&batch, idle_since.elapsed());
         if let Err(end) = send(batch, &mut write, &context).await {
             return end;
         }
+        if lingers {
+            sleep(LINGER).await;
+        }
+        idle_since = Instant::now();
         let (sender, batch) = oneshot::channel();
         next = batch;
         if context.idle_writers.send((id, sender)).await.is_err() {

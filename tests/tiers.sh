@@ -222,9 +222,9 @@ tier_tsan() { test_with_thread_sanitizer; }
 tier fuzz on-demand "each target of tests/fuzz, for N minutes (default: 10)"
 tier_fuzz() {
     need_rust && need c++:g++ && need_cargo_program cargo-fuzz 0.13.2 || return
-    local corpus
-    for corpus in tests/fuzz/corpus/*; do
-        check "fuzz ${corpus##*/}" fuzz_target "${corpus##*/}"
+    local target
+    for target in $(basename --suffix=.txt tests/fuzz/corpus/*.txt); do
+        check "fuzz $target" fuzz_target "$target"
     done
 }
 

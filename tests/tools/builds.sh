@@ -73,7 +73,9 @@ test_with_thread_sanitizer() {
 
 # No memory sanitizer: this workspace has no unsafe code, and it would not cover the C code of zstd.
 fuzz_target() {
-    mkdir -p "$cache/fuzz/$1" && RUSTC_BOOTSTRAP=1 cargo fuzz run "$1" --fuzz-dir tests/fuzz --features libfuzzer \
-        --sanitizer none --no-cfg-fuzzing --target-dir "$builds/fuzz" "$cache/fuzz/$1" "tests/fuzz/corpus/$1" -- \
+    # That folder also keeps what earlier runs have found.
+    tests/tools/corpus unpack "$1" "$cache/fuzz/$1" || return
+    RUSTC_BOOTSTRAP=1 cargo fuzz run "$1" --fuzz-dir tests/fuzz --features libfuzzer \
+        --sanitizer none --no-cfg-fuzzing --target-dir "$builds/fuzz" "$cache/fuzz/$1" -- \
         -max_total_time=$((minutes * 60)) -timeout=10 -print_final_stats=1
 }

@@ -45,7 +45,7 @@ check_sources() {
     need shellcheck && check "shell scripts" shellcheck --severity=warning --external-sources .ci/run \
         deploy/{up,compile,rootfs,static,licences/collect,package,registry,examples/{unpack-secret,revocations/source.sh,requirement/send-compressed}} \
         tests/{run,tiers.sh,bench,cluster,programs/openapi/run,api_server/control_plane/deploy/{docker,kind}} \
-        tests/tools/{*.sh,base-image,kubernetes/{archive,build},releases/build}
+        tests/tools/{*.sh,base-image,corpus,kubernetes/{archive,build},releases/build}
     local scripts=(deploy/generate tests/tools/links tests/tools/releases/{record,record-cluster,library})
     need pyflakes3 && check "Python" pyflakes3 deploy tests/processes tests/programs/openapi "${scripts[@]}"
     local mypy=(mypy --cache-dir="$work/mypy" --python-executable="$system_python")

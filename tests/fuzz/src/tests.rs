@@ -1,28 +1,40 @@
 //! Runs every target on its corpus.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::TARGETS;
 
 /// Maximum size of a corpus, which every test run processes.
-const MAX_BYTES: u64 = 128 * 1024;
-const MAX_FILES: usize = 300;
+const MAX_BYTES: usize = 128 * 1024;
+const MAX_INPUTS: usize = 300;
+
+/// The inputs of a target by their names. `tests/tools/corpus` describes the file.
+fn read_corpus(target: &str) -> BTreeMap<String, Vec<u8>> {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("corpus/{target}.txt"));
+    let mut inputs = BTreeMap::new();
+    for line in fs::read_to_string(file).unwrap().lines() {
+        let (name, encoded) = line.split_once(' ').unwrap_or((line, ""));
+        let bytes = BASE64_STANDARD.decode(encoded).unwrap_or_else(|error| panic!("{target}: {name}: {error}"));
+        assert!(inputs.insert(name.to_owned(), bytes).is_none(), "{target}: two inputs have the name {name}");
+    }
+    inputs
+}
 
 /// G-1: inputs that covered new code or once failed.
 #[test]
 fn every_corpus_passes() {
-    let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     for (name, target) in TARGETS {
-        let folder = corpora.join(name);
-        let mut files: Vec<_> = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-        files.sort();
-        let size: u64 = files.iter().map(|file| file.metadata().unwrap().len()).sum();
-        assert!((1..=MAX_FILES).contains(&files.len()) && size <= MAX_BYTES, "{name}: {} files", files.len());
-        for file in files {
-            println!("{}", file.display()); // after a panic, the last one is the cause
-            target(&fs::read(file).unwrap());
+        let inputs = read_corpus(name);
+        let bytes: usize = inputs.values().map(Vec::len).sum();
+        let count = inputs.len();
+        assert!((1..=MAX_INPUTS).contains(&count) && bytes <= MAX_BYTES, "{name}: {count} inputs of {bytes} bytes");
+        for (input_name, input) in inputs {
+            println!("{name}: {input_name}"); // after a panic, the last one is the cause
+            target(&input);
         }
     }
 }

@@ -81,8 +81,10 @@ tier_swapped_profiles() {
 
 tier ten-thousand-sessions on-demand,release "an optimised daemon holds 10,000 TLS sessions that subscribe and publish"
 tier_ten_thousand_sessions() {
-    need_optimised_programs || return
-    cargo_test --release --workspace --test processes -- "$scaling_test" --ignored --nocapture
+    need_rust && need strip:binutils readelf:binutils || return
+    # The tier static needs the same build. The clients need no optimisation.
+    deploy/static lto "$work/optimised/overlay-daemon" || { fail "$tier: the daemon cannot be built"; return; }
+    OVERLAY_PROGRAMS=$work/optimised tests_in processes "$scaling_test" --ignored --nocapture
 }
 
 ## namespaces/

@@ -22,6 +22,9 @@ updates:
       # We use the major version that kube uses, so that it is compiled once.
       - dependency-name: serde-saphyr
         update-types: ["version-update:semver-major"]
+      # Cargo.toml says why it stays at version 2.
+      - dependency-name: walkdir
+        update-types: ["version-update:semver-major"]
 
   - package-ecosystem: github-actions
     directories: [/, /.github/actions/tests]

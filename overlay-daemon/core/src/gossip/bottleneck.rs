@@ -1,9 +1,9 @@
 //! Whether the mesh can carry one more message of a local publisher.
 
-use super::confirmations::{CONFIRM_MS, Confirmations};
 use super::congestion::{Congestion, max_lead_bytes};
-use super::context::Context;
-use super::receive::choose_lane;
+use super::delivery::receive::choose_lane;
+use super::push::confirmations::{CONFIRM_MS, Confirmations};
+use super::state::context::Context;
 use crate::admission::throttle::{Bottleneck, Path};
 use crate::admission::window::Ceiling;
 use crate::identity::TenantId;

@@ -25,19 +25,16 @@
 //! | Modules | Question |
 //! | --- | --- |
 //! | `message`, `summary`, `ledger` | What does this daemon have of each origin, and is it current? |
-//! | `links`, `outboxes`, `peers`, `placement` | Who are the peers, what does each have, and which may confirm? |
-//! | `log`, `announce_timer`, `context` | Which state do all of the following work on? |
-//! | `tree`, `senders`, `quiet`, `push` | To whom is a message pushed? |
-//! | `confirmations`, `acks` | When does a message have a second holder? |
-//! | `queued` | Which pushes leave a full outbox again? |
-//! | `order`, `version1_order`, `waiting`, `deliver` | When does a message enter the log? |
-//! | `aliases`, `adoption`, `receive` | What happens to a message that arrives? |
-//! | `fetch`, `pages`, `answer`, `overdue`, `announce` | What does a daemon lack, how does it get that, and by when? |
+//! | `links` | Who are the peers, and what does each have? |
+//! | `state` | Which state do all of the following work on? |
+//! | `push` | To whom is a message pushed, and when does it have a second holder? |
+//! | `delivery` | What happens to a message that arrives, and when does it enter the log? |
+//! | `repair` | What does a daemon lack, how does it get that, and by when? |
 //! | `compat` | How does it work with daemons of older versions? |
 //! | `congestion`, `bottleneck` | Can the mesh carry more? |
 //! | `publish` | What happens to the message of a local publisher? |
-//! | `liveness`, `review`, `handover` | What follows when links fail, and when this daemon stops? |
-//! | `events`, `selection`, `progress`, `cursor` | What does a subscription get from the log? |
+//! | `lifecycle` | What follows when links fail, and when this daemon stops? |
+//! | `subscription` | What does a subscription get from the log? |
 //! | `situation`, `overview` | What do the values and the command `members` need to know of all this? |
 //!
 //! No decision depends on a wall clock, except for one in `compat`. The engine never looks into a payload (P-6), opens
@@ -47,42 +44,16 @@ mod message;
 mod summary;
 mod ledger;
 mod links;
-mod outboxes;
-mod peers;
-mod placement;
-mod log;
-mod announce_timer;
-mod context;
-mod tree;
-mod senders;
-mod quiet;
+mod state;
 mod push;
-mod confirmations;
-mod acks;
-mod queued;
-mod order;
-mod version1_order;
-mod waiting;
-mod deliver;
-mod aliases;
-mod adoption;
-mod receive;
-mod fetch;
-mod pages;
-mod answer;
-mod overdue;
-mod announce;
+mod delivery;
+mod repair;
 mod compat;
 mod congestion;
 mod bottleneck;
 mod publish;
-mod liveness;
-mod review;
-mod handover;
-mod events;
-mod selection;
-mod progress;
-mod cursor;
+mod lifecycle;
+mod subscription;
 mod situation;
 mod overview;
 mod engine;
@@ -91,20 +62,20 @@ mod engine;
 mod tests;
 
 pub use crate::admission::throttle::Bottleneck;
-pub(crate) use announce_timer::MAX_ANNOUNCE_MS;
-pub use announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
-pub use confirmations::CONFIRM_MS;
-pub use context::GossipStats;
-pub use cursor::{Cursor, SubscriptionKind};
 pub use engine::Engine;
-pub use events::{Events, Step};
 pub use ledger::{DaemonDoubt, Loss};
 pub(crate) use ledger::{LagTracker, MAX_LAG_MS, MAX_ORIGINS, REMOVED, UNMET};
 pub(crate) use links::LinkSet;
 pub use links::{LinkId, MAX_LINKS, PeerVersion, Remote};
-pub use log::{Content, Delivery, Disposition, Entry};
 pub use message::{Message, digest};
-pub use outboxes::LinkOutboxes;
 pub(crate) use overview::Overview;
-pub use placement::PlacementRules;
+pub use push::confirmations::CONFIRM_MS;
 pub(crate) use situation::Situation;
+pub(crate) use state::announce_timer::MAX_ANNOUNCE_MS;
+pub use state::announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
+pub use state::context::GossipStats;
+pub use state::log::{Content, Delivery, Disposition, Entry};
+pub use state::outboxes::LinkOutboxes;
+pub use state::placement::PlacementRules;
+pub use subscription::cursor::{Cursor, SubscriptionKind};
+pub use subscription::events::{Events, Step};

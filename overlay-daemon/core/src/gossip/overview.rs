@@ -1,8 +1,8 @@
 //! What gossip knows about the daemons of the mesh, for those who only show it.
 
 use super::congestion::Congestion;
-use super::context::Context;
 use super::links::LinkId;
+use super::state::context::Context;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::Row;
 

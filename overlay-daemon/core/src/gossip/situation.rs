@@ -1,9 +1,9 @@
 //! [Values](crate::values) need to know who is within reach, just as messages do. They don't keep a second map of the
 //! mesh for that, but read gossip's.
 
-use super::context::Context;
 use super::links::LinkSet;
-use super::outboxes::LinkOutboxes;
+use super::state::context::Context;
+use super::state::outboxes::LinkOutboxes;
 use crate::counts::Cause;
 use crate::failure_domain::Exclusions;
 use crate::identity::TenantId;

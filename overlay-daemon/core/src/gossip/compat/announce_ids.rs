@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::gossip::context::Context;
 use crate::gossip::links::{
     IdAnnouncements, Link, LinkId, MAX_ASKED, MAX_LINKS, MessageKey, Pause, PeerVersion, Remote,
 };
-use crate::gossip::log::Log;
 use crate::gossip::message::{Message, OLD_MS, saturating_u32};
-use crate::gossip::outboxes::LinkOutboxes;
-use crate::gossip::tree::Trees;
+use crate::gossip::push::tree::Trees;
+use crate::gossip::state::context::Context;
+use crate::gossip::state::log::Log;
+use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::{Incarnation, TenantId};
 use crate::message::MessageId;
 use crate::record::{MAX_IHAVE_IDS, Record};

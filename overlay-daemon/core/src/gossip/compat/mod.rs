@@ -16,10 +16,10 @@ mod read_log;
 mod serve_log;
 pub(super) mod version1;
 
-use super::context::Context;
+use super::delivery::receive::Pipeline;
 use super::links::{LinkId, MessageKey, OlderLink, PeerVersion, Remote};
-use super::outboxes::LinkOutboxes;
-use super::receive::Pipeline;
+use super::state::context::Context;
+use super::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
 use crate::record::Record;
 use crate::status::Reason;

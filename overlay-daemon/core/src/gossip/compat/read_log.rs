@@ -8,13 +8,13 @@
 use bytes::Bytes;
 
 use super::request_ids::IdRequester;
-use crate::gossip::announce_timer::ANNOUNCE_MS;
-use crate::gossip::context::Context;
-use crate::gossip::deliver::Sequencer;
+use crate::gossip::delivery::deliver::Sequencer;
+use crate::gossip::delivery::receive::{Pipeline, Provenance};
 use crate::gossip::links::{LinkId, Links, PeerVersion, Route};
 use crate::gossip::message::ENTRY_BYTES;
-use crate::gossip::outboxes::LinkOutboxes;
-use crate::gossip::receive::{Pipeline, Provenance};
+use crate::gossip::state::announce_timer::ANNOUNCE_MS;
+use crate::gossip::state::context::Context;
+use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
 use crate::record::{LogFrame, LogPage, Next, Record};
 use crate::status::Reason;

@@ -3,10 +3,10 @@
 //! first request to another link is under way.
 
 use super::announce_ids::RECENT_MS;
-use crate::gossip::context::Context;
 use crate::gossip::links::{LinkId, Links, MessageKey, MissingId, PeerVersion};
 use crate::gossip::message::OLD_MS;
-use crate::gossip::outboxes::LinkOutboxes;
+use crate::gossip::state::context::Context;
+use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
 use crate::message::MessageId;
 use crate::record::{MAX_IHAVE_IDS, Record};

@@ -2,13 +2,13 @@
 //! hold up new messages. So it gets one answer of a few pages at a time, in the lane of large messages.
 
 use super::announce_ids::{MAX_OUT_OF_TURN, announce_out_of_turn};
-use crate::gossip::announce_timer::ANNOUNCE_MS;
-use crate::gossip::answer::RETRY_MS;
-use crate::gossip::context::Context;
 use crate::gossip::links::LinkId;
-use crate::gossip::log::{Content, Disposition, Entry};
 use crate::gossip::message::saturating_u32;
-use crate::gossip::outboxes::LinkOutboxes;
+use crate::gossip::repair::answer::RETRY_MS;
+use crate::gossip::state::announce_timer::ANNOUNCE_MS;
+use crate::gossip::state::context::Context;
+use crate::gossip::state::log::{Content, Disposition, Entry};
+use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{LogFrame, LogPage, Next, Record};

@@ -11,12 +11,12 @@
 use std::sync::Arc;
 
 use super::announce_ids::message_at;
-use crate::gossip::confirmations::Confirmations;
-use crate::gossip::context::Context;
+use crate::gossip::delivery::version1_order::Version1Order;
 use crate::gossip::links::{LinkId, MessageKey, PeerVersion};
-use crate::gossip::outboxes::LinkOutboxes;
-use crate::gossip::push::push;
-use crate::gossip::version1_order::Version1Order;
+use crate::gossip::push::confirmations::Confirmations;
+use crate::gossip::push::eager::push;
+use crate::gossip::state::context::Context;
+use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
 use crate::message::MessageId;
 use crate::record::Record;

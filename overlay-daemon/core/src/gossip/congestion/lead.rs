@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::gossip::context::Context;
 use crate::gossip::ledger::{Ledger, Slot};
 use crate::gossip::links::Exchange;
+use crate::gossip::state::context::Context;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{Count, LagReport};
 use crate::time::Millis;

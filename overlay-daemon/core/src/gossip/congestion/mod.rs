@@ -16,12 +16,12 @@ mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::confirmations::Confirmations;
-use super::context::Context;
 use super::ledger::Ledger;
 use super::links::LinkId;
 use super::message::saturating_u32;
-use super::outboxes::LinkOutboxes;
+use super::push::confirmations::Confirmations;
+use super::state::context::Context;
+use super::state::outboxes::LinkOutboxes;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{Item, Lag, LagReport, Record, Table};
 use crate::time::{Deadline, Millis};

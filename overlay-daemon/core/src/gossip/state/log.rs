@@ -1,0 +1,452 @@
+//! Subscriptions read at their own pace, peers ask for messages that they have missed, and duplicates must be
+//! recognised. The log serves all three: it holds what this daemon has delivered, in one order, and remembers the ids
+//! for longer than the messages. It is bounded in age, count and bytes, and evicts its oldest entries first.
+
+use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
+use std::sync::Arc;
+
+use foldhash::fast::RandomState;
+
+use crate::config::Gossip;
+use crate::counts::Serial;
+use crate::gossip::ledger::Loss;
+use crate::gossip::message::{ENTRY_BYTES, Message};
+use crate::gossip::summary::{Newest, Summary};
+use crate::identity::{TenantId, Topic};
+use crate::message::MessageId;
+use crate::time::Millis;
+
+/// A message is kept for at least this long, so that peers can ask for it. A publisher that would push it out sooner is
+/// told to wait.
+const MIN_KEPT_MS: u64 = 2_000;
+/// The bytes that a remembered id takes.
+const ID_BYTES: u64 = 128;
+
+/// A new entry of the log, for local subscribers.
+#[derive(Clone, Debug)]
+pub struct Delivery {
+    /// Its position in the log. Each delivery has the next one.
+    pub position: u64,
+    /// The entry.
+    pub entry: Entry,
+}
+
+/// A message or a loss.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Its tenant.
+    pub tenant: TenantId,
+    /// The message or the loss.
+    pub content: Content,
+    /// What subscriptions do with it.
+    pub disposition: Disposition,
+    /// The further numbers of a message that several origins have counted.
+    pub(in crate::gossip) aliases: Vec<Serial>,
+    /// Whether another daemon has it, or none is needed.
+    pub(in crate::gossip) is_confirmed: bool,
+    pub(in crate::gossip) logged_at: Millis,
+    /// The bytes of everything that was logged up to it.
+    offset: u64,
+}
+
+/// What an entry holds.
+#[derive(Clone, Debug)]
+pub enum Content {
+    /// A message.
+    Message {
+        /// The message.
+        message: Arc<Message>,
+        /// How many messages of its publisher and topic are missing right before it.
+        missed: u64,
+    },
+    /// Messages that will not come.
+    Loss(Loss),
+}
+
+/// What subscriptions do with an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposition {
+    /// They get it, and have then had everything of its origin up to its number.
+    InOrder,
+    /// They get it, but their counts stay as they are: it may have overtaken a lower number of its origin.
+    Ahead,
+    /// They get a gap instead, because a later message of its publisher could not wait for it.
+    Late,
+    /// They skip it. It is only kept for the sake of its number.
+    Hidden,
+}
+
+impl Entry {
+    pub(in crate::gossip) fn new(tenant: TenantId, content: Content, disposition: Disposition) -> Self {
+        Self { tenant, content, disposition, aliases: Vec::new(), is_confirmed: true, logged_at: Millis(0), offset: 0 }
+    }
+
+    /// The message. None for a loss.
+    #[must_use]
+    pub fn message(&self) -> Option<&Arc<Message>> {
+        match &self.content {
+            Content::Message { message, .. } => Some(message),
+            Content::Loss(_) => None,
+        }
+    }
+
+    /// The topic. None for a loss on any topic.
+    #[must_use]
+    pub fn topic(&self) -> Option<&Topic> {
+        match &self.content {
+            Content::Message { message, .. } => Some(&message.envelope.topic),
+            Content::Loss(loss) => loss.topic.as_ref(),
+        }
+    }
+
+    pub(in crate::gossip) fn published_at(&self) -> Millis {
+        match &self.content {
+            Content::Message { message, .. } => message.published_at,
+            Content::Loss(loss) => loss.published_at,
+        }
+    }
+
+    pub(in crate::gossip) fn is_hidden(&self) -> bool {
+        self.disposition == Disposition::Hidden
+    }
+
+    /// All of its numbers.
+    pub(in crate::gossip) fn serials(&self) -> impl Iterator<Item = Serial> {
+        let first = match &self.content {
+            Content::Message { message, .. } => Some(message.label.serial),
+            Content::Loss(loss) => loss.serial,
+        };
+        first.into_iter().chain(self.aliases.iter().copied())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.message().map_or(ENTRY_BYTES, |message| message.bytes())
+    }
+}
+
+/// What is remembered with the id of a message.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    /// Its position in the log, from which it may have been evicted.
+    position: u64,
+    /// The number that its publisher gave it. None if it was not delivered.
+    number: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct AgedId {
+    id: MessageId,
+    position: u64,
+    seen_at: Millis,
+}
+
+/// The ids of the messages that were seen lately.
+#[derive(Debug, Default)]
+struct SeenIds {
+    /// The keys are hashes, which nobody can choose, so a fast hasher with a seed is enough.
+    by_id: HashMap<MessageId, Seen, RandomState>,
+    /// The oldest first. It may have ids that were removed from `by_id`.
+    by_age: VecDeque<AgedId>,
+    /// The highest position of a message whose id has expired.
+    expired_position: u64,
+}
+
+impl SeenIds {
+    /// Adds an id unless it is known, and lets the oldest ones expire beyond `capacity`.
+    fn insert(&mut self, id: MessageId, seen: Seen, capacity: usize, now: Millis) {
+        if let hash_map::Entry::Vacant(entry) = self.by_id.entry(id) {
+            entry.insert(seen);
+            self.by_age.push_back(AgedId { id, position: seen.position, seen_at: now });
+        }
+        self.shrink_to(capacity);
+    }
+
+    fn shrink_to(&mut self, capacity: usize) {
+        while self.by_age.len() > capacity {
+            self.expire_oldest();
+        }
+    }
+
+    fn expire_older_than(&mut self, max_age_ms: u64, now: Millis) {
+        while self.by_age.front().is_some_and(|oldest| now.since(oldest.seen_at) >= max_age_ms) {
+            self.expire_oldest();
+        }
+    }
+
+    fn expire_oldest(&mut self) {
+        let Some(AgedId { id, position, .. }) = self.by_age.pop_front() else { return };
+        // The id may have been forgotten, and then logged again at another position.
+        if self.by_id.get(&id).is_some_and(|seen| seen.position == position) {
+            self.by_id.remove(&id);
+            self.expired_position = self.expired_position.max(position);
+        }
+    }
+}
+
+/// The entries in the order of delivery, the messages that wait for their turn, and the ids of recent messages.
+#[derive(Debug)]
+pub(in crate::gossip) struct Log {
+    limits: Gossip,
+    entries: VecDeque<Entry>,
+    /// The position of the first of `entries`.
+    start: u64,
+    bytes: u64,
+    /// The bytes of everything that was ever logged.
+    total_bytes: u64,
+    /// The entries that are held back, and are not in the log yet. The caller that holds them back limits their number.
+    held: HashMap<MessageId, Entry, RandomState>,
+    seen: SeenIds,
+    /// The topics of what was evicted. The numbers in these summaries are positions in the log.
+    evicted: BTreeMap<TenantId, Summary>,
+    /// The evicted messages that an outbox still holds. They count against the memory budget until they are sent.
+    queued: VecDeque<Arc<Message>>,
+    queued_bytes: u64,
+}
+
+impl Log {
+    pub(in crate::gossip) fn new(limits: Gossip) -> Self {
+        Self {
+            limits,
+            entries: VecDeque::new(),
+            start: 1,
+            bytes: 0,
+            total_bytes: 0,
+            held: HashMap::default(),
+            seen: SeenIds::default(),
+            evicted: BTreeMap::new(),
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+        }
+    }
+
+    /// Changes the limits. What exceeds them is evicted with the next message.
+    pub(in crate::gossip) fn resize(&mut self, limits: Gossip) {
+        self.limits = limits;
+    }
+
+    /// Lowers the `configured` limits to `bytes` of messages. Ids get a quarter as much, and what messages may not use.
+    pub(in crate::gossip) fn limit_memory(&mut self, bytes: u64, configured: &Gossip) {
+        self.limits.store_bytes = configured.store_bytes.min(bytes);
+        let spare = bytes - self.limits.store_bytes;
+        let ids = u32::try_from((bytes / 4 + spare) / ID_BYTES).unwrap_or(u32::MAX);
+        self.limits.dedupe_entries = configured.dedupe_entries.min(ids);
+    }
+
+    /// Whether a message is here, or was here lately.
+    pub(in crate::gossip) fn knows(&self, id: &MessageId) -> bool {
+        self.seen.by_id.contains_key(id) || self.held.contains_key(id)
+    }
+
+    /// The number that its publisher gave a message, if the message was delivered.
+    pub(in crate::gossip) fn delivered_number(&self, id: &MessageId) -> Option<u64> {
+        self.seen.by_id.get(id)?.number
+    }
+
+    /// Whether a message came, but could not be delivered.
+    pub(in crate::gossip) fn is_late(&self, id: &MessageId) -> bool {
+        self.seen.by_id.get(id).is_some_and(|seen| seen.number.is_none())
+    }
+
+    /// Remembers an id under which no message is logged.
+    pub(in crate::gossip) fn remember(&mut self, id: MessageId, now: Millis) {
+        self.add_id(id, Seen { position: 0, number: None }, now);
+    }
+
+    fn add_id(&mut self, id: MessageId, seen: Seen, now: Millis) {
+        self.seen.insert(id, seen, self.limits.dedupe_entries as usize, now);
+    }
+
+    /// Forgets an evicted message, so that it counts as new when it comes again.
+    pub(in crate::gossip) fn forget(&mut self, id: &MessageId) {
+        self.seen.by_id.remove(id);
+    }
+
+    /// Whether a message of `bytes` would evict one that peers have had no time to ask for.
+    pub(in crate::gossip) fn is_full(&self, bytes: u64, now: Millis) -> bool {
+        let would_evict = self.bytes + bytes + ENTRY_BYTES > self.limits.store_bytes;
+        would_evict && self.entries.front().is_some_and(|oldest| now.since(oldest.logged_at) < MIN_KEPT_MS)
+    }
+
+    /// Keeps a message until its turn.
+    pub(in crate::gossip) fn hold(&mut self, id: MessageId, entry: Entry) {
+        self.held.insert(id, entry);
+    }
+
+    pub(in crate::gossip) fn take_held(&mut self, id: &MessageId) -> Option<Entry> {
+        self.held.remove(id)
+    }
+
+    /// Adds an entry whose age counts from `kept_since`. Call [`Self::evict`] afterwards.
+    pub(in crate::gossip) fn append(&mut self, mut entry: Entry, kept_since: Millis, now: Millis) {
+        if let Some(message) = entry.message()
+            && !entry.is_hidden()
+        {
+            let is_delivered = entry.disposition != Disposition::Late;
+            let number = is_delivered.then_some(message.envelope.number);
+            self.add_id(message.id, Seen { position: self.end(), number }, now);
+        }
+        // The times never decrease, so that the log can be searched by them.
+        entry.logged_at = self.entries.back().map_or(kept_since, |last| last.logged_at.max(kept_since));
+        self.bytes += entry.bytes();
+        self.total_bytes += entry.bytes();
+        entry.offset = self.total_bytes;
+        self.entries.push_back(entry);
+    }
+
+    /// Evicts the oldest entry, if it is beyond a limit.
+    pub(in crate::gossip) fn evict(&mut self, now: Millis) -> Option<Entry> {
+        let oldest = self.entries.front()?;
+        let is_too_old = now.since(oldest.logged_at) >= self.limits.dedupe_window_ms;
+        let is_too_large = self.entries.len() > 1 && self.bytes > self.limits.store_bytes;
+        let has_expired_id = self.start <= self.seen.expired_position;
+        if !(is_too_old || is_too_large || has_expired_id) {
+            return None;
+        }
+        let entry = self.entries.pop_front()?;
+        if !entry.is_hidden() {
+            let newest = Newest { number: self.start, published_at: entry.published_at() };
+            self.evicted.entry(entry.tenant).or_default().add(entry.topic(), newest);
+        }
+        self.start += 1;
+        self.bytes -= entry.bytes();
+        if let Some(message) = entry.message()
+            && message.is_queued()
+        {
+            self.queued_bytes += message.bytes();
+            self.queued.push_back(Arc::clone(message));
+        }
+        Some(entry)
+    }
+
+    /// Forgets old ids, and releases the evicted messages that no outbox holds any more.
+    pub(in crate::gossip) fn purge(&mut self, now: Millis) {
+        self.queued.retain(|message| message.is_queued());
+        self.queued_bytes = self.queued.iter().map(|message| message.bytes()).sum();
+        // A peer may log a message a whole window later than this daemon, and then offer it for another window.
+        self.seen.expire_older_than(2 * self.limits.dedupe_window_ms, now);
+        self.seen.shrink_to(self.limits.dedupe_entries as usize);
+    }
+
+    /// The topics of what was evicted from `position` on. None stands for any topic.
+    pub(in crate::gossip) fn evicted_since(
+        &self,
+        tenant: TenantId,
+        position: u64,
+    ) -> impl Iterator<Item = Option<&Topic>> {
+        let topics = self.evicted.get(&tenant).into_iter().flat_map(Summary::iter);
+        topics.filter(move |(_, newest)| newest.number >= position).map(|(topic, _)| topic)
+    }
+
+    /// The position of a message, if it is in the log.
+    pub(in crate::gossip) fn position(&self, id: &MessageId) -> Option<u64> {
+        let position = self.seen.by_id.get(id)?.position;
+        (position >= self.start).then_some(position)
+    }
+
+    /// The entry of a message that is logged or held back.
+    pub(in crate::gossip) fn get(&self, id: &MessageId) -> Option<&Entry> {
+        match self.position(id) {
+            Some(position) => self.at(position),
+            None => self.held.get(id),
+        }
+    }
+
+    pub(in crate::gossip) fn message(&self, id: &MessageId) -> Option<&Arc<Message>> {
+        self.get(id)?.message()
+    }
+
+    pub(in crate::gossip) fn get_mut(&mut self, id: &MessageId) -> Option<&mut Entry> {
+        match self.position(id) {
+            Some(position) => {
+                let index = self.index(position)?;
+                self.entries.get_mut(index)
+            }
+            None => self.held.get_mut(id),
+        }
+    }
+
+    /// The entry at `position`, unless it is evicted or still to come.
+    pub(in crate::gossip) fn at(&self, position: u64) -> Option<&Entry> {
+        self.entries.get(self.index(position)?)
+    }
+
+    fn index(&self, position: u64) -> Option<usize> {
+        let offset = position.checked_sub(self.start)?;
+        usize::try_from(offset).ok()
+    }
+
+    /// A position from which the log has every entry that was published at `since` or later, and maybe older ones.
+    pub(in crate::gossip) fn position_at(&self, since: Millis) -> u64 {
+        self.start + self.entries.partition_point(|entry| entry.logged_at < since) as u64
+    }
+
+    /// For how many milliseconds the next entry has waited for a subscription that is at `position`.
+    pub(in crate::gossip) fn age_ms(&self, position: u64, now: Millis) -> u64 {
+        self.at(position.max(self.start)).map_or(0, |entry| now.since(entry.logged_at))
+    }
+
+    /// The bytes that were logged after the entry at `position`.
+    pub(in crate::gossip) fn bytes_after(&self, position: u64) -> u64 {
+        self.at(position).map_or(0, |entry| self.total_bytes - entry.offset)
+    }
+
+    /// The position of the oldest entry.
+    pub(in crate::gossip) fn start(&self) -> u64 {
+        self.start
+    }
+
+    /// The position that the next entry will have.
+    pub(in crate::gossip) fn end(&self) -> u64 {
+        self.start + self.entries.len() as u64
+    }
+
+    pub(in crate::gossip) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The bytes of the entries in the log.
+    pub(in crate::gossip) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// How many messages of the size of the latest ones the log can hold.
+    pub(in crate::gossip) fn capacity(&self) -> u64 {
+        let latest = self.entries.iter().rev().take(32);
+        let count = latest.len().max(1) as u64;
+        let average_bytes = latest.map(Entry::bytes).sum::<u64>() / count;
+        (self.max_bytes() / average_bytes.max(ENTRY_BYTES)).min(self.limits.dedupe_entries.into())
+    }
+
+    pub(in crate::gossip) fn max_bytes(&self) -> u64 {
+        self.limits.store_bytes
+    }
+
+    /// The bytes of everything that was ever logged.
+    pub(in crate::gossip) fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    /// The bytes of the entries, of the evicted ones that an outbox holds, and of what is remembered of older ones.
+    pub(in crate::gossip) fn memory(&self) -> u64 {
+        let ids = self.seen.by_age.len() as u64 * ID_BYTES;
+        let summaries: u64 = self.evicted.values().map(Summary::memory).sum();
+        self.bytes + self.queued_bytes + ids + summaries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Profile;
+
+    #[test]
+    fn ids_get_the_memory_that_messages_may_not_use() {
+        let configured =
+            Gossip { store_bytes: 32 << 20, dedupe_entries: 262_144, ..Gossip::defaults(Profile::Micronode) };
+        let mut log = Log::new(configured.clone());
+        for (bytes, ids) in [(64 << 20, 262_144), (32 << 20, 65_536)] {
+            log.limit_memory(bytes, &configured);
+            assert_eq!(log.limits.dedupe_entries, ids, "with {bytes} bytes");
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! The state that all later layers work on. The `Context` holds it, together with the ledgers and the links.
+//!
+//! | Modules | Question |
+//! | --- | --- |
+//! | `outboxes` | Where does the engine send its records? |
+//! | `peers`, `placement` | Which peers count as missing, and which may confirm? |
+//! | `log` | Which messages are kept for subscriptions and peers? |
+//! | `announce_timer` | When is the next announcement due? |
+
+pub(super) mod outboxes;
+pub(super) mod peers;
+pub(super) mod placement;
+pub(super) mod log;
+pub(super) mod announce_timer;
+pub(super) mod context;

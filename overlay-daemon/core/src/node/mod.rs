@@ -72,75 +72,45 @@
 //!
 //! # Modules
 //!
-//! [`Node`] dispatches each input, and coordinates the modules that it concerns. These own most of the state, and each row
-//! depends only on earlier rows:
+//! [`Node`] dispatches each input, and coordinates the modules that it concerns. Those up to `publish` own most of the
+//! state, and each depends only on earlier ones:
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `request`, `start_request` | a request, and what it asks for |
-//! | `sessions`, `context` | outboxes, and the accounting of memory and quotas |
-//! | `admission`, `flow_control` | whether a session, request or stream may start by [the rules](crate::admission), and how fast a session may send |
-//! | `peer_health`, `gossip_streams` | whether messages can be exchanged with a peer, and if not, why |
-//! | `placement`, `peer_names`, `peering`, `transfer_sessions` | the sessions with peers, for gossip and for objects |
+//! | `model` | requests, inputs and outputs |
+//! | `state` | sessions with their outboxes, and the accounting of memory and quotas |
+//! | `limits` | whether a session, request or stream may start, and how fast a session may send |
+//! | `peers` | the sessions with peers, for gossip and for objects |
 //! | `members` | the view of the whole mesh, and warnings about it |
-//! | `topic_table`, `subscriptions` | the delivery of messages to subscribers |
-//! | `token_expiry`, `object_queue`, `downloads`, `streams` | the input of the object engine, and the end of a stream |
-//! | `publisher`, `answers`, `uploads`, `bottlenecks`, `publishing` | assembling a published message, and answering its publisher |
-//!
-//! The methods of [`Node`] are here, and in `frames`, `start`, `value_streams`, `object_streams`, `pings`, `timeouts`,
-//! `queries` and `report`.
+//! | `streams` | the delivery to subscribers, the input of the object engine, and the end of a stream |
+//! | `publish` | assembling a published message, and answering its publisher |
+//! | `handlers`, `queries`, `report` | the methods of [`Node`] that are not in this file |
 
-mod peer_problem;
-mod request;
-mod start_request;
-mod events;
-mod session_limits;
-mod publisher;
-mod session_state;
-mod sessions;
-mod context;
-mod admission;
-mod flow_control;
-mod peer_health;
-mod gossip_streams;
-mod placement;
-mod peer_names;
-mod peering;
-mod transfer_sessions;
+mod model;
+mod state;
+mod limits;
+mod peers;
 mod members;
-mod topic_table;
-mod subscriptions;
-mod token_expiry;
-mod object_queue;
-mod downloads;
 mod streams;
-mod answers;
-mod uploads;
-mod bottlenecks;
-mod publishing;
-mod pings;
-mod frames;
-mod start;
-mod value_streams;
-mod object_streams;
-mod timeouts;
+mod publish;
+mod handlers;
 mod queries;
 mod report;
 
 use std::collections::BTreeSet;
 
-use self::admission::{MAX_REJECTED_SESSIONS, OUT_OF_MEMORY};
-use self::context::Context;
+use self::handlers::pings::HeldPongs;
+use self::limits::admission::{MAX_REJECTED_SESSIONS, OUT_OF_MEMORY, admit_session, close_removed_clients};
 use self::members::Members;
-use self::peer_health::EndingSession;
-use self::peering::Peering;
-use self::pings::HeldPongs;
-use self::publishing::Publishing;
-use self::session_state::SessionState;
-use self::streams::Streams;
-use self::subscriptions::ReviewTrigger;
-use self::token_expiry::KEY_REMOVED;
-use self::transfer_sessions::TransferSessions;
+use self::peers::peer_health::EndingSession;
+use self::peers::peering::Peering;
+use self::peers::transfer_sessions::TransferSessions;
+use self::publish::publishing::Publishing;
+use self::state::context::Context;
+use self::state::session_state::SessionState;
+use self::streams::subscriptions::ReviewTrigger;
+use self::streams::tables::Streams;
+use self::streams::token_expiry::KEY_REMOVED;
 use crate::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use crate::control::{Hello, USER_AGENT};
 use crate::counts::Cause;
@@ -160,10 +130,10 @@ pub use crate::admission::shares::ApplicationStats;
 pub use crate::admission::throttle::throttling_advice;
 pub use crate::admission::volume::Volume;
 pub use crate::routine::STOPPING;
-pub use events::{Arrival, CredentialExpiry, GossipFrames, NewSession, Output, SessionId};
 pub use members::Overload;
-pub use peer_problem::PeerProblem;
-pub use sessions::BATCH_BYTES;
+pub use model::events::{Arrival, CredentialExpiry, GossipFrames, NewSession, Output, SessionId};
+pub use model::peer_problem::PeerProblem;
+pub use state::sessions::BATCH_BYTES;
 
 /// The latest facts that the node and the shell have reported to each other.
 #[derive(Debug, Default)]
@@ -225,7 +195,7 @@ impl Node {
         self.cx.values.handle_limits(self.cx.config.value_limits());
         self.update_other_memory();
         self.streams.objects.push(Event::Limits(self.cx.config.object_limits()));
-        admission::close_removed_clients(&mut self.cx);
+        close_removed_clients(&mut self.cx);
         // The time for which a peer may be silent is derived from the idle timeout, which may have changed.
         self.peering.update_silence_timeouts(&mut self.cx);
     }
@@ -265,7 +235,7 @@ impl Node {
     /// A session that is not admitted normally stays open, so that the answer to its HELLO can give the reason. It is
     /// closed at once if this daemon dialed it, or if too many rejected sessions are open already.
     pub fn handle_open(&mut self, id: SessionId, new: NewSession, now: Millis) -> bool {
-        let rejection = admission::admit_session(&mut self.cx, &new, now).err();
+        let rejection = admit_session(&mut self.cx, &new, now).err();
         if let Some(rejection) = &rejection
             && (new.dialed_peer.is_some() || self.cx.sessions.rejected() >= MAX_REJECTED_SESSIONS)
         {

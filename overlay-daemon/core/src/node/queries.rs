@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Node;
-use super::events::{GossipFrames, SessionId};
+use super::model::events::{GossipFrames, SessionId};
 use crate::config::{Overlay, PeerIndex};
 use crate::counts::Cause;
 use crate::gossip::GossipStats;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::Node;
-use super::events::SessionId;
 use super::members::Overload;
-use super::session_state::{SessionKind, SessionState, StreamKind};
+use super::model::events::SessionId;
+use super::state::session_state::{SessionKind, SessionState, StreamKind};
 use crate::admission::shares::ApplicationStats;
 use crate::admission::throttle::throttling_advice;
 use crate::config::{Peer, PeerIndex};

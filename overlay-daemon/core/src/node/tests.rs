@@ -20,7 +20,7 @@ use sim::{START, Sim, TOPIC};
 
 use bytes::Bytes;
 
-use super::session_state::StreamKind;
+use super::state::session_state::StreamKind;
 use super::*;
 use crate::config::{Peer, PeerTable};
 use crate::control::DaemonHello;

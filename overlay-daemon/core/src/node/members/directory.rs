@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::gossip::{LinkId, LinkOutboxes};
 use crate::identity::{Incarnation, TenantId};
-use crate::node::context::Context;
-use crate::node::events::SessionId;
+use crate::node::model::events::SessionId;
+use crate::node::state::context::Context;
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{MEMBERS_SINCE, MemberInfo, Name, Record, ZONES_SINCE};
 use crate::time::{Deadline, Millis};

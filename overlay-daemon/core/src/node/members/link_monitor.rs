@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::HOLD_MS;
 use crate::identity::Incarnation;
 use crate::members::{LinkProblem, Traffic};
-use crate::node::events::SessionId;
+use crate::node::model::events::SessionId;
 use crate::percent::utilization;
 use crate::time::Millis;
 

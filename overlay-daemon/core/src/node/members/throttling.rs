@@ -1,7 +1,7 @@
 //! Joins single throttled messages into *episodes*. A burst is throttled by design, so only a long episode is logged.
 
 use crate::gossip::Bottleneck;
-use crate::node::events::Output;
+use crate::node::model::events::Output;
 use crate::time::Millis;
 
 const WARN_AFTER_MS: u64 = 60_000;

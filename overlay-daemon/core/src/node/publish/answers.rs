@@ -1,0 +1,65 @@
+//! Sends the answers to published messages. Each message gets one: its id, or a rejection.
+//!
+//! A client matches answers to messages by their order. So if message 1 still waits for a peer's confirmation, the
+//! rejection of message 2 waits too. The stream's `Publisher` keeps the queue, and this module sends from its front.
+//!
+//! All functions do nothing if the session or the stream is gone, or if the stream is not a publish stream.
+
+use bytes::Bytes;
+
+use crate::frame::{AppProto, Flags, Frame};
+use crate::node::model::events::SessionId;
+use crate::node::model::request::KEEPS_STREAM;
+use crate::node::state::context::Context;
+use crate::node::state::session_state::StreamKind;
+use crate::status::{Reason, Rejection};
+
+/// Accepts and answers a stream's unconfirmed messages, if the client speaks version 1 of the wire format.
+///
+/// Call it before a renewal. A client of that older format expects the answers to all its messages before the answer to
+/// the renewal, so the daemon can't wait for a peer. For a newer client, the messages go on waiting, and are answered
+/// after the renewal.
+pub(in crate::node) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
+    if cx.sessions.get(id).is_none_or(|state| state.version1().is_none()) {
+        return;
+    }
+    if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
+        for request in publisher.accept_unconfirmed() {
+            cx.sessions.end_request(id, request);
+        }
+        send_answers(cx, id, corr_id);
+    }
+}
+
+/// Sends a publish stream's answers, up to the first message that is still unconfirmed.
+///
+/// Call it whenever a message has been published or confirmed, since an answer may then be ready.
+pub(in crate::node) fn send_answers(cx: &mut Context, id: SessionId, corr_id: u64) {
+    let Some(stream) = cx.sessions.stream(id, corr_id) else { return };
+    // This frame is never sent. It only supplies the header fields of the responses.
+    let request = Frame::new(Flags::REQ, AppProto::PUBSUB, stream.tenant, corr_id, Bytes::new());
+    while let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id)
+        && let Some(answer) = publisher.poll_answer()
+    {
+        match answer {
+            Ok(message) => {
+                let payload = Bytes::copy_from_slice(&message.0);
+                cx.sessions.push(id, Frame::response(&request, 200, KEEPS_STREAM, payload));
+            }
+            Err(rejection) => cx.sessions.reject(id, &request, &rejection, KEEPS_STREAM),
+        }
+    }
+}
+
+/// Rejects a message, after the answers to earlier messages. Closes the session if too many answers are queued.
+pub(in crate::node) fn reject_message(cx: &mut Context, id: SessionId, corr_id: u64, rejection: Rejection) {
+    if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
+        publisher.handle_rejected(rejection);
+        // Rejections don't count as requests in flight, so no quota stops them from piling up behind an unconfirmed
+        // message.
+        if publisher.has_too_many_answers() {
+            cx.sessions.close(id, Some(Reason::Overflow));
+        }
+    }
+    send_answers(cx, id, corr_id);
+}

@@ -1,0 +1,12 @@
+//! The state that all later layers work on. The `Context` holds it, together with the gossip and value engines.
+//!
+//! | Modules | Responsibility |
+//! | --- | --- |
+//! | `session_limits`, `publisher`, `session_state` | the state of one session and its streams |
+//! | `sessions` | outboxes, and the accounting of memory and quotas |
+
+mod session_limits;
+pub(super) mod publisher;
+pub(super) mod session_state;
+pub(super) mod sessions;
+pub(super) mod context;

@@ -1,0 +1,342 @@
+//! The state of one session: the identity of its other end, its streams and its quotas.
+//!
+//! An accepted session starts as [`SessionKind::Client`], and changes its kind if the other end proves to be a peer.
+//! Each open stream keeps its state in a [`StreamKind`].
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use bytes::{Bytes, BytesMut};
+
+use super::publisher::Publisher;
+use super::session_limits::SessionLimits;
+use crate::admission::shares::ShareIndex;
+use crate::admission::volume::SessionVolume;
+use crate::admission::{Quota, Scope};
+use crate::config::{DaemonConfig, PeerIndex};
+use crate::control::DaemonHello;
+use crate::failure_domain::Proximity;
+use crate::frame::CHUNK_BYTES;
+use crate::gossip::{Cursor, LinkId};
+use crate::grant::{Principal, Validity};
+use crate::identity::{Incarnation, SpiffeId, TenantId, Topic};
+use crate::memory::{STREAM_BYTES, TOPIC_BYTES};
+use crate::message::Digest;
+use crate::node::model::events::NewSession;
+use crate::node::model::request::Request;
+use crate::record::{COMMITS_SINCE, Chunk, ENVELOPES_SINCE};
+use crate::session::{Session, State};
+use crate::status::Rejection;
+use crate::time::Millis;
+use crate::transport::Transport;
+
+/// One session. Its outbox and memory accounting are in [`super::sessions::SessionTable`].
+#[derive(Debug)]
+pub(in crate::node) struct SessionState {
+    /// The protocol's state machine, with the open streams.
+    pub(in crate::node) protocol: Session<StreamKind>,
+    pub(in crate::node) principal: Principal,
+    pub(in crate::node) address: Option<SocketAddr>,
+    pub(in crate::node) published: SessionVolume,
+    /// The configured peer that this daemon dialed for gossip. None for an accepted session, and for one that was
+    /// dialed for objects. `kind` stays `Client` until the peer has answered HELLO.
+    pub(in crate::node) dialed: Option<PeerIndex>,
+    /// None for the Unix socket.
+    pub(in crate::node) transport: Option<Transport>,
+    /// The key exchange's name in reports.
+    pub(in crate::node) key_exchange: &'static str,
+    pub(in crate::node) kind: SessionKind,
+    /// The HELLO of a daemon that isn't a configured peer. It is kept because a later peers file may list that daemon.
+    pub(in crate::node) unknown_daemon: Option<DaemonHello>,
+    /// The version of a client's records. None until HELLO or the first token reveals the version.
+    pub(in crate::node) records: Option<ClientRecords>,
+    /// Requests per second and in flight.
+    pub(in crate::node) quota: Quota,
+    pub(super) share: ShareIndex,
+    pub(in crate::node) limits: SessionLimits,
+    /// Set if the session was not admitted. It stays open only until its HELLO is answered with this rejection.
+    pub(in crate::node) rejection: Option<Rejection>,
+    /// During the drain, the `corr_id`s of the subscriptions that end as soon as they have caught up.
+    pub(in crate::node) draining_subscriptions: Vec<u64>,
+}
+
+/// The version of the records that a client publishes and receives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::node) enum ClientRecords {
+    /// Version 1. Its events contain the identity of the mesh's OverlayNode, which is kept here to translate them.
+    Version1(SpiffeId),
+    /// Versions 2 to 4, before values were written with the record `Commit`. They differ from the current version only
+    /// in the answers about values.
+    BeforeCommits,
+    Current,
+}
+
+impl ClientRecords {
+    /// Classifies a client's version. `identity` is that of this daemon, which without its pod's name is the identity
+    /// of the OverlayNode.
+    pub(in crate::node) fn new(version: u16, identity: &SpiffeId) -> Self {
+        match version {
+            COMMITS_SINCE.. => Self::Current,
+            ENVELOPES_SINCE.. => Self::BeforeCommits,
+            _ => Self::Version1(identity.without_pod()),
+        }
+    }
+}
+
+/// The role of a session's other end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::node) enum SessionKind {
+    /// Not a daemon, or not known yet.
+    Client,
+    /// A configured peer.
+    Peer(PeerSession),
+    /// A transfer session.
+    Transfers,
+}
+
+/// The additional state of a session with a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::node) struct PeerSession {
+    pub(in crate::node) identity: SpiffeId,
+    pub(in crate::node) incarnation: Incarnation,
+    pub(in crate::node) name: String,
+    /// The peer's entry in the peers file. None after that entry was removed or replaced.
+    pub(in crate::node) index: Option<PeerIndex>,
+    /// The gossip engine's id for this session.
+    pub(in crate::node) link: LinkId,
+    /// The version of the peer's gossip records.
+    pub(in crate::node) records: u16,
+    /// Whether the peer shares this daemon's Kubernetes node or zone.
+    pub(in crate::node) proximity: Proximity,
+    /// For each tenant, the `corr_id` of the outbound gossip stream that is in use. During a renewal, that is the new
+    /// stream.
+    pub(in crate::node) streams: BTreeMap<TenantId, u64>,
+    /// When to retry a renewal that the peer has rejected.
+    pub(in crate::node) renew_at: Option<Millis>,
+    /// The gossip frames that were handed to the writer, and those that have arrived.
+    pub(in crate::node) sent_bytes: u64,
+    pub(in crate::node) received_bytes: u64,
+}
+
+/// The purpose of a stream, with the state for that purpose.
+#[derive(Debug)]
+pub(in crate::node) enum StreamKind {
+    /// A client's messages on one topic.
+    Publish {
+        topic: Topic,
+        /// The period in which the stream's token is valid.
+        validity: Validity,
+        /// Tracks the numbers of the publisher's messages, and keeps their answers in order.
+        publisher: Publisher,
+        upload: Upload,
+    },
+    /// A subscription. The cursor tracks how far it has read the daemon's log of messages.
+    Subscribe(Cursor),
+    /// A stream for objects. Its state is in [`crate::transfer`].
+    Objects,
+    /// A stream for the key-value store. Its state is in [`crate::values`], and these fields only serve to estimate its
+    /// memory.
+    Values {
+        /// The size of the START's payload.
+        request_bytes: usize,
+        /// The number of keys and prefixes, if it is a watch.
+        watched: usize,
+    },
+    /// A peer's gossip.
+    GossipIn,
+    /// This daemon's gossip.
+    GossipOut {
+        /// The generation of the token with which the stream was opened. The daemon's generation rises whenever its
+        /// tokens change, and streams of an older one are renewed.
+        token_generation: u64,
+        /// The old stream that this one renews, to which the daemon returns if the peer rejects the new token. None for
+        /// a first stream, and once the peer has accepted the renewal.
+        renews: Option<u64>,
+    },
+}
+
+impl StreamKind {
+    /// Bytes that a stream takes, here and in the table of subscriptions. They count against the daemon's memory
+    /// budget.
+    pub(in crate::node) fn memory(&self) -> u64 {
+        let topic_bytes = |text: &str| TOPIC_BYTES + 2 * text.len() as u64;
+        let extra_bytes = match self {
+            Self::Subscribe(cursor) => {
+                let topics: u64 = cursor.topics().iter().map(|filter| topic_bytes(filter.as_str())).sum();
+                cursor.memory() + topics
+            }
+            Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
+            // An estimate. A watch keeps its keys and prefixes, each also in an index. A write of an old client keeps
+            // about 4 KiB of its answer, which has the version and expiry of each stored entry.
+            Self::Values { request_bytes, watched } => (4_096 + 4 * request_bytes + 128 * watched) as u64,
+            Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
+        };
+        STREAM_BYTES + extra_bytes
+    }
+}
+
+/// The metadata of a message, which a publisher sends ahead of the payload.
+#[derive(Clone, Debug)]
+pub(in crate::node) struct Announcement {
+    /// Bit flags. The lowest bit is the flag APP_E2E: the publisher has encrypted the payload end to end.
+    pub(in crate::node) attributes: u8,
+    /// The message's position in its publisher's sequence. 0 stands for the next number.
+    pub(in crate::node) number: u64,
+    pub(in crate::node) headers: Bytes,
+    pub(in crate::node) size: u32,
+    pub(in crate::node) hash: Digest,
+}
+
+/// A large message that a publisher sends in chunks, after its `Announcement`. A stream has one upload at a time.
+#[derive(Debug)]
+pub(in crate::node) enum Upload {
+    None,
+    Open(OpenUpload),
+    /// The message with this hash was rejected, and its remaining chunks are dropped.
+    Rejected {
+        hash: Digest,
+    },
+}
+
+/// An admitted upload, with the chunks that have arrived so far.
+#[derive(Debug)]
+pub(in crate::node) struct OpenUpload {
+    /// The admitted request, which counts as in flight until the upload ends.
+    pub(in crate::node) request: Request,
+    pub(in crate::node) announcement: Announcement,
+    pub(in crate::node) received_bytes: usize,
+    /// When the upload began, or its latest chunk arrived. An upload without progress times out.
+    pub(in crate::node) progress_at: Millis,
+    chunks: Vec<Bytes>,
+    hasher: Box<blake3::Hasher>,
+}
+
+impl OpenUpload {
+    pub(in crate::node) fn new(request: Request, announcement: Announcement, now: Millis) -> Self {
+        Self { request, announcement, received_bytes: 0, progress_at: now, chunks: Vec::new(), hasher: Box::default() }
+    }
+
+    /// Whether a chunk belongs to this message, and has the expected index and length.
+    pub(in crate::node) fn is_next_chunk(&self, chunk: &Chunk) -> bool {
+        let missing_bytes = self.announcement.size as usize - self.received_bytes;
+        chunk.hash == self.announcement.hash
+            && chunk.index as usize == self.chunks.len()
+            && chunk.bytes.len() == missing_bytes.min(CHUNK_BYTES)
+    }
+
+    pub(in crate::node) fn push_chunk(&mut self, bytes: Bytes, now: Millis) {
+        self.hasher.update(&bytes);
+        self.received_bytes += bytes.len();
+        self.chunks.push(bytes);
+        self.progress_at = now;
+    }
+
+    pub(in crate::node) fn is_complete(&self) -> bool {
+        self.received_bytes >= self.announcement.size as usize
+    }
+
+    /// Joins the chunks. Returns None if they don't have the announced hash.
+    pub(in crate::node) fn verified_payload(&self) -> Option<Bytes> {
+        if self.hasher.finalize() != self.announcement.hash {
+            return None;
+        }
+        let mut payload = BytesMut::with_capacity(self.received_bytes);
+        for chunk in &self.chunks {
+            payload.extend_from_slice(chunk);
+        }
+        Some(payload.freeze())
+    }
+}
+
+impl SessionState {
+    pub(in crate::node) fn new(
+        protocol: Session<StreamKind>,
+        new: NewSession,
+        config: &DaemonConfig,
+        now: Millis,
+    ) -> Self {
+        Self {
+            protocol,
+            principal: new.principal,
+            address: new.address,
+            published: SessionVolume::default(),
+            dialed: if new.is_for_transfers { None } else { new.dialed_peer },
+            transport: new.transport,
+            key_exchange: new.key_exchange,
+            kind: if new.is_for_transfers { SessionKind::Transfers } else { SessionKind::Client },
+            unknown_daemon: None,
+            records: None,
+            quota: Quota::new(
+                Scope::session(&config.overlay),
+                config.overlay.per_peer_rps,
+                config.overlay.per_peer_inflight,
+                now,
+            ),
+            share: ShareIndex::default(),
+            limits: SessionLimits::new(now),
+            rejection: None,
+            draining_subscriptions: Vec::new(),
+        }
+    }
+
+    /// Some if the client speaks version 1 of the records, so that its records must be translated. The value is the
+    /// identity of the mesh's OverlayNode, which that version puts into events and message ids.
+    pub(in crate::node) fn version1(&self) -> Option<&SpiffeId> {
+        match &self.records {
+            Some(ClientRecords::Version1(node)) => Some(node),
+            Some(ClientRecords::BeforeCommits | ClientRecords::Current) | None => None,
+        }
+    }
+
+    /// Whether the other end was neither dialed nor recognized as a peer.
+    pub(in crate::node) fn is_client(&self) -> bool {
+        self.dialed.is_none() && self.kind == SessionKind::Client
+    }
+
+    /// Whether this is an established client that waits for nothing, and only keeps its session for later requests.
+    ///
+    /// The idle timeout of such a session does not count as a rejection. An open publish stream awaits nothing unless a
+    /// message is in flight.
+    pub(in crate::node) fn is_unused_client(&self) -> bool {
+        let is_established = self.protocol.state() == State::Active;
+        let only_publishes =
+            self.protocol.streams().all(|(_, stream)| matches!(stream.kind, StreamKind::Publish { .. }));
+        self.is_client() && is_established && only_publishes && self.quota.inflight() == 0
+    }
+
+    pub(in crate::node) fn peer(&self) -> Option<&PeerSession> {
+        match &self.kind {
+            SessionKind::Peer(peer) => Some(peer),
+            SessionKind::Client | SessionKind::Transfers => None,
+        }
+    }
+
+    pub(in crate::node) fn peer_mut(&mut self) -> Option<&mut PeerSession> {
+        match &mut self.kind {
+            SessionKind::Peer(peer) => Some(peer),
+            SessionKind::Client | SessionKind::Transfers => None,
+        }
+    }
+
+    /// Whether the other end has an open gossip stream to this daemon for the tenant.
+    pub(super) fn has_inbound_gossip(&self, tenant: TenantId) -> bool {
+        let mut streams = self.protocol.streams();
+        streams.any(|(_, stream)| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn))
+    }
+
+    /// The `corr_id` and cursor of each subscription.
+    pub(in crate::node) fn cursors(&mut self) -> impl Iterator<Item = (u64, &mut Cursor)> {
+        self.protocol.streams_mut().filter_map(|(corr_id, stream)| match &mut stream.kind {
+            StreamKind::Subscribe(cursor) => Some((corr_id, cursor)),
+            _ => None,
+        })
+    }
+
+    /// The upload of a publish stream. None for other streams.
+    pub(in crate::node) fn upload_mut(&mut self, corr_id: u64) -> Option<&mut Upload> {
+        match &mut self.protocol.stream_mut(corr_id)?.kind {
+            StreamKind::Publish { upload, .. } => Some(upload),
+            _ => None,
+        }
+    }
+}

@@ -16,21 +16,21 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::attempts::Attempts;
-use super::backlog::{Backlog, Ticket, WhenThrottled};
-use super::driver::{Driver, SubscribeError};
-use super::endpoint::{AnySession, ByteStream, ConnectError, Connector, Endpoint, MeshEndpoint, Route};
+use super::connection::attempts::Attempts;
+use super::connection::endpoint::{AnySession, ByteStream, ConnectError, Connector, Endpoint, MeshEndpoint, Route};
+use super::connection::tunnel::Tunnel;
 use super::error::PublishError;
-use super::message::{Content, OutgoingMessage};
-use super::nonces::Nonces;
 use super::objects::Objects;
-use super::position::Checkpoint;
-use super::publisher::{Command, Publisher};
-use super::subscription::{SubscribeOptions, Subscription};
+use super::publish::backlog::{Backlog, Ticket, WhenThrottled};
+use super::publish::message::{Content, OutgoingMessage};
+use super::publish::nonces::Nonces;
+use super::publish::publisher::{Command, Publisher};
+use super::publish::topic_queue::Pending;
+use super::subscribe::driver::{Driver, SubscribeError};
+use super::subscribe::position::Checkpoint;
+use super::subscribe::subscription::{SubscribeOptions, Subscription};
 use super::timeouts;
 use super::token::{Token, TokenFile, UnverifiedClaims};
-use super::topic_queue::Pending;
-use super::tunnel::Tunnel;
 use super::values::{self, Values};
 
 /// Commands that wait for the publishing task. Messages are limited before.

@@ -44,28 +44,13 @@ mod timeouts;
 mod retry;
 mod error;
 mod token;
-
-mod send_queue;
-mod session;
-mod attempts;
-mod tunnel;
-mod endpoint;
-
-mod message;
-mod throttle;
-mod backlog;
-mod probe;
-mod topic_queue;
-mod nonces;
-mod publisher;
-
-mod received;
 mod elapsed;
-mod position;
 mod doubt;
-mod driver;
-mod subscription;
 
+mod connection;
+
+mod publish;
+mod subscribe;
 mod objects;
 mod values;
 
@@ -76,13 +61,13 @@ mod protocol_examples;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use attempts::{Attempts, FailedAttempt};
 pub use client::{Client, Receipt, Reservation};
+pub use connection::attempts::{Attempts, FailedAttempt};
+pub use connection::endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
+pub use connection::session::{Session, StreamId};
+pub use connection::tunnel::TUNNEL_PROTOCOL;
 pub use doubt::Doubt;
-pub use driver::SubscribeError;
-pub use endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
 pub use error::{PublishError, Rejection, SessionError, printable};
-pub use message::{Headers, OutgoingMessage};
 pub use objects::{ObjectError, ObjectInfo, ObjectReader, ObjectWriter, Objects, PutOptions};
 pub use overlay_core::application::ApplicationName;
 pub use overlay_core::config::{KeyExchange, Tls};
@@ -92,10 +77,10 @@ pub use overlay_core::message::MessageId;
 pub use overlay_core::object::{InvalidObjectName, ObjectName};
 pub use overlay_core::values::{InvalidVersion, Unknown, Version};
 pub use overlay_transport::credentials::KmsError;
-pub use position::{Checkpoint, InvalidPosition, Position, PositionError};
-pub use received::ReceivedMessage;
-pub use session::{Session, StreamId};
-pub use subscription::{Event, SubscribeOptions, Subscription, Update};
+pub use publish::message::{Headers, OutgoingMessage};
+pub use subscribe::driver::SubscribeError;
+pub use subscribe::position::{Checkpoint, InvalidPosition, Position, PositionError};
+pub use subscribe::received::ReceivedMessage;
+pub use subscribe::subscription::{Event, SubscribeOptions, Subscription, Update};
 pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims, decode_claims};
-pub use tunnel::TUNNEL_PROTOCOL;
 pub use values::{Change, CopyStats, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch};

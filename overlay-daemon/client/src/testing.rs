@@ -14,8 +14,8 @@ use overlay_core::record::{Record, VERSION};
 use overlay_core::status::Rejection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use super::endpoint::ByteStream;
-use super::session::Session;
+use super::connection::endpoint::ByteStream;
+use super::connection::session::Session;
 
 /// The daemon's end of a connection in memory.
 pub struct ScriptedDaemon {

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 
 use super::*;
-use crate::subscription::Event;
+use crate::subscribe::subscription::Event;
 use crate::testing::{ScriptedDaemon, message};
 
 mod counted;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_core::identity::TenantId;
 
-use crate::endpoint::Connector;
+use crate::connection::endpoint::Connector;
 use crate::timeouts;
 use crate::token::Token;
 

@@ -12,10 +12,10 @@ use tokio::time::{Instant, timeout};
 
 use super::handle::Objects;
 use super::types::ObjectError;
-use crate::endpoint::AnySession;
+use crate::connection::endpoint::AnySession;
+use crate::connection::session::StreamId;
 use crate::error::{Rejection, SessionError, check_status};
 use crate::retry::{Backoff, Retryable, retry};
-use crate::session::StreamId;
 
 /// A daemon that asks for a wait of this length lacks capacity, and not just quota.
 const LONG_WAIT: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use tokio_util::io::StreamReader;
 use super::handle::Objects;
 use super::request::{Request, RetryPolicy, Start};
 use super::types::{ObjectError, ObjectInfo, PutOptions};
-use crate::endpoint::AnySession;
+use crate::connection::endpoint::AnySession;
 use crate::error::{Rejection, SessionError};
 
 /// So many pieces are kept, so that a small object can be sent again.

@@ -28,10 +28,10 @@ use super::error::{MALFORMED, ValueError};
 use super::feed::{FeedId, FeedSignals, FeedStatus};
 use super::shared_session::WriteRelay;
 use super::token_snapshot::{AcceptedToken, TokenSnapshot};
-use crate::endpoint::{AnySession, Connector};
+use crate::connection::endpoint::{AnySession, Connector};
+use crate::connection::session::StreamId;
 use crate::error::{SessionError, check_status};
 use crate::retry::{Backoff, Retryable, retry};
-use crate::session::StreamId;
 use crate::timeouts;
 use crate::token::Token;
 

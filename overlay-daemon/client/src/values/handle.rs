@@ -9,7 +9,7 @@ use super::cache::Cache;
 use super::copies::{Copies, CopyStats};
 use super::error::ValueError;
 use super::token_snapshot::TokenSnapshot;
-use crate::endpoint::Connector;
+use crate::connection::endpoint::Connector;
 use crate::timeouts;
 use crate::token::Token;
 

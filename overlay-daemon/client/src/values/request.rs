@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::error::ValueError;
 use super::handle::Values;
 use super::request_stream::RequestSession;
-use crate::endpoint::AnySession;
+use crate::connection::endpoint::AnySession;
 use crate::retry::{Backoff, Retryable, retry};
 
 /// What one kind of request sends and receives.

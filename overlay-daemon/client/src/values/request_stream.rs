@@ -9,9 +9,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::shared_session::BorrowedSession;
-use crate::endpoint::AnySession;
+use crate::connection::endpoint::AnySession;
+use crate::connection::session::StreamId;
 use crate::error::{SessionError, check_status};
-use crate::session::StreamId;
 use crate::timeouts;
 
 /// The session that one attempt of a request uses.

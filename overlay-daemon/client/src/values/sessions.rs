@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::request_stream::RequestSession;
 use super::shared_session::SharedSession;
-use crate::endpoint::AnySession;
+use crate::connection::endpoint::AnySession;
 
 /// How many requests run at a time. Further ones wait for a permit.
 const MAX_SESSIONS: usize = 16;

@@ -9,9 +9,9 @@ use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::{Incarnation, TenantId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::endpoint::AnySession;
+use crate::connection::endpoint::AnySession;
+use crate::connection::session::StreamId;
 use crate::error::SessionError;
-use crate::session::StreamId;
 
 /// The capacity of both channels of a write. If that for commands is full, the write waits. If that for answers is
 /// full, the write is abandoned.

@@ -7,14 +7,14 @@ use overlay_core::message::PublisherNonce;
 
 /// Counts up from a random number. Each message needs a nonce, in case it begins a new publisher.
 #[derive(Default)]
-pub(super) struct Nonces {
+pub(crate) struct Nonces {
     first: OnceLock<u128>,
     used: AtomicU64,
 }
 
 impl Nonces {
     /// None if the system gives no random numbers.
-    pub(super) fn next(&self) -> Option<PublisherNonce> {
+    pub(crate) fn next(&self) -> Option<PublisherNonce> {
         let first = self.first.get().copied().or_else(random)?;
         let first = self.first.get_or_init(|| first);
         let offset = self.used.fetch_add(1, Ordering::Relaxed);

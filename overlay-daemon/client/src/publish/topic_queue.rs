@@ -15,12 +15,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::backlog::Ticket;
-use super::error::{PublishError, Rejection, SessionError};
 use super::message::Content;
 use super::probe::{Probe, WINDOW_CODE};
-use super::session::StreamId;
 use super::throttle::is_debt;
-use super::token::Token;
+use crate::connection::session::StreamId;
+use crate::error::{PublishError, Rejection, SessionError};
+use crate::token::Token;
 
 /// How long to wait before another stream is opened, if the daemon ended the last one and doesn't say how long.
 const REOPEN_AFTER: Duration = Duration::from_millis(100);
@@ -30,22 +30,22 @@ const NO_ANSWER: &str = "the daemon did not answer. If its links are full, allow
 
 /// A message that waits to be accepted.
 #[derive(Debug)]
-pub(super) struct Pending {
-    pub(super) content: Content,
+pub(crate) struct Pending {
+    pub(crate) content: Content,
     /// Allows publishing it.
-    pub(super) token: Token,
+    pub(crate) token: Token,
     /// Names the publisher, if this message begins a new one.
-    pub(super) nonce: PublisherNonce,
+    pub(crate) nonce: PublisherNonce,
     /// When its caller gets an answer at the latest.
-    pub(super) deadline: Instant,
+    pub(crate) deadline: Instant,
     /// For the caller. `None` once that has an answer.
-    pub(super) answer: Option<oneshot::Sender<Result<MessageId, PublishError>>>,
+    pub(crate) answer: Option<oneshot::Sender<Result<MessageId, PublishError>>>,
     /// A daemon may have accepted it, and its answer was lost.
-    pub(super) may_be_accepted: bool,
+    pub(crate) may_be_accepted: bool,
     /// It is large, and was waiting when the daemon asked for a pause.
-    pub(super) needs_probe: bool,
+    pub(crate) needs_probe: bool,
     /// Its share of what may wait.
-    pub(super) ticket: Ticket,
+    pub(crate) ticket: Ticket,
 }
 
 impl Pending {
@@ -75,7 +75,7 @@ struct Stream {
 
 /// What the session can take now. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Capacity {
+pub(crate) enum Capacity {
     /// Only a START or an END.
     Control,
     /// The rest of a message that is in flight.
@@ -135,12 +135,12 @@ pub(super) struct TopicQueue {
 }
 
 impl TopicQueue {
-    pub(super) fn push(&mut self, message: Pending) {
+    pub(crate) fn push(&mut self, message: Pending) {
         self.queued.push_back(message);
     }
 
     /// Whether nothing waits.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queued.is_empty() && self.inflight.is_empty() && self.retries.is_empty() && self.abandoned.is_none()
     }
 
@@ -244,7 +244,7 @@ impl TopicQueue {
     }
 
     /// Handles an answer on the stream.
-    pub(super) fn handle_frame(&mut self, frame: &Frame, now: Instant) -> Result<Load, SessionError> {
+    pub(crate) fn handle_frame(&mut self, frame: &Frame, now: Instant) -> Result<Load, SessionError> {
         if !frame.flags.has(Flags::RESP) {
             return Err(SessionError::Protocol("the daemon sent a publisher a frame that is not an answer"));
         }
@@ -398,7 +398,7 @@ impl TopicQueue {
     }
 
     /// When to call [`Self::poll_transmit`] or [`Self::handle_timeout`] again.
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let waiting = self.inflight.iter().chain(&self.retries).chain(&self.queued);
         let deadlines = waiting.filter(|message| message.answer.is_some()).map(|message| message.deadline);
         let resume_at = if self.queued.is_empty() { None } else { self.resume_at };
@@ -406,7 +406,7 @@ impl TopicQueue {
     }
 
     /// Answers the callers whose time is over. `reason` says why there is no session.
-    pub(super) fn handle_timeout(&mut self, reason: Option<&str>, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, reason: Option<&str>, now: Instant) {
         self.resume_at = self.resume_at.filter(|at| now < *at);
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;

@@ -8,7 +8,7 @@ use overlay_core::identity::Topic;
 use overlay_core::message::MAX_HEADERS_BYTES;
 use overlay_core::record::{Publish, split_chunks};
 
-use super::error::PublishError;
+use crate::error::PublishError;
 
 /// What an application says about a message, such as its `content-type`. Names are in lower case.
 ///
@@ -70,7 +70,7 @@ impl OutgoingMessage {
         self
     }
 
-    pub(super) fn content(&self) -> Result<Content, PublishError> {
+    pub(crate) fn content(&self) -> Result<Content, PublishError> {
         let headers = self.headers.encode();
         if self.payload.len() > MAX_MESSAGE_BYTES {
             return Err(PublishError::TooLarge(
@@ -86,9 +86,9 @@ impl OutgoingMessage {
 
 /// The part of a message that its records carry. Clones share their memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Content {
-    pub(super) headers: Bytes,
-    pub(super) payload: Bytes,
+pub(crate) struct Content {
+    pub(crate) headers: Bytes,
+    pub(crate) payload: Bytes,
 }
 
 impl Content {
@@ -98,7 +98,7 @@ impl Content {
     }
 
     /// The records that publish it as message `number`, one for each frame.
-    pub(super) fn records(&self, number: u64) -> Vec<Bytes> {
+    pub(crate) fn records(&self, number: u64) -> Vec<Bytes> {
         let headers = self.headers.clone();
         let payload = &self.payload;
         if !self.is_large() {

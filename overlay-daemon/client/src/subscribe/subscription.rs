@@ -10,10 +10,10 @@ use overlay_core::counts::Serial;
 use overlay_core::identity::{Topic, TopicFilter};
 use overlay_core::subscriber::{self, Message, Start};
 
-use super::doubt::Doubt;
 use super::driver::{Driver, Outcome, SubscribeError};
 use super::position::{Checkpoint, Position};
 use super::received::ReceivedMessage;
+use crate::doubt::Doubt;
 
 /// What a subscription asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct SubscribeOptions {
 }
 
 impl SubscribeOptions {
-    pub(super) fn start(&self) -> Start {
+    pub(crate) fn start(&self) -> Start {
         match (self.after, self.since) {
             (Some(position), _) => Start::After(Checkpoint::from(position).0),
             (None, Some(since)) => Start::Since(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
@@ -101,7 +101,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    pub(super) fn new(driver: Driver) -> Self {
+    pub(crate) fn new(driver: Driver) -> Self {
         let state = State { position: driver.position(), doubt: driver.doubt(), serial: None };
         let updates = futures::stream::unfold(Some(Box::new(driver)), async |driver| {
             let mut driver = driver?;

@@ -9,8 +9,8 @@ use overlay_core::identity::{TenantId, Topic};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use super::error::{PublishError, Rejection};
 use super::throttle::{Throttle, Turn};
+use crate::error::{PublishError, Rejection};
 
 /// What the messages that wait to be accepted may take, in KiB.
 const ROOM_KIB: usize = 16_384;
@@ -23,7 +23,7 @@ pub(super) type Key = (TenantId, Topic);
 
 /// What happens to a message that the daemon's quota keeps waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WhenThrottled {
+pub(crate) enum WhenThrottled {
     /// It waits until its time is over.
     Wait,
     /// It gets 429 as soon as it is clear that its time won't suffice.
@@ -32,7 +32,7 @@ pub(super) enum WhenThrottled {
 
 /// The messages of a client that have no answer. When the room is full, callers wait.
 #[derive(Debug)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     room: Arc<Semaphore>,
     state: Mutex<State>,
     /// Wakes the callers that wait for room when there is a new estimate of the rate.
@@ -62,7 +62,7 @@ impl Default for Backlog {
 
 impl Backlog {
     /// Waits until a message of `bytes` has room, at most for `timeout`.
-    pub(super) async fn enter(
+    pub(crate) async fn enter(
         self: &Arc<Self>,
         key: Key,
         bytes: usize,
@@ -110,7 +110,7 @@ impl Backlog {
         (Ticket { backlog: Arc::clone(self), key, turn, room: None, sent_at: now }, front)
     }
 
-    pub(super) fn handle_accepted(&self) {
+    pub(crate) fn handle_accepted(&self) {
         self.state().throttle.handle_accepted();
     }
 
@@ -128,7 +128,7 @@ impl Backlog {
     }
 
     /// Fails all callers that wait for room, and all later ones.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.room.close();
     }
 
@@ -139,7 +139,7 @@ impl Backlog {
 
 /// A message's share of the backlog.
 #[derive(Debug)]
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     backlog: Arc<Backlog>,
     key: Key,
     /// Only with [`WhenThrottled::Refuse`].
@@ -150,12 +150,12 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    pub(super) fn key(&self) -> &Key {
+    pub(crate) fn key(&self) -> &Key {
         &self.key
     }
 
     /// Frees the room that a message of `bytes` doesn't need. Returns false if that needs more than this has.
-    pub(super) fn shrink(&mut self, bytes: usize) -> bool {
+    pub(crate) fn shrink(&mut self, bytes: usize) -> bool {
         self.room.as_mut().and_then(|room| room.split(room.num_permits().checked_sub(kib(bytes))?)).is_some()
     }
 
@@ -163,12 +163,12 @@ impl Ticket {
         self.sent_at = now;
     }
 
-    pub(super) fn handle_accepted(&self, now: Instant) {
+    pub(crate) fn handle_accepted(&self, now: Instant) {
         self.backlog.state().throttle.measure_answer(now - self.sent_at);
     }
 
     /// Gives the message more time.
-    pub(super) fn postpone(&mut self, time: Duration) {
+    pub(crate) fn postpone(&mut self, time: Duration) {
         if let Some(turn) = &mut self.turn {
             turn.due += time;
         }
@@ -232,7 +232,7 @@ fn kib(bytes: usize) -> usize {
 #[cfg(test)]
 impl Backlog {
     /// Whether no ticket exists.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.state().topics.is_empty() && self.room.available_permits() == ROOM_KIB
     }
 

@@ -1,4 +1,4 @@
-//! The task that publishes for all clones of a [`Client`](super::Client), in one session.
+//! The task that publishes for all clones of a [`Client`](crate::Client), in one session.
 
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
@@ -14,11 +14,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::backlog::{Backlog, Key};
-use super::endpoint::{AnySession, ConnectError, Connector};
-use super::error::{Rejection, SessionError};
-use super::retry::Backoff;
-use super::timeouts;
 use super::topic_queue::{Capacity, Load, Pending, TopicQueue, Transmit};
+use crate::connection::endpoint::{AnySession, ConnectError, Connector};
+use crate::error::{Rejection, SessionError};
+use crate::retry::Backoff;
+use crate::timeouts;
 
 /// Topics whose publisher is remembered. When one more is used, the least recently used one is evicted: its next
 /// message comes from a new publisher, and so may overtake the last one.
@@ -32,7 +32,7 @@ const MAX_REFUSED: Duration = Duration::from_secs(1);
 
 /// What a client asks the task to do.
 #[allow(clippy::large_enum_variant, reason = "nearly every command is a message")]
-pub(super) enum Command {
+pub(crate) enum Command {
     /// Publish a message.
     Publish(Pending),
     /// Connect, and say whether it worked.
@@ -111,7 +111,7 @@ impl Window {
     }
 }
 
-pub(super) struct Publisher {
+pub(crate) struct Publisher {
     connector: Arc<Connector>,
     backlog: Arc<Backlog>,
     commands: mpsc::Receiver<Command>,
@@ -137,7 +137,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub(super) fn new(connector: Arc<Connector>, backlog: Arc<Backlog>, commands: mpsc::Receiver<Command>) -> Self {
+    pub(crate) fn new(connector: Arc<Connector>, backlog: Arc<Backlog>, commands: mpsc::Receiver<Command>) -> Self {
         Self {
             connector,
             backlog,
@@ -157,7 +157,7 @@ impl Publisher {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         // It may fire early. That costs less than a new timer for each message.
         let mut timer = pin!(sleep_until(Instant::now()));
         let mut commands = Vec::new();
@@ -492,7 +492,7 @@ impl Publisher {
         self.send_end(stream);
     }
 
-    fn send_end(&mut self, stream: Option<super::session::StreamId>) {
+    fn send_end(&mut self, stream: Option<crate::connection::session::StreamId>) {
         if let (Some(stream), Connection::Open(session)) = (stream, &mut self.connection) {
             self.streams.remove(&stream.number());
             // If the queue is full, the daemon closes the stream with the session.

@@ -22,10 +22,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::attempts::{Attempts, FailedAttempt};
-use super::error::SessionError;
 use super::session::Session;
-use super::timeouts;
 use super::tunnel::Tunnel;
+use crate::error::SessionError;
+use crate::timeouts;
 
 /// A client that leaves a daemon dials its only address so often, and the attempts overlap if one is slow. It may be a
 /// balancer's, which can lead to the same frozen daemon again, and each such attempt takes the whole timeout.
@@ -129,16 +129,16 @@ pub type AnySession = Session<Box<dyn ByteStream>>;
 
 /// How a client reaches its daemons.
 #[derive(Debug)]
-pub(super) enum Route {
+pub(crate) enum Route {
     Direct(Endpoint),
     Sidecar(Tunnel),
 }
 
 /// Establishes sessions. It prefers the daemon that it used last.
 #[derive(Debug)]
-pub(super) struct Connector {
+pub(crate) struct Connector {
     route: Route,
-    pub(super) clock: Clock,
+    pub(crate) clock: Clock,
     keys: ClientKeyReader,
     quic: QuicEndpoints,
     last: Mutex<Option<LastUsed>>,
@@ -174,7 +174,7 @@ impl LastUsed {
 }
 
 impl Connector {
-    pub(super) fn new(route: Route) -> Self {
+    pub(crate) fn new(route: Route) -> Self {
         let failure = watch::Sender::new(None);
         let clock = Clock::start();
         let keys = ClientKeyReader::default();
@@ -185,12 +185,12 @@ impl Connector {
         Self { route, clock, keys, quic: QuicEndpoints::default(), last: Mutex::default(), failure }
     }
 
-    pub(super) fn attempts(&self) -> Attempts {
+    pub(crate) fn attempts(&self) -> Attempts {
         Attempts(self.failure.subscribe())
     }
 
     /// Establishes a session with the daemon, or with one of the mesh.
-    pub(super) async fn connect(&self) -> Result<AnySession, ConnectError> {
+    pub(crate) async fn connect(&self) -> Result<AnySession, ConnectError> {
         let result = self.attempt().await;
         self.failure.send_replace(result.as_ref().err().map(ConnectError::to_attempt));
         result
@@ -206,7 +206,7 @@ impl Connector {
     }
 
     /// A connection to a daemon that is chosen at random, before HELLO.
-    pub(super) async fn connect_any(&self) -> Result<Box<dyn ByteStream>, ConnectError> {
+    pub(crate) async fn connect_any(&self) -> Result<Box<dyn ByteStream>, ConnectError> {
         let late = || io::Error::from(io::ErrorKind::TimedOut);
         match &self.route {
             Route::Direct(Endpoint::Unix(path)) => {
@@ -229,12 +229,12 @@ impl Connector {
     }
 
     /// Whether there may be more than one daemon.
-    pub(super) fn is_mesh(&self) -> bool {
+    pub(crate) fn is_mesh(&self) -> bool {
         !matches!(self.route, Route::Direct(Endpoint::Unix(_)))
     }
 
     /// Establishes a session with any daemon process but this one.
-    pub(super) async fn connect_to_another(&self, daemon: Option<Incarnation>) -> Option<AnySession> {
+    pub(crate) async fn connect_to_another(&self, daemon: Option<Incarnation>) -> Option<AnySession> {
         self.handle_unavailable(daemon);
         match &self.route {
             Route::Direct(Endpoint::Mesh(mesh)) => self.connect_mesh(mesh, daemon).await.ok(),
@@ -244,7 +244,7 @@ impl Connector {
     }
 
     /// Starts to connect to each daemon of the mesh, or to `max` of them. Nothing if there is no choice.
-    pub(super) async fn connect_to_each(&self, max: usize) -> Vec<impl Future<Output = Option<AnySession>>> {
+    pub(crate) async fn connect_to_each(&self, max: usize) -> Vec<impl Future<Output = Option<AnySession>>> {
         let Route::Direct(Endpoint::Mesh(mesh)) = &self.route else { return Vec::new() };
         let mut addresses = lookup(&mesh.addresses).await.ok().filter(|all| all.len() > 1).unwrap_or_default();
         fastrand::shuffle(&mut addresses);
@@ -256,7 +256,7 @@ impl Connector {
     }
 
     /// This daemon has no time for the client: tries others first.
-    pub(super) fn handle_unavailable(&self, daemon: Option<Incarnation>) {
+    pub(crate) fn handle_unavailable(&self, daemon: Option<Incarnation>) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(last) = last.as_mut().filter(|last| last.daemon == daemon) {
             last.is_unavailable = true;

@@ -8,7 +8,7 @@ use overlay_core::codec;
 use overlay_core::frame::{CHUNK_BYTES, Frame, MAX_MESSAGE_BYTES};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::error::SessionError;
+use crate::error::SessionError;
 
 /// With this many bytes in the queue, [`SendQueue::has_room`] is false.
 const HIGH_WATER_BYTES: usize = 1 << 20;
@@ -31,7 +31,7 @@ pub(super) struct SendQueue {
 }
 
 impl SendQueue {
-    pub(super) fn push(&mut self, frame: &Frame) -> Result<(), SessionError> {
+    pub(crate) fn push(&mut self, frame: &Frame) -> Result<(), SessionError> {
         let header =
             codec::header(frame).map_err(|_| SessionError::Protocol("a frame to send exceeds the limit of 1 MiB"))?;
         if self.bytes + frame.wire_len() > MAX_BYTES {
@@ -44,7 +44,7 @@ impl SendQueue {
     }
 
     /// Whether one more message of any size fits.
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.bytes < HIGH_WATER_BYTES
     }
 
@@ -59,7 +59,7 @@ impl SendQueue {
     }
 
     /// Writes once, or flushes if everything is written. Cancel safe.
-    pub(super) async fn write(&mut self, writer: &mut (impl AsyncWrite + Unpin)) {
+    pub(crate) async fn write(&mut self, writer: &mut (impl AsyncWrite + Unpin)) {
         let written = if self.buffers.is_empty() {
             writer.flush().await.map(|()| {
                 self.needs_flush = false;

@@ -4,8 +4,8 @@ use overlay_core::frame::CHUNK_BYTES;
 use overlay_core::status::{self, Status};
 use tokio::time::advance;
 
-use super::super::testing::{connected, connection};
 use super::*;
+use crate::testing::{connected, connection};
 
 fn publish() -> Operation {
     Operation::publish("news".parse().unwrap())

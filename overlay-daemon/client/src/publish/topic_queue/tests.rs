@@ -5,8 +5,8 @@ use overlay_core::identity::TenantId;
 use overlay_core::status::{self, Status};
 
 use super::*;
-use crate::backlog::{Backlog, WhenThrottled};
-use crate::message::OutgoingMessage;
+use crate::publish::backlog::{Backlog, WhenThrottled};
+use crate::publish::message::OutgoingMessage;
 use crate::token::FixedToken;
 
 mod probes;

@@ -13,7 +13,7 @@ use overlay_core::subscriber;
 /// It counts the messages of each daemon, so resuming is exact at every daemon and with any clocks. Its text then begins
 /// with `v2.`. In a mesh with daemons before version 0.3, it is a [`Position`] and has that text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Checkpoint(pub(super) subscriber::Position);
+pub struct Checkpoint(pub(crate) subscriber::Position);
 
 impl From<Position> for Checkpoint {
     fn from(position: Position) -> Self {
@@ -44,9 +44,9 @@ impl FromStr for Checkpoint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// Everything that was published before was delivered. In milliseconds since 1970, by this machine's clock.
-    pub(super) unix_ms: u64,
+    pub(crate) unix_ms: u64,
     /// The last message, and the daemon that delivered it.
-    pub(super) last: Option<(Incarnation, MessageId)>,
+    pub(crate) last: Option<(Incarnation, MessageId)>,
 }
 
 impl Position {

@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::timeouts;
-use super::token::Token;
+use crate::timeouts;
+use crate::token::Token;
 
 /// The protocol in the header `Upgrade`.
 #[doc(hidden)]
@@ -18,13 +18,13 @@ pub const TUNNEL_PROTOCOL: &str = "oap/1";
 const MAX_ANSWER_BYTES: u64 = 4_096;
 
 #[derive(Debug)]
-pub(super) struct Tunnel {
-    pub(super) url: String,
-    pub(super) token: Token,
+pub(crate) struct Tunnel {
+    pub(crate) url: String,
+    pub(crate) token: Token,
 }
 
 impl Tunnel {
-    pub(super) async fn open(&self) -> io::Result<TcpStream> {
+    pub(crate) async fn open(&self) -> io::Result<TcpStream> {
         let address = self.url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
         let is_address =
             |text: &&str| text.contains(':') && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
@@ -50,7 +50,7 @@ impl Tunnel {
         match head.split(' ').nth(1) {
             Some("101") => Ok(stream),
             Some("404") => Err(io::Error::other("this is no sidecar of version 0.3 or later")),
-            _ => Err(io::Error::other(super::printable(problem["detail"].as_str().unwrap_or("this is no sidecar")))),
+            _ => Err(io::Error::other(crate::printable(problem["detail"].as_str().unwrap_or("this is no sidecar")))),
         }
     }
 }

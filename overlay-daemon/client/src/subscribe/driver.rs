@@ -13,13 +13,13 @@ use overlay_core::subscriber::{self, Doubt, Position, Start, SubscriptionState};
 use overlay_core::time::Time;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::elapsed::ElapsedClock;
-use super::endpoint::{AnySession, ConnectError, Connector};
-use super::error::{Rejection, SessionError};
-use super::retry::Backoff;
-use super::session::StreamId;
-use super::timeouts;
-use super::token::Token;
+use crate::connection::endpoint::{AnySession, ConnectError, Connector};
+use crate::connection::session::StreamId;
+use crate::elapsed::ElapsedClock;
+use crate::error::{Rejection, SessionError};
+use crate::retry::Backoff;
+use crate::timeouts;
+use crate::token::Token;
 
 /// Why a subscription failed.
 #[derive(Debug, thiserror::Error)]
@@ -113,7 +113,7 @@ fn check(stream: StreamId, frame: Frame) -> Result<Frame, SessionError> {
 }
 
 /// Connects, reads and reconnects for one subscription. It does so only while [`Self::next`] is awaited.
-pub(super) struct Driver {
+pub(crate) struct Driver {
     connector: Arc<Connector>,
     tenant: TenantId,
     token: Token,
@@ -131,7 +131,7 @@ pub(super) struct Driver {
 
 impl Driver {
     /// Subscribes, with a single attempt.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         connector: Arc<Connector>,
         tenant: TenantId,
         token: Token,
@@ -158,11 +158,11 @@ impl Driver {
         driver.accept(answer).map(|()| driver)
     }
 
-    pub(super) fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         self.subscription.position(self.time)
     }
 
-    pub(super) fn doubt(&self) -> Option<Doubt> {
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
         self.subscription.doubt()
     }
 

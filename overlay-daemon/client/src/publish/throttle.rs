@@ -5,7 +5,7 @@ use std::time::Duration;
 use overlay_core::status::Status;
 use tokio::time::Instant;
 
-use super::error::Rejection;
+use crate::error::Rejection;
 
 /// Shortest time over which the rate is measured.
 const WINDOW: Duration = Duration::from_millis(500);
@@ -79,7 +79,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) fn handle_accepted(&mut self) {
+    pub(crate) fn handle_accepted(&mut self) {
         self.counts.accepted += 1;
     }
 
@@ -132,7 +132,7 @@ impl Throttle {
     }
 
     /// The turn of a message that is the last of `queued`, and may wait for `timeout`.
-    pub(super) fn turn(&self, queued: usize, timeout: Duration, now: Instant) -> Turn {
+    pub(crate) fn turn(&self, queued: usize, timeout: Duration, now: Instant) -> Turn {
         Turn {
             number: self.counts.accepted + queued as u64,
             counts_at_start: self.counts,
@@ -172,7 +172,7 @@ impl Throttle {
     }
 
     /// The text of the last 429, while the daemon throttles.
-    pub(super) fn reason(&self, now: Instant) -> Option<&str> {
+    pub(crate) fn reason(&self, now: Instant) -> Option<&str> {
         self.episode.as_ref().filter(|episode| now < episode.ends_at).map(|episode| episode.reason.as_str())
     }
 }

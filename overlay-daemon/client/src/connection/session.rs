@@ -13,9 +13,9 @@ use overlay_core::session::MAX_PING_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::error::{Rejection, SessionError};
 use super::send_queue::SendQueue;
-use super::timeouts;
+use crate::error::{Rejection, SessionError};
+use crate::timeouts;
 
 /// Minimum capacity of each read, in bytes, unless it completes a larger frame.
 const READ_BYTES: usize = 16 * 1024;
@@ -136,39 +136,39 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// When the daemon last sent anything, or took what this side has to say.
-    pub(super) fn last_progress(&self) -> Instant {
+    pub(crate) fn last_progress(&self) -> Instant {
         self.last_received.max(self.last_written)
     }
 
     /// When the daemon last took a part of a backlog, or sent a part of a frame that is still incomplete. Unlike in
     /// [`Self::last_progress`], pings don't count.
-    pub(super) fn last_transfer(&self) -> Instant {
+    pub(crate) fn last_transfer(&self) -> Instant {
         if self.received.is_empty() { self.last_written } else { self.last_progress() }
     }
 
     /// Pings the daemon from now on as [`overlay_core::freshness`] says, even while frames arrive. Call it together with
     /// the START, which is the first question.
-    pub(super) fn keep_fresh(&mut self) {
+    pub(crate) fn keep_fresh(&mut self) {
         self.asked_at = Some(Instant::now());
     }
 
     /// When the last ping was sent that the daemon has answered.
-    pub(super) fn take_answered_ping(&mut self) -> Option<Instant> {
+    pub(crate) fn take_answered_ping(&mut self) -> Option<Instant> {
         self.last_answered_ping.take()
     }
 
     /// When the ping was sent that has no answer yet.
-    pub(super) fn pinged_at(&self) -> Option<Instant> {
+    pub(crate) fn pinged_at(&self) -> Option<Instant> {
         self.pending_ping.map(|(_, sent)| sent)
     }
 
     /// When the daemon last sent anything.
-    pub(super) fn last_received(&self) -> Instant {
+    pub(crate) fn last_received(&self) -> Instant {
         self.last_received
     }
 
     /// The version of the daemon's records.
-    pub(super) fn records(&self) -> u16 {
+    pub(crate) fn records(&self) -> u16 {
         self.records
     }
 
@@ -186,7 +186,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.start_encoded(app, tenant, token, json(operation))
     }
 
-    pub(super) fn start_encoded(
+    pub(crate) fn start_encoded(
         &mut self,
         app: AppProto,
         tenant: TenantId,
@@ -242,7 +242,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// Writes until [`Self::has_room`]. What arrives meanwhile waits for [`Self::next`].
-    pub(super) async fn make_room(&mut self) -> Result<(), SessionError> {
+    pub(crate) async fn make_room(&mut self) -> Result<(), SessionError> {
         while !self.has_room() {
             self.step().await?;
         }
@@ -261,7 +261,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// As [`Self::next`], but returns `None` instead of reading or writing.
-    pub(super) fn next_buffered(&mut self) -> Result<Option<Frame>, SessionError> {
+    pub(crate) fn next_buffered(&mut self) -> Result<Option<Frame>, SessionError> {
         if let Some(frame) = self.early_events.pop_front() {
             return Ok(Some(frame));
         }
@@ -274,7 +274,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// As [`Self::next`], but returns `None` for each ping of either side, and for each answer to one.
-    pub(super) async fn next_or_ping(&mut self) -> Result<Option<Frame>, SessionError> {
+    pub(crate) async fn next_or_ping(&mut self) -> Result<Option<Frame>, SessionError> {
         match self.early_events.pop_front() {
             Some(frame) => Ok(Some(frame)),
             None => self.receive_or_ping().await,

@@ -1,0 +1,12 @@
+//! How a client reaches a daemon, and speaks OAP/1 with it.
+//!
+//! | Modules | Responsibility |
+//! | --- | --- |
+//! | `send_queue`, `session` | one session, over any byte stream |
+//! | `attempts`, `tunnel`, `endpoint` | connecting to a daemon, directly or through a sidecar |
+
+mod send_queue;
+pub(super) mod session;
+pub(super) mod attempts;
+pub(super) mod tunnel;
+pub(super) mod endpoint;

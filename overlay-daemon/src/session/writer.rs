@@ -33,7 +33,7 @@ pub(super) async fn send_batches<W: AsyncWrite + Unpin>(
     let mut idle_since = Instant::now();
     while let Ok(batch) = next.await {
         let lingers = should_linger(&batch, idle_since.elapsed());
-        if let Err(end) = send(batch, &mut write, &context).await {
+        if let Err(end) = send(batch.frames, &mut write, &context).await {
             return end;
         }
         if lingers {
@@ -52,7 +52,11 @@ pub(super) async fn send_batches<W: AsyncWrite + Unpin>(
     }
 }
 
-async fn send<W: AsyncWrite + Unpin>(batch: Batch, write: &mut W, context: &SessionContext) -> Result<(), TaskEnd> {
+async fn send<W: AsyncWrite + Unpin>(
+    batch: Vec<OutgoingFrame>,
+    write: &mut W,
+    context: &SessionContext,
+) -> Result<(), TaskEnd> {
     let mut buffer = BytesMut::new(); // for the whole batch; an idle writer has none
     let mut frames = batch.into_iter();
     while !frames.as_slice().is_empty() {
@@ -105,4 +109,41 @@ fn encode_write(frames: &mut std::vec::IntoIter<OutgoingFrame>, out: &mut BytesM
         out.extend_from_slice(frame.last_part());
     }
     Ok(Bytes::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::codec;
+    use overlay_core::frame::{AppProto, Flags, Frame};
+    use overlay_core::identity::TenantId;
+
+    use super::*;
+
+    #[test]
+    fn only_large_parts_are_shared_and_the_bytes_stay_the_same() {
+        const SMALL: usize = MIN_SHARED_BYTES - 1;
+        const LARGE: usize = MIN_SHARED_BYTES;
+        let frame = |payload: Bytes| Frame::new(Flags::RESP, AppProto::OBJECTS, TenantId(0), 3, payload);
+        let mut expected = BytesMut::new();
+        let mut batch = Vec::new();
+        for (head_len, tail_len) in [(9, 0), (9, SMALL), (9, LARGE), (SMALL, 0), (LARGE, 0), (LARGE, 9), (0, 0)] {
+            let head = Bytes::from(vec![1; head_len]);
+            let tail = Bytes::from(vec![2; tail_len]);
+            codec::encode(&frame([&head[..], &tail].concat().into()), &mut expected).unwrap();
+            batch.push(OutgoingFrame::new(frame(head), tail));
+        }
+
+        let mut frames = batch.into_iter();
+        let mut buffer = BytesMut::new();
+        let mut written = Vec::new();
+        let mut shared_lens = Vec::new();
+        while !frames.as_slice().is_empty() {
+            let shared = encode_write(&mut frames, &mut buffer).unwrap();
+            written.extend_from_slice(&buffer);
+            written.extend_from_slice(&shared);
+            shared_lens.push(shared.len());
+        }
+        assert!(written == expected);
+        assert_eq!(shared_lens, [LARGE, LARGE, 0]);
+    }
 }

@@ -314,10 +314,10 @@ impl Outbox {
         Ok(())
     }
 
-    /// Queues the last frame of a stream behind its messages, which are all in the lane of `class`. Ignores the
-    /// lane's depth, once for each stream.
-    pub fn push_last(&mut self, class: TrafficClass, end: impl Into<OutgoingFrame>) {
-        let outgoing = end.into();
+    /// Queues a frame behind all messages in the lane of `class`, even if it is full. The caller must bound the number
+    /// of such frames.
+    pub fn push_last(&mut self, class: TrafficClass, frame: impl Into<OutgoingFrame>) {
+        let outgoing = frame.into();
         self.bytes += outgoing.wire_len();
         self.cost += cost(class, &outgoing);
         self.lanes[class.index()].push(QueuedFrame { outgoing, source: Source::Local });

@@ -21,8 +21,9 @@
 //! that has arisen meanwhile. After a 429, a client asks with the Begin alone whether the message would pass, and uploads
 //! it only then. One before version 0.8 uploads it with each attempt.
 //!
-//! `node/limits/admission.rs` applies the quotas, together with the limits on sessions and memory. `node/publish/bottlenecks.rs` calls the
-//! throttle. `docs/full-links.md` says how gossip finds out that daemons have fallen behind.
+//! `node/limits/admission.rs` applies the quotas, together with the limits on sessions and memory.
+//! `node/publish/bottlenecks.rs` calls the throttle. `docs/full-links.md` says how gossip finds out that daemons have
+//! fallen behind.
 //!
 //! Other modules answer 429 when a resource of their own is used up:
 //!

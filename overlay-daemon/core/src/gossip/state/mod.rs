@@ -1,4 +1,4 @@
-//! The state that all later layers work on. The `Context` holds it, together with the ledgers and the links.
+//! The state that all later layers work on.
 //!
 //! | Modules | Question |
 //! | --- | --- |
@@ -6,6 +6,7 @@
 //! | `peers`, `placement` | Which peers count as missing, and which may confirm? |
 //! | `log` | Which messages are kept for subscriptions and peers? |
 //! | `announce_timer` | When is the next announcement due? |
+//! | `context` | What do all layers share? |
 
 pub(super) mod outboxes;
 pub(super) mod peers;

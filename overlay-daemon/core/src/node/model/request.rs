@@ -1,8 +1,8 @@
 //! What a daemon keeps about a request that it has not answered yet, for its quotas and its latency metrics.
 //!
 //! Every request begins in [`crate::node::limits::admission::begin_request`], which admits or refuses it. It ends in
-//! [`crate::node::state::sessions::SessionTable::end_request`], which releases its quota and records its latency. In between, the
-//! [`Request`] is stored with the state that will produce the answer, such as an upload.
+//! [`crate::node::state::sessions::SessionTable::end_request`], which releases its quota and records its latency.
+//! In between, the [`Request`] is stored with the state that will produce the answer, such as an upload.
 //!
 //! A request that is answered at once takes no slot. A request that has to wait takes one, unless its kind is exempt,
 //! as a read is.
@@ -33,8 +33,8 @@ pub(in crate::node) struct Request {
 
 /// Which side acts next in a request of several frames, such as an upload.
 ///
-/// `sessions/requests.rs` decides by this whether a long write holds a slot. A few slow uploads must not block all
-/// other requests. So after a second or two, a write holds a slot only during the daemon's turn.
+/// `state/sessions/requests.rs` decides by this whether a long write holds a slot. A few slow uploads must not block
+/// all other requests. So after a second or two, a write holds a slot only during the daemon's turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Turn {
     /// The client has more to send.

@@ -133,7 +133,8 @@ fn object_kind(purpose: &Purpose) -> RequestKind {
         Purpose::Put(_) | Purpose::Upload(_) => RequestKind::ObjectWrite,
         Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,
-        // `decode` never returns this purpose. `start.rs` makes it from a `Transfer`, which has the same kind.
+        // `decode` never returns this purpose. `handlers/start.rs` makes it from a `Transfer`, which has the same
+        // kind.
         Purpose::PeerStream { .. } => RequestKind::PeerStream,
     }
 }

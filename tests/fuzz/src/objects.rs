@@ -131,5 +131,8 @@ pub fn objects(data: &[u8]) {
         }
     }
     let after_a_year = engine.handle((0..7).map(stream).map(Event::Closed), time(365 * 86_400_000));
-    assert_eq!((after_a_year.stats.memory_bytes, engine.poll_timeout()), (0, None));
+    assert_eq!(after_a_year.stats.memory_bytes, 0);
+    // What a stream has waited for expires only after that stream has closed.
+    let a_day_later = engine.handle([], time(366 * 86_400_000));
+    assert_eq!((a_day_later.stats.memory_bytes, engine.poll_timeout()), (0, None));
 }

@@ -19,14 +19,8 @@ use tokio::time::Instant;
 
 use overlay_transport::credentials::KeyExchangeGroup;
 
-/// What a writer sends next.
-#[derive(Debug)]
-pub struct Batch {
-    /// The frames, in the order in which they are sent.
-    pub frames: Vec<OutgoingFrame>,
-    /// Whether more is already waiting to be sent.
-    pub has_backlog: bool,
-}
+/// Frames for a writer, in the order in which they are sent.
+pub type Batch = Vec<OutgoingFrame>;
 
 /// Why a session ended, for the log and the status report.
 pub type SessionEnd = Cow<'static, str>;

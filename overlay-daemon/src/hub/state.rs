@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::heartbeat::Heartbeat;
-use super::input::{Batch, BatchSender, Input, Peers, ReadinessState};
+use super::input::{BatchSender, Input, Peers, ReadinessState};
 use super::outages::Outages;
 use crate::metrics::{ActiveSession, Metrics};
 
@@ -233,11 +233,10 @@ impl HubState {
 
     /// Hands a batch to each idle writer whose session has frames to send.
     fn send_batches(&mut self, now: Millis) {
-        while let Some((id, frames)) = self.node.poll_transmit(now) {
+        while let Some((id, batch)) = self.node.poll_transmit(now) {
             let Some(session) = self.sessions.get_mut(&id) else { continue };
             // No batch is lost here: the node returns a session's next batch only after `handle_idle_writer`.
             if let Some(writer) = session.idle_writer.take() {
-                let batch = Batch { frames, has_backlog: self.node.has_backlog(id) };
                 // If the writer is gone, `Input::Disconnected` follows.
                 let _disconnected = writer.send(batch);
             }

@@ -33,7 +33,6 @@ use overlay_transport::{Connection, LocalConnection};
 mod context;
 mod reader;
 mod task_end;
-mod linger;
 mod writer;
 #[cfg(test)]
 mod tests;
@@ -43,7 +42,7 @@ use reader::Reader;
 use task_end::{CONNECTION_LOST, TaskEnd};
 
 /// How long the other side of a closed session may go on sending.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 
 /// How a connection came about.
 #[derive(Clone, Copy, Debug)]
@@ -176,7 +175,7 @@ async fn wait_for_end(context: &SessionContext, id: SessionId, tasks: &mut JoinS
             Some(Ok(TaskEnd::TlsAlert(alert))) => return alert.into(),
             Some(Ok(TaskEnd::WriteFailed)) => {
                 // The other side may have said why, and the reader finds it.
-                return match timeout(CLOSE_TIMEOUT, tasks.join_next()).await {
+                return match timeout(LINGER, tasks.join_next()).await {
                     Ok(Some(Ok(TaskEnd::TlsAlert(alert)))) => alert.into(),
                     _ => CONNECTION_LOST.into(),
                 };
@@ -186,11 +185,11 @@ async fn wait_for_end(context: &SessionContext, id: SessionId, tasks: &mut JoinS
                 const REASON: &str = "the other side closed it";
                 // The hub drops its end of the writer's channel, and the writer closes the connection.
                 report_disconnect(context, id, REASON.into()).await;
-                drop(timeout(CLOSE_TIMEOUT, tasks.join_next()).await);
+                drop(timeout(LINGER, tasks.join_next()).await);
                 return REASON.into();
             }
             Some(Ok(TaskEnd::ClosedByHub)) => {
-                drop(timeout(CLOSE_TIMEOUT, tasks.join_next()).await);
+                drop(timeout(LINGER, tasks.join_next()).await);
                 return "this side closed it".into();
             }
             Some(Err(error)) => {

@@ -1,6 +1,5 @@
 //! Sessions over in-memory pipes, with a real hub.
 
-mod linger;
 mod single_writer;
 mod slow;
 mod turns;

@@ -11,10 +11,9 @@ use overlay_core::outbox::OutgoingFrame;
 use overlay_core::status::Reason;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::context::SessionContext;
-use super::linger::{LINGER, should_linger};
 use super::task_end::{CONNECTION_LOST, INVALID_FRAME, TaskEnd, WRITE_TIMEOUT};
 use crate::hub::Batch;
 
@@ -30,16 +29,10 @@ pub(super) async fn send_batches<W: AsyncWrite + Unpin>(
     mut next: oneshot::Receiver<Batch>,
     context: SessionContext,
 ) -> TaskEnd {
-    let mut idle_since = Instant::now();
     while let Ok(batch) = next.await {
-        let lingers = should_linger(&batch, idle_since.elapsed());
-        if let Err(end) = send(batch.frames, &mut write, &context).await {
+        if let Err(end) = send(batch, &mut write, &context).await {
             return end;
         }
-        if lingers {
-            sleep(LINGER).await;
-        }
-        idle_since = Instant::now();
         let (sender, batch) = oneshot::channel();
         next = batch;
         if context.idle_writers.send((id, sender)).await.is_err() {
@@ -52,11 +45,7 @@ pub(super) async fn send_batches<W: AsyncWrite + Unpin>(
     }
 }
 
-async fn send<W: AsyncWrite + Unpin>(
-    batch: Vec<OutgoingFrame>,
-    write: &mut W,
-    context: &SessionContext,
-) -> Result<(), TaskEnd> {
+async fn send<W: AsyncWrite + Unpin>(batch: Batch, write: &mut W, context: &SessionContext) -> Result<(), TaskEnd> {
     let mut buffer = BytesMut::new(); // for the whole batch; an idle writer has none
     let mut frames = batch.into_iter();
     while !frames.as_slice().is_empty() {

@@ -49,13 +49,6 @@ impl Node {
         self.cx.shedding.is_on()
     }
 
-    /// Whether a session has more to send than its last batch, in its outbox or in the log.
-    #[must_use]
-    pub fn has_backlog(&self, id: SessionId) -> bool {
-        let (queued_frames, _) = self.cx.sessions.queued(id);
-        queued_frames > 0 || self.streams.subscriptions.is_behind(id)
-    }
-
     /// Whether the drain has started.
     #[must_use]
     pub fn is_draining(&self) -> bool {

@@ -69,7 +69,7 @@ impl Subscriptions {
         self.behind.remove(&id);
     }
 
-    pub(in crate::node) fn is_behind(&self, id: SessionId) -> bool {
+    pub(super) fn is_behind(&self, id: SessionId) -> bool {
         self.behind.contains_key(&id)
     }
 

@@ -21,6 +21,8 @@
 //! # }
 //! ```
 
+pub mod split;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::frame::{AppProto, Flags, Frame, HEADER_LEN, MAX_FRAME_BYTES, VERSION};
@@ -131,19 +133,19 @@ fn be32(buf: &[u8], at: usize) -> Option<u32> {
 /// # Errors
 /// [`decode`] would reject the frame.
 pub fn header(frame: &Frame) -> Result<[u8; HEADER_LEN], FrameError> {
-    header_with_len(frame, frame.wire_len())
+    header_with_token_len(frame, frame.cap.len())
 }
 
-/// Like [`header`], for a frame of `wire_len` bytes whose payload continues in another buffer.
-pub(crate) fn header_with_len(frame: &Frame, wire_len: usize) -> Result<[u8; HEADER_LEN], FrameError> {
-    let len = u32::try_from(wire_len).unwrap_or(u32::MAX);
-    if wire_len > MAX_FRAME_BYTES {
+fn header_with_token_len(frame: &Frame, token_len: usize) -> Result<[u8; HEADER_LEN], FrameError> {
+    let whole = frame.wire_len();
+    let len = u32::try_from(whole).unwrap_or(u32::MAX);
+    if whole > MAX_FRAME_BYTES {
         return Err(FrameError::TooLarge(len));
     }
-    if !frame.cap.is_empty() && !frame.flags.has(Flags::START) {
+    if token_len > 0 && !frame.flags.has(Flags::START) {
         return Err(FrameError::CapWithoutStart);
     }
-    let cap_len = u16::try_from(frame.cap.len()).map_err(|_| FrameError::CapPastEnd)?;
+    let cap_len = u16::try_from(token_len).map_err(|_| FrameError::CapPastEnd)?;
     let mut out = [0; HEADER_LEN];
     let mut at = &mut out[..];
     at.put_u32(len);

@@ -28,11 +28,8 @@
 //! The outbox of a peer also enforces the gossip cap, `gossip.burst_frames`: see [`limit`](Outbox::limit). Each frame
 //! takes a token, except in the control lane.
 
-mod outgoing;
-
 use std::collections::VecDeque;
 
-pub use self::outgoing::OutgoingFrame;
 use crate::admission::TokenBucket;
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
 use crate::memory::FRAME_BYTES;
@@ -117,7 +114,7 @@ enum Stop {
 
 #[derive(Debug)]
 struct QueuedFrame {
-    outgoing: OutgoingFrame,
+    frame: Frame,
     source: Source,
 }
 
@@ -140,7 +137,7 @@ struct Lane {
 
 impl Lane {
     fn push(&mut self, queued: QueuedFrame) {
-        let len = queued.outgoing.wire_len();
+        let len = queued.frame.wire_len();
         self.bytes += len;
         if queued.source == Source::Forwarded {
             self.forwarded.frames += 1;
@@ -151,7 +148,7 @@ impl Lane {
 
     fn pop(&mut self) -> Option<QueuedFrame> {
         let queued = self.queue.pop_front()?;
-        let len = queued.outgoing.wire_len();
+        let len = queued.frame.wire_len();
         self.bytes -= len;
         if queued.source == Source::Forwarded {
             self.forwarded.frames -= 1;
@@ -176,7 +173,7 @@ impl Lane {
 pub struct Outbox {
     lanes: [Lane; TrafficClass::ALL.len()],
     /// Sent before everything else: the START of each renewal.
-    first: Vec<OutgoingFrame>,
+    first: Vec<Frame>,
     depth: usize,
     /// The depth of the control lane. A smaller depth applies once the lane has drained to it. Otherwise
     /// responses on their way would make the session look like one that reads nothing.
@@ -303,38 +300,34 @@ impl Outbox {
     /// # Errors
     /// As [`Self::push`].
     pub fn push_for(&mut self, class: TrafficClass, frame: Frame, source: Source) -> Result<(), Full> {
-        let outgoing = OutgoingFrame::from(frame);
-        let len = outgoing.wire_len();
+        let len = frame.wire_len();
         if self.room(class) == 0 || self.lanes[class.index()].bytes + len > MAX_LANE_BYTES {
             return Err(Full);
         }
         self.bytes += len;
-        self.cost += cost(class, &outgoing);
-        self.lanes[class.index()].push(QueuedFrame { outgoing, source });
+        self.cost += cost(class, &frame);
+        self.lanes[class.index()].push(QueuedFrame { frame, source });
         Ok(())
     }
 
     /// Queues a frame behind all messages in the lane of `class`, even if it is full. The caller must bound the number
     /// of such frames.
-    pub fn push_last(&mut self, class: TrafficClass, frame: impl Into<OutgoingFrame>) {
-        let outgoing = frame.into();
-        self.bytes += outgoing.wire_len();
-        self.cost += cost(class, &outgoing);
-        self.lanes[class.index()].push(QueuedFrame { outgoing, source: Source::Local });
+    pub fn push_last(&mut self, class: TrafficClass, frame: Frame) {
+        self.bytes += frame.wire_len();
+        self.cost += cost(class, &frame);
+        self.lanes[class.index()].push(QueuedFrame { frame, source: Source::Local });
     }
 
     /// Queues a frame before everything else. The caller bounds how many there are.
     pub fn push_first(&mut self, frame: Frame) {
-        let outgoing = OutgoingFrame::from(frame);
-        self.bytes += outgoing.wire_len();
-        self.cost += cost(TrafficClass::Control, &outgoing);
-        self.first.push(outgoing);
+        self.bytes += frame.wire_len();
+        self.cost += cost(TrafficClass::Control, &frame);
+        self.first.push(frame);
     }
 
     /// Moves the frames that are queued for stream `from` to stream `to`, except responses.
     pub fn move_stream(&mut self, from: u64, to: u64) {
-        for queued in self.lanes.iter_mut().flat_map(|lane| &mut lane.queue) {
-            let frame = &mut queued.outgoing.frame;
+        for QueuedFrame { frame, .. } in self.lanes.iter_mut().flat_map(|lane| &mut lane.queue) {
             if frame.corr_id == from && !frame.flags.has(Flags::RESP) {
                 frame.corr_id = to;
             }
@@ -346,19 +339,19 @@ impl Outbox {
         let lane = &mut self.lanes[class.index()];
         for _ in 0..lane.queue.len() {
             let Some(queued) = lane.pop() else { break };
-            if keeps(&queued.outgoing.frame) {
+            if keeps(&queued.frame) {
                 lane.push(queued);
             } else {
-                self.bytes -= queued.outgoing.wire_len();
-                self.cost -= cost(class, &queued.outgoing);
+                self.bytes -= queued.frame.wire_len();
+                self.cost -= cost(class, &queued.frame);
             }
         }
     }
 
     /// Takes the frames to send next: at most `max_bytes` in all, or one frame that is larger.
-    pub fn take(&mut self, max_bytes: usize, now: Millis) -> Vec<OutgoingFrame> {
+    pub fn take(&mut self, max_bytes: usize, now: Millis) -> Vec<Frame> {
         let mut batch = std::mem::take(&mut self.first);
-        let mut batch_bytes = batch.iter().map(OutgoingFrame::wire_len).sum();
+        let mut batch_bytes = batch.iter().map(Frame::wire_len).sum();
         self.bytes -= batch_bytes;
         self.cost -= batch.iter().map(|frame| cost(TrafficClass::Control, frame)).sum::<u64>();
         // As many as fit, if all have the average size.
@@ -386,14 +379,14 @@ impl Outbox {
         max_bytes: usize,
         now: Millis,
         batch_bytes: &mut usize,
-        batch: &mut Vec<OutgoingFrame>,
+        batch: &mut Vec<Frame>,
     ) -> Stop {
         let class = TrafficClass::ALL[self.turn];
         if !self.has_quantum {
             self.lanes[self.turn].deficit += class.quantum();
             self.has_quantum = true;
         }
-        while let Some(len) = self.lanes[self.turn].queue.front().map(|queued| queued.outgoing.wire_len()) {
+        while let Some(len) = self.lanes[self.turn].queue.front().map(|queued| queued.frame.wire_len()) {
             let needs_token = class != TrafficClass::Control;
             if needs_token && !self.has_token(now) {
                 break;
@@ -410,12 +403,12 @@ impl Outbox {
                 self.capped_frames += 1;
             }
             let lane = &mut self.lanes[self.turn];
-            let Some(QueuedFrame { outgoing, .. }) = lane.pop() else { break };
+            let Some(QueuedFrame { frame, .. }) = lane.pop() else { break };
             lane.deficit -= len;
             self.bytes -= len;
-            self.cost -= cost(class, &outgoing);
+            self.cost -= cost(class, &frame);
             *batch_bytes += len;
-            batch.push(outgoing);
+            batch.push(frame);
         }
         // A lane with nothing to send may not save its deficit for a burst.
         self.lanes[self.turn].deficit = 0;
@@ -510,12 +503,11 @@ fn three_quarters(total: usize) -> usize {
 
 /// Bytes that a queued frame takes of the memory budget. All queues share a message's payload, so that is
 /// counted in the log. Pages are copies. A piece counts too, since the frame keeps it alive if its object is evicted.
-fn cost(class: TrafficClass, outgoing: &OutgoingFrame) -> u64 {
-    let frame = &outgoing.frame;
+fn cost(class: TrafficClass, frame: &Frame) -> u64 {
     let is_page = class == TrafficClass::Repair && record::is_page(&frame.payload);
     let own = if class == TrafficClass::Control || is_page || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES)
     {
-        outgoing.payload_len() + frame.cap.len()
+        frame.payload.len() + frame.cap.len()
     } else {
         0
     };

@@ -8,7 +8,6 @@ use overlay_core::config::{DaemonConfig, PeerIndex, PeerTable};
 use overlay_core::frame::Frame;
 use overlay_core::grant::{Grant, PeerTokens, TokenKey};
 use overlay_core::node::{CredentialExpiry, NewSession, SessionId};
-use overlay_core::outbox::OutgoingFrame;
 use overlay_core::readiness::{ReadinessReport, Shedding};
 use overlay_core::status::{Rejection, Status};
 use overlay_core::transfer::{Command, Naming, ObjectStats};
@@ -20,7 +19,7 @@ use tokio::time::Instant;
 use overlay_transport::credentials::KeyExchangeGroup;
 
 /// Frames for a writer, in the order in which they are sent.
-pub type Batch = Vec<OutgoingFrame>;
+pub type Batch = Vec<Frame>;
 
 /// Why a session ended, for the log and the status report.
 pub type SessionEnd = Cow<'static, str>;

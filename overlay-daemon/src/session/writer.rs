@@ -5,9 +5,10 @@ use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
 use overlay_core::codec::FrameError;
+use overlay_core::codec::split::outgoing_header;
+use overlay_core::frame::Frame;
 use overlay_core::memory::WRITE_BYTES;
 use overlay_core::node::SessionId;
-use overlay_core::outbox::OutgoingFrame;
 use overlay_core::status::Reason;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -74,7 +75,7 @@ async fn send<W: AsyncWrite + Unpin>(batch: Batch, write: &mut W, context: &Sess
 
 /// Encodes the frames of one write into `out`: at most [`WRITE_BYTES`], or a single larger frame. If the
 /// last payload is large, it is returned instead of copied.
-fn encode_write(frames: &mut std::vec::IntoIter<OutgoingFrame>, out: &mut BytesMut) -> Result<Bytes, FrameError> {
+fn encode_write(frames: &mut std::vec::IntoIter<Frame>, out: &mut BytesMut) -> Result<Bytes, FrameError> {
     let mut count = 0;
     let mut bytes = 0;
     for frame in frames.as_slice() {
@@ -83,19 +84,20 @@ fn encode_write(frames: &mut std::vec::IntoIter<OutgoingFrame>, out: &mut BytesM
         }
         count += 1;
         bytes += frame.wire_len();
-        if frame.last_part().len() >= MIN_SHARED_BYTES {
-            bytes -= frame.last_part().len();
+        if frame.payload.len() >= MIN_SHARED_BYTES {
+            bytes -= frame.payload.len();
             break;
         }
     }
     out.clear();
     out.reserve(bytes);
     for frame in frames.take(count) {
-        frame.encode_head(out)?;
-        if frame.last_part().len() >= MIN_SHARED_BYTES {
-            return Ok(frame.last_part().clone());
+        out.extend_from_slice(&outgoing_header(&frame)?);
+        out.extend_from_slice(&frame.cap);
+        if frame.payload.len() >= MIN_SHARED_BYTES {
+            return Ok(frame.payload);
         }
-        out.extend_from_slice(frame.last_part());
+        out.extend_from_slice(&frame.payload);
     }
     Ok(Bytes::new())
 }
@@ -103,7 +105,7 @@ fn encode_write(frames: &mut std::vec::IntoIter<OutgoingFrame>, out: &mut BytesM
 #[cfg(test)]
 mod tests {
     use overlay_core::codec;
-    use overlay_core::frame::{AppProto, Flags, Frame};
+    use overlay_core::frame::{AppProto, Flags};
     use overlay_core::identity::TenantId;
 
     use super::*;
@@ -115,12 +117,15 @@ mod tests {
         let frame = |payload: Bytes| Frame::new(Flags::RESP, AppProto::OBJECTS, TenantId(0), 3, payload);
         let mut expected = BytesMut::new();
         let mut batch = Vec::new();
-        for (head_len, tail_len) in [(9, 0), (9, SMALL), (9, LARGE), (SMALL, 0), (LARGE, 0), (LARGE, 9), (0, 0)] {
+        for (head_len, rest_len) in [(0, 9), (9, SMALL), (9, LARGE), (0, SMALL), (0, LARGE), (9, 0), (0, 0)] {
             let head = Bytes::from(vec![1; head_len]);
-            let tail = Bytes::from(vec![2; tail_len]);
-            codec::encode(&frame([&head[..], &tail].concat().into()), &mut expected).unwrap();
-            batch.push(OutgoingFrame::new(frame(head), tail));
+            let rest = Bytes::from(vec![2; rest_len]);
+            codec::encode(&frame([&head[..], &rest].concat().into()), &mut expected).unwrap();
+            batch.push(Frame { cap: head, ..frame(rest) });
         }
+        let start = Frame { flags: Flags::REQ | Flags::START, cap: "token".into(), ..frame("{}".into()) };
+        codec::encode(&start, &mut expected).unwrap();
+        batch.push(start);
 
         let mut frames = batch.into_iter();
         let mut buffer = BytesMut::new();

@@ -36,8 +36,8 @@
 //!
 //! // The shell sends the answer, and learns that the session is established.
 //! let (to, batch) = node.poll_transmit(time.now).ok_or("nothing to send")?;
-//! assert_eq!((to, batch[0].frame.code), (client, 200));
-//! assert!(parse::<HelloReply>(&batch[0].frame.payload).is_some());
+//! assert_eq!((to, batch[0].code), (client, 200));
+//! assert!(parse::<HelloReply>(&batch[0].payload).is_some());
 //! node.handle_sent(client, time.now);
 //! assert_eq!(node.poll_output(), Some(Output::Established(client)));
 //! # Ok(())
@@ -114,11 +114,10 @@ use self::streams::token_expiry::KEY_REMOVED;
 use crate::config::{DaemonConfig, PeerIndex, PeerTable, PeersConfig};
 use crate::control::{Hello, USER_AGENT};
 use crate::counts::Cause;
-use crate::frame::AppProto;
+use crate::frame::{AppProto, Frame};
 use crate::grant::{PeerTokens, TokenKey};
 use crate::identity::{Incarnation, SpiffeId};
 use crate::memory::{max_history_bytes, working_memory};
-use crate::outbox::OutgoingFrame;
 use crate::readiness::{ReadinessReport, Shedding};
 use crate::session::{Role, Session, Timers};
 use crate::status::{Rejection, Status};
@@ -304,7 +303,7 @@ impl Node {
     }
 
     /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`] or a single larger frame.
-    pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<OutgoingFrame>)> {
+    pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         // The engines collect their output until now, so that it leaves in few frames.
         self.flush_values(now);
         self.pass_on_large_values();
@@ -315,7 +314,7 @@ impl Node {
             self.cx.gossip.leave(now, &mut self.cx.sessions);
         }
         let (id, batch) = self.cx.sessions.poll_transmit(now)?;
-        let gossip = batch.iter().map(|outgoing| &outgoing.frame).filter(|frame| {
+        let gossip = batch.iter().filter(|frame| {
             frame.app == AppProto::GOSSIP && frame.payload.first() != Some(&crate::values::RECORD_KIND)
         });
         self.cx.gossip.count_output(gossip.map(|frame| frame.payload.len()).sum(), now);

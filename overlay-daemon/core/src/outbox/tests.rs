@@ -90,7 +90,7 @@ fn shares_follow_weights() {
     }
     let mut bytes = [0_usize; 3];
     for sent in (0..24).flat_map(|_| outbox.take(256 * 1024, Millis(0))) {
-        let lane = match sent.payload_len() {
+        let lane = match sent.payload.len() {
             1_000 => 0,
             64 => 1,
             _ => 2,
@@ -139,21 +139,5 @@ fn lanes_take_the_tokens_of_a_binding_cap_in_turn() {
     for ms in 0..=2_000 {
         sent.extend(outbox.take(BATCH, Millis(ms)));
     }
-    assert_eq!(lanes.map(|(_, len)| sent.iter().filter(|frame| frame.payload_len() == len).count()), [9; 4]);
-}
-
-#[test]
-fn a_tail_counts_and_is_encoded_like_the_rest_of_the_payload() {
-    let piece = |payload| Frame::new(Flags::RESP, AppProto::OBJECTS, TenantId(0), 3, Bytes::from_static(payload));
-    let whole = piece(b"head and tail");
-    let mut split = Outbox::new(1);
-    split.push_last(TrafficClass::Interactive, OutgoingFrame::new(piece(b"head"), " and tail".into()));
-    assert_eq!((split.bytes(), split.cost()), (whole.wire_len(), FRAME_BYTES + 13));
-
-    let [sent] = &split.take(BATCH, Millis(0))[..] else { panic!("one frame was queued") };
-    let mut wire = bytes::BytesMut::new();
-    sent.encode_head(&mut wire).unwrap();
-    wire.extend_from_slice(sent.last_part());
-    assert_eq!(wire, crate::codec::encoded(&whole).unwrap());
-    assert_eq!((split.bytes(), split.cost()), (0, 0));
+    assert_eq!(lanes.map(|(_, len)| sent.iter().filter(|frame| frame.payload.len() == len).count()), [9; 4]);
 }

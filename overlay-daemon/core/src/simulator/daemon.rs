@@ -12,6 +12,7 @@ use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use super::refusals::Refusals;
+use crate::codec::split::joined;
 use crate::config::{
     DaemonConfig, Drain, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Readiness, Tls, Token,
 };
@@ -19,7 +20,6 @@ use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::Incarnation;
 use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
-use crate::outbox::OutgoingFrame;
 use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
 use crate::record::{Item, Record, ZONES_SINCE};
 use crate::transport::Transport;
@@ -380,7 +380,7 @@ impl Daemon {
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = self.clock.at(network.now).now;
         while let Some((session, batch)) = self.node.poll_transmit(now) {
-            let mut frames: Vec<Frame> = batch.into_iter().map(OutgoingFrame::into_received).collect();
+            let mut frames: Vec<Frame> = batch.into_iter().map(joined).collect();
             let socket = socket_of(session);
             for frame in &mut frames {
                 let receiver = self.remote_hosts[&socket];

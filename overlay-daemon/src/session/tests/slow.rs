@@ -98,7 +98,7 @@ async fn s1_a_client_that_reads_a_byte_a_second_is_closed() {
     let (stream, other) = duplex(1_024);
     let (id, writer) = harness.open(stream).await;
     harness.sessions.spawn(read_slowly(other, 1, Duration::from_secs(1)));
-    writer.send((0..64).map(|_| frame(4_000).into()).collect()).unwrap();
+    writer.send((0..64).map(|_| frame(4_000)).collect()).unwrap();
     let ms = harness.closed(id).await;
     assert!((5_000..5_100).contains(&ms), "{ms}");
     assert!(harness.metric(TIMED_OUT));
@@ -111,7 +111,7 @@ async fn s1_a_slow_client_that_makes_progress_stays() {
     let (stream, other) = duplex(1_024);
     let (id, writer) = harness.open(stream).await;
     harness.sessions.spawn(read_slowly(other, 16 * 1_024, Duration::from_secs(1)));
-    writer.send((0..64).map(|_| frame(4_000).into()).collect()).unwrap();
+    writer.send((0..64).map(|_| frame(4_000)).collect()).unwrap();
     assert!(harness.idle_writers.recv().await.is_some_and(|(sent, _)| sent == id), "the batch was sent, in 16 seconds");
     assert!(harness.inputs.try_recv().is_err());
 }
@@ -185,7 +185,7 @@ async fn s5_the_last_frames_arrive_although_the_client_still_sends() {
     let mut harness = Harness::new(CONFIG);
     let (stream, mut other) = duplex(4_096);
     let (id, writer) = harness.open(stream).await;
-    writer.send(vec![frame(10_000).into()]).unwrap();
+    writer.send(vec![frame(10_000)]).unwrap();
     let mut got = vec![0; 10_038];
     other.read_exact(&mut got).await.unwrap();
     drop(harness.idle_writers.recv().await); // drops the sender of the next batch, as the hub does to close a session
@@ -209,7 +209,7 @@ async fn f1_the_response_to_an_invalid_frame_arrives() {
     oversize[..4].copy_from_slice(&u32::MAX.to_be_bytes());
     other.write_all(&oversize).await.unwrap();
     assert!(matches!(harness.inputs.recv().await, Some(Input::FramingError(_, Status::PayloadTooLarge))));
-    writer.send(vec![frame(100).into()]).unwrap();
+    writer.send(vec![frame(100)]).unwrap();
     let rest = vec![0; 500_000];
     timeout(Duration::from_secs(1), other.write_all(&rest)).await.expect("the daemon still reads").unwrap();
     assert_eq!(harness.context.read_bytes.total(), 0, "without a buffer");
@@ -256,7 +256,7 @@ async fn s6_a_panic_ends_only_its_session() {
     assert_eq!(harness.closed(id).await, 0);
     assert!(harness.metric("overlay_session_panics_total{amnesia=\"on\"} 1\n"));
     assert!(harness.sessions.join_next().await.unwrap().is_ok(), "the panic does not spread");
-    healthy.send(vec![frame(100).into()]).unwrap();
+    healthy.send(vec![frame(100)]).unwrap();
     other.read_exact(&mut [0; 138]).await.unwrap();
     other.write_all(&codec::encoded(&frame(100)).unwrap()).await.unwrap();
     assert!(matches!(harness.inputs.recv().await, Some(Input::Frame { .. })));

@@ -14,6 +14,7 @@ use super::object_queue::{MAX_WAITING_BYTES, ObjectQueue, stream_id};
 use super::subscriptions::Subscriptions;
 use super::token_expiry::StreamTokens;
 use crate::admission::request_kind::Access;
+use crate::codec::split::with_head;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::memory::FRAME_BYTES;
 use crate::node::limits::admission::OUT_OF_MEMORY;
@@ -22,7 +23,6 @@ use crate::node::model::request::{ENDS_STREAM, KEEPS_STREAM};
 use crate::node::state::context::Context;
 use crate::node::state::session_state::{StreamKind, Upload};
 use crate::node::state::sessions::PARTIAL;
-use crate::outbox::OutgoingFrame;
 use crate::routine::STOPPING;
 use crate::session::Stream;
 use crate::status::{Reason, Refusal};
@@ -49,7 +49,7 @@ impl Streams {
         let Some(stream) = state.protocol.stream(corr_id) else { return };
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
-            Command::Send(_, payload) => self.send_record(cx, id, request, payload, Bytes::new()),
+            Command::Send(_, payload) => self.send_record(cx, id, request, Bytes::new(), payload),
             Command::SendPiece { head, bytes, .. } => self.send_record(cx, id, request, head, bytes),
             Command::Finish(_, payload) => {
                 self.close_stream(cx, id, corr_id);
@@ -67,15 +67,15 @@ impl Streams {
         }
     }
 
-    /// Continues the stream of `request` with a record, which is `payload` followed by `tail`.
-    fn send_record(&mut self, cx: &mut Context, id: SessionId, request: Frame, payload: Bytes, tail: Bytes) {
+    /// Continues the stream of `request` with a record, which is `head` followed by `payload`.
+    fn send_record(&mut self, cx: &mut Context, id: SessionId, request: Frame, head: Bytes, payload: Bytes) {
         let corr_id = request.corr_id;
         let to = stream_id(id, corr_id);
         let Some(state) = cx.sessions.get(id) else { return };
         // The side that opened a stream sends requests, and the other side sends responses. This daemon opens streams
         // to exchange objects with its peers.
         if state.protocol.stream(corr_id).is_some_and(|stream| stream.opened_here) {
-            cx.sessions.push_last(id, OutgoingFrame::new(Frame { payload, ..request }, tail));
+            cx.sessions.push_last(id, with_head(Frame { payload, ..request }, head));
             return;
         }
         // Only a client's stream is reset for lack of memory, and not if it is a download (`object_of` is Some).
@@ -87,7 +87,7 @@ impl Streams {
         }
         // `push_last` queues behind all earlier frames, so that no answer overtakes another.
         let response = Frame::response(&request, PARTIAL, KEEPS_STREAM, payload);
-        cx.sessions.push_last(id, OutgoingFrame::new(response, tail));
+        cx.sessions.push_last(id, with_head(response, head));
         self.downloads.handle_sent(to);
         handle_interim_answer(cx, id, &request);
     }

@@ -116,10 +116,9 @@ fn code(sim: &mut Sim, id: SessionId, corr_id: u64) -> u16 {
     let now = sim.clock().now;
     sim.nodes[0].handle_sent(id, now);
     let mut answer = None;
-    while let Some((to, batch)) = sim.nodes[0].poll_transmit(now) {
-        let mut frames = batch.iter().map(|outgoing| &outgoing.frame);
-        answer =
-            answer.or(frames.find(|f| to == id && f.corr_id == corr_id && f.flags.has(Flags::RESP)).map(|f| f.code));
+    while let Some((to, frames)) = sim.nodes[0].poll_transmit(now) {
+        answer = answer
+            .or(frames.iter().find(|f| to == id && f.corr_id == corr_id && f.flags.has(Flags::RESP)).map(|f| f.code));
         sim.nodes[0].handle_sent(to, now);
     }
     answer.unwrap()

@@ -221,7 +221,7 @@ fn m1_a_full_daemon_rejects_clients_and_accepts_its_peers() {
     }
     let mut answers = BTreeMap::new();
     while let Some((id, frames)) = node.poll_transmit(clock.now) {
-        let [crate::outbox::OutgoingFrame { frame, .. }] = &frames[..] else { panic!("{frames:?}") };
+        let [frame] = &frames[..] else { panic!("{frames:?}") };
         let retry = crate::control::parse::<crate::status::ErrorBody>(&frame.payload).and_then(|b| b.retry_after_ms);
         answers.insert(id.0, (frame.code, frame.corr_id, retry));
         node.handle_sent(id, clock.now);

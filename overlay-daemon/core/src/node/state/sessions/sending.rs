@@ -36,7 +36,7 @@ use crate::memory::{FRAME_BYTES, SESSION_BYTES, WRITE_BYTES};
 use crate::node::model::request::KEEPS_STREAM;
 use crate::node::state::session_state::StreamKind;
 use crate::node::{Output, SessionId};
-use crate::outbox::{OutgoingFrame, Source, TrafficClass};
+use crate::outbox::{Source, TrafficClass};
 use crate::record::ENVELOPES_SINCE;
 use crate::record::version1::{to_version1, to_version1_event};
 use crate::session::Stream;
@@ -168,14 +168,13 @@ impl SessionTable {
     }
 
     /// Queues a frame behind all messages, even if their lane is full. The caller must bound the number of such frames.
-    pub(in crate::node) fn push_last(&mut self, id: SessionId, frame: impl Into<OutgoingFrame>) {
-        let outgoing = frame.into();
-        debug_assert!(!is_rejection(&outgoing.frame), "a rejection must be counted");
-        self.queue_last(id, outgoing);
+    pub(in crate::node) fn push_last(&mut self, id: SessionId, frame: Frame) {
+        debug_assert!(!is_rejection(&frame), "a rejection must be counted");
+        self.queue_last(id, frame);
     }
 
     /// Like `push_last`, but also takes a rejection, which the caller must have counted for the metrics.
-    pub(super) fn queue_last(&mut self, id: SessionId, frame: impl Into<OutgoingFrame>) {
+    pub(super) fn queue_last(&mut self, id: SessionId, frame: Frame) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return };
         entry.outbox.push_last(EVENTS, frame);
         entry.update_memory_usage(&mut self.memory);
@@ -224,7 +223,7 @@ impl SessionTable {
     }
 
     /// The next batch for an idle writer: at most [`BATCH_BYTES`], or a single larger frame.
-    pub(in crate::node) fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<OutgoingFrame>)> {
+    pub(in crate::node) fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         while let Some(id) = self.sendable.pop_front() {
             let has_memory = self.has_memory_to_send();
             let Some(entry) = self.entries.get_mut(&id) else { continue };
@@ -240,20 +239,19 @@ impl SessionTable {
                 // This client reads version 1 of the records, whose messages name the mesh's identity, `node`.
                 // Translate as late as possible: a queued payload shares its memory with the log, but a translation is
                 // a copy.
-                let frames = batch.iter_mut().map(|outgoing| &mut outgoing.frame);
-                for frame in frames.filter(|frame| frame.flags.has(Flags::EVENT)) {
+                for frame in batch.iter_mut().filter(|frame| frame.flags.has(Flags::EVENT)) {
                     frame.payload = to_version1_event(&frame.payload, node);
                 }
             }
             if let Some(peer) = entry.state.peer_mut() {
-                let gossip = batch.iter().filter(|outgoing| outgoing.frame.app == AppProto::GOSSIP);
-                peer.sent_bytes += gossip.map(OutgoingFrame::wire_len).sum::<usize>() as u64;
+                let gossip = batch.iter().filter(|frame| frame.app == AppProto::GOSSIP);
+                peer.sent_bytes += gossip.map(Frame::wire_len).sum::<usize>() as u64;
             }
             entry.start_writing(&batch);
             entry.batch_at = now;
             entry.update_memory_usage(&mut self.memory);
             // A request stops being in flight when the writer gets its response.
-            let responses = batch.iter().filter(|outgoing| counts_as_in_flight(&outgoing.frame)).count();
+            let responses = batch.iter().filter(|frame| counts_as_in_flight(frame)).count();
             let responses = u32::try_from(responses).unwrap_or(u32::MAX);
             entry.state.quota.leave(responses);
             self.quota.leave(entry.state.share, responses);
@@ -313,10 +311,10 @@ impl Entry {
     }
 
     /// Marks the writer as busy, and estimates the memory that it needs for this batch.
-    pub(super) fn start_writing(&mut self, batch: &[OutgoingFrame]) {
+    pub(super) fn start_writing(&mut self, batch: &[Frame]) {
         let mut total_len = 0;
         let mut largest_len = 0;
-        for len in batch.iter().map(OutgoingFrame::wire_len) {
+        for len in batch.iter().map(Frame::wire_len) {
             total_len += len;
             largest_len = len.max(largest_len);
         }
@@ -326,13 +324,12 @@ impl Entry {
         let encrypted = if matches!(self.state.transport, Some(Transport::Tcp | Transport::Tor)) { encoded } else { 0 };
         // The payloads of messages are accounted for in the log. The payloads of values and objects must be counted
         // here.
-        let unshared =
-            batch.iter().filter(|outgoing| matches!(outgoing.frame.app, AppProto::OBJECTS | AppProto::VALUES));
-        let payloads: u64 = unshared.map(|outgoing| outgoing.payload_len() as u64).sum();
+        let unshared = batch.iter().filter(|frame| matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES));
+        let payloads: u64 = unshared.map(|frame| (frame.cap.len() + frame.payload.len()) as u64).sum();
         // This is the larger of the two and not their sum, because they are mostly the same bytes: the writer drops a
         // payload once it has copied it into its buffer, and sends a large payload without copying it.
         self.usage.writing = encoded.max(payloads) + encrypted + batch.len() as u64 * FRAME_BYTES;
-        self.writer = Writer::Busy { delivering: batch.iter().any(|outgoing| outgoing.frame.flags.has(Flags::EVENT)) };
+        self.writer = Writer::Busy { delivering: batch.iter().any(|frame| frame.flags.has(Flags::EVENT)) };
     }
 }
 

@@ -52,9 +52,12 @@ pub(crate) fn one_command_sets_it_and_a_release_needs_that(world: &World) -> Res
     if is_unpublished()? {
         refuse(&format!("deploy/registry check {old}"), "still warns")?;
     }
-    for invalid in ["ghcr.io/Owner", "owner", "ghcr.io", "'ghcr.io/a&b'", "https://ghcr.io/a"] {
+    for invalid in
+        ["ghcr.io/Owner", "owner", "ghcr.io", "'ghcr.io/a&b'", "https://ghcr.io/a", "ghcr.io:/a", "ghcr.io/a."]
+    {
         refuse(&format!("deploy/registry set {invalid}"), "a host and a path in lower case")?;
     }
+    refuse("deploy/registry set ghcr.io/a/overlay-operator", "leave out the name of the image")?;
     run("git diff --exit-code")?;
 
     run(&format!("deploy/registry set {NEW} && deploy/registry check {NEW}"))?;
@@ -66,6 +69,9 @@ pub(crate) fn one_command_sets_it_and_a_release_needs_that(world: &World) -> Res
     assert_eq!(run("git diff --name-only -- tests/fixtures '*.rs'; git diff --summary")?, "");
     ensure!(!notes(world, clone.path(), "replicas=1")?.contains(WARNING));
     refuse(&format!("deploy/registry check {old}"), &format!("the checkout names {NEW}"))?;
+
+    run("deploy/package version && sed -i 's|/overlay-daemon:|&1|' deploy/examples/model/app.yaml")?;
+    refuse("deploy/package version", "deploy/examples/model/app.yaml")?;
 
     run("git checkout -- deploy/examples")?;
     refuse(&format!("deploy/registry check {NEW}"), "deploy/examples/model/app.yaml").map(drop)

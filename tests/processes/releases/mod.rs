@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Bytes, BytesMut};
@@ -97,7 +97,8 @@ fn command_lines_succeed() -> Result<()> {
     for release in releases()? {
         let manifest = recorded_as_of(&release, "manifests/example.yaml")?;
         let mesh = Mesh::start_file(&manifest)?;
-        let daemon = mesh.ready()?.swap_remove(0);
+        let daemons = mesh.ready()?;
+        let daemon = &daemons[0];
         let programs = programs::built("overlay-daemon")?;
         let path = format!("{}:{}", programs.with_file_name("").display(), std::env::var("PATH")?);
         for line in fs::read_to_string(release.join("commands"))?.lines().filter(|line| !line.starts_with('#')) {
@@ -107,6 +108,7 @@ fn command_lines_succeed() -> Result<()> {
             run(&mut shell).with_context(|| format!("{}: {line}", release.display()))?;
         }
         outputs_have_all_members(&release, &mesh, &daemon.socket)?;
+        status_has_all_members(&release, daemons.iter().map(|daemon| daemon.socket.as_path()))?;
         let metrics = daemon.metrics()?;
         for name in fs::read_to_string(recorded_as_of(&release, "metrics")?)?.lines() {
             ensure!(metrics.contains(&format!("# TYPE {name} ")), "{}: no metric {name}", release.display());
@@ -120,11 +122,9 @@ fn outputs_have_all_members(release: &Path, mesh: &Mesh, socket: &Path) -> Resul
     run(daemon()?.args(["pub", "outputs", "hello", "--socket"]).arg(socket))?;
     let subscribe = ["sub", "outputs", "--since", "10m", "--count", "1", "--output", "json", "--socket"];
     let received = run(daemon()?.args(subscribe).arg(socket).current_dir(mesh.folder()))?;
-    let status = run(daemon()?.args(["status", "--output", "json", "--socket"]).arg(socket))?;
     // A history that is shorter than asked for is reported first.
     let received = received.lines().last().context("nothing received")?.to_owned();
     ensure_same_members(&recorded_as_of(release, "sub.json")?, &serde_json::from_str(&received)?)?;
-    ensure_same_members(&recorded_as_of(release, "status.json")?, &serde_json::from_str(&status)?)?;
     let members = release.join("members.json");
     if members.exists() {
         wait::until("the view of a mesh whose links are measured", || {
@@ -137,6 +137,21 @@ fn outputs_have_all_members(release: &Path, mesh: &Mesh, socket: &Path) -> Resul
     }
     let local = release.join("local.json");
     if local.exists() { ensure_same_members(&local, &mesh.event("ready")?) } else { Ok(()) }
+}
+
+/// Only an accepted session has an address, and either end of a link may have dialed. So this asks a daemon that has
+/// accepted a peer.
+fn status_has_all_members<'a>(release: &Path, sockets: impl Iterator<Item = &'a Path>) -> Result<()> {
+    for socket in sockets {
+        let mut command = Command::new(programs::built("overlay-daemon")?);
+        let printed = run(command.args(["status", "--output", "json", "--socket"]).arg(socket))?;
+        let status: Value = serde_json::from_str(&printed)?;
+        let sessions = status["sessions"].as_array().context("the status has no sessions")?;
+        if sessions.iter().any(|session| session["kind"] == "peer" && session["direction"] == "in") {
+            return ensure_same_members(&recorded_as_of(release, "status.json")?, &status);
+        }
+    }
+    bail!("no daemon has accepted a peer")
 }
 
 /// Frames in the order in which they were recorded.

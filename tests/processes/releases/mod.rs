@@ -20,7 +20,7 @@ use bytes::{Bytes, BytesMut};
 use overlay_client::{Checkpoint, Position};
 use overlay_core::codec;
 use overlay_core::config::{KeyExchange, Tls, Token};
-use overlay_core::frame::{Flags, Frame};
+use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::grant::{Action, Principal};
 use overlay_core::identity::{TenantId, TopicFilter};
 use overlay_core::time::{Millis, Time};
@@ -206,9 +206,17 @@ fn renewed(daemon: &Daemon, token: &Bytes) -> Result<Bytes> {
 
 /// What stays the same whenever a frame is repeated: status, number, and the length of binary answers.
 fn outline(frame: &Frame) -> (u16, Flags, u64, usize) {
-    let binary =
-        if frame.flags.has(Flags::RESP) && frame.payload.first() != Some(&b'{') { frame.payload.len() } else { 0 };
+    let is_json = serde_json::from_slice::<Value>(&frame.payload).is_ok_and(|answer| answer.is_object());
+    let binary = if frame.flags.has(Flags::RESP) && !is_json { frame.payload.len() } else { 0 };
     (frame.code, frame.flags, frame.corr_id, binary)
+}
+
+#[test]
+fn an_id_that_begins_like_json_is_binary() {
+    let id = Bytes::from_static(&[b'{'; 32]);
+    let answer = Frame::new(Flags::RESP, AppProto::GOSSIP, TenantId(0), 3, id);
+    let (.., binary_len) = outline(&answer);
+    assert_eq!(binary_len, 32);
 }
 
 /// Clients of their own send and read the frames of their release's protocol.

@@ -3,9 +3,9 @@
 //! | Runtime | Runs | Threads |
 //! | --- | --- | --- |
 //! | hub | the hub, dialers and their sessions, local clients, the first accepted sessions | one |
-//! | workers | further sessions, the admin server, signals and the drain | one per processor |
-//! | handshakes | accepting over TCP, TLS handshakes | half as many, at lower priority |
-//! | quic | accepting over QUIC, its handshakes and packets | half as many |
+//! | workers | further sessions, the admin server, signals and the drain | one per processor, at most 8 |
+//! | handshakes | accepting over TCP, TLS handshakes | one per two processors, at most 4, at lower priority |
+//! | quic | accepting over QUIC, its handshakes and packets | one per two processors, at most 4 |
 //!
 //! Waking another thread costs more than forwarding a small message, so a daemon with few sessions reads, decides and
 //! writes on one. If that hangs, the workers still report it and obey signals.
@@ -16,15 +16,21 @@
 //! QUIC has threads of its own because quinn holds one lock for the handshakes and packets of an
 //! endpoint. At lower priority, a handshake would block the packets of every session.
 
-use std::io;
+use std::ffi::OsStr;
 use std::num::NonZero;
 use std::panic::resume_unwind;
 use std::thread::{self, available_parallelism};
+use std::{env, io};
 
 use rustix::process::nice;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+/// The most processors for which threads are started. A daemon without a cpu limit sees all those of its node. Each
+/// thread takes memory and a pid, and every message passes through the hub's one thread anyway.
+const MAX_PROCESSORS: usize = 8;
+/// Sets the number of workers, as in any program that uses tokio.
+const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// The nice(2) value of handshake threads. When sessions need the processor too, handshakes get a
 /// tenth of it.
 const HANDSHAKE_NICENESS: i32 = 10;
@@ -58,7 +64,7 @@ pub struct RuntimeHandles {
 pub struct SessionRuntimes {
     /// The hub's thread.
     pub hub: Handle,
-    /// One thread per processor.
+    /// The threads for further sessions.
     pub workers: Handle,
 }
 
@@ -71,13 +77,40 @@ impl SessionRuntimes {
     }
 }
 
+/// The threads of each runtime but the hub's.
+#[derive(Debug, PartialEq, Eq)]
+struct PoolSizes {
+    workers: usize,
+    handshakes: usize,
+    quic: usize,
+}
+
+impl PoolSizes {
+    /// `chosen_workers` is the value of [`WORKERS_VARIABLE`].
+    fn new(processors: usize, chosen_workers: Option<&OsStr>) -> io::Result<Self> {
+        let processors = processors.min(MAX_PROCESSORS);
+        let workers = match chosen_workers {
+            None => processors,
+            Some(text) => {
+                let invalid =
+                    |_| io::Error::other(format!("{WORKERS_VARIABLE} must be a number above 0, not {text:?}"));
+                text.to_string_lossy().parse().map(NonZero::<usize>::get).map_err(invalid)?
+            }
+        };
+        let half = processors.div_ceil(2);
+        Ok(Self { workers, handshakes: half, quic: half })
+    }
+}
+
 impl Runtimes {
     /// Starts all threads.
     ///
     /// # Errors
-    /// The system cannot start a thread.
+    /// The system cannot start a thread, or `TOKIO_WORKER_THREADS` is not valid.
     pub fn start() -> io::Result<Self> {
-        let half = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
+        let processors = available_parallelism().map_or(1, NonZero::get);
+        let PoolSizes { workers, handshakes, quic } =
+            PoolSizes::new(processors, env::var_os(WORKERS_VARIABLE).as_deref())?;
         let lower_priority = || {
             // If the system rejects it, handshakes run at normal priority.
             let _rejected = nice(HANDSHAKE_NICENESS);
@@ -87,9 +120,9 @@ impl Runtimes {
         Ok(Self {
             hub,
             stop_hub,
-            workers: builder().enable_all().build()?,
-            handshakes: builder().worker_threads(half).on_thread_start(lower_priority).enable_all().build()?,
-            quic: builder().worker_threads(half).enable_all().build()?,
+            workers: builder().worker_threads(workers).enable_all().build()?,
+            handshakes: builder().worker_threads(handshakes).on_thread_start(lower_priority).enable_all().build()?,
+            quic: builder().worker_threads(quic).enable_all().build()?,
         })
     }
 
@@ -117,7 +150,7 @@ impl Runtimes {
         })
     }
 
-    /// Stops all threads without waiting for blocking work, such as a DNS lookup.
+    /// Stops all threads without waiting for them.
     pub fn shutdown(self) {
         let Self { hub: _, stop_hub, workers, handshakes, quic } = self;
         drop(stop_hub);
@@ -141,6 +174,19 @@ fn start_hub_thread() -> io::Result<(Handle, DropGuard)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pools_are_capped_unless_the_workers_are_chosen() {
+        for (processors, chosen, workers, half) in
+            [(1, None, 1, 1), (5, None, 5, 3), (192, None, 8, 4), (192, Some("32"), 32, 4), (192, Some("1"), 1, 4)]
+        {
+            let sizes = PoolSizes::new(processors, chosen.map(OsStr::new)).unwrap();
+            assert_eq!(sizes, PoolSizes { workers, handshakes: half, quic: half }, "{processors}, {chosen:?}");
+        }
+        for invalid in ["0", "", "many"] {
+            PoolSizes::new(2, Some(OsStr::new(invalid))).unwrap_err();
+        }
+    }
 
     #[test]
     fn deadlines_pass_and_the_daemon_exits_while_the_hub_hangs() {

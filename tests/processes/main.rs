@@ -30,6 +30,7 @@ mod tutorial;
 mod by_hand;
 mod closed_output;
 mod blocked_log;
+mod threads;
 mod terminal;
 mod help;
 mod releases;

@@ -105,7 +105,7 @@ impl Sidecar {
     }
 
     /// Waits until a sidecar listens.
-    fn of(mut process: Process) -> Result<Self> {
+    pub(crate) fn of(mut process: Process) -> Result<Self> {
         let address = wait::until("the sidecar to listen", || {
             process.check()?;
             let log = process.log();
@@ -121,7 +121,13 @@ impl Sidecar {
         Ok(address.context("no address in the log")?.parse()?)
     }
 
-    fn send(&self, method: &str, path: &str, body: &str, headers: &[(&str, &str)]) -> Result<Response<Body>> {
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        body: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<Response<Body>> {
         let mut request = Request::builder().method(method).uri(format!("http://{}{path}", self.address));
         for (name, value) in headers {
             request = request.header(*name, *value);

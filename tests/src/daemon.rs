@@ -49,7 +49,7 @@ impl Daemon {
     /// # Errors
     /// The daemon does not start. The error contains its log.
     pub fn start(profile: Profile, change: impl FnOnce(&mut DaemonConfig)) -> Result<Self> {
-        Self::start_limited(profile, &[], change)
+        Self::start_through(profile, &[], change)
     }
 
     /// [`Self::start`] with resource limits: options of prlimit(1), such as `--nofile=128`.
@@ -57,8 +57,16 @@ impl Daemon {
     /// # Errors
     /// As [`Self::start`].
     pub fn start_limited(profile: Profile, limits: &[&str], change: impl FnOnce(&mut DaemonConfig)) -> Result<Self> {
+        Self::start_through(profile, &[&["prlimit"], limits, &["--"]].concat(), change)
+    }
+
+    /// [`Self::start`] through another program. `wrapper` has the words before the daemon's command line.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_through(profile: Profile, wrapper: &[&str], change: impl FnOnce(&mut DaemonConfig)) -> Result<Self> {
         let peers = PeersConfig::new("target", Vec::new());
-        Self::start_with(profile, limits, Arc::new(Authority::new()?), peers, change)
+        Self::start_with(profile, wrapper, Arc::new(Authority::new()?), peers, change)
     }
 
     /// [`Self::start`] for a daemon of a mesh, with its name and peers. All daemons of the mesh share
@@ -77,7 +85,7 @@ impl Daemon {
 
     fn start_with(
         profile: Profile,
-        limits: &[&str],
+        wrapper: &[&str],
         authority: Arc<Authority>,
         peers: PeersConfig,
         change: impl FnOnce(&mut DaemonConfig),
@@ -86,10 +94,10 @@ impl Daemon {
         let home = tempfile::Builder::new().prefix("overlay-daemon-").tempdir()?;
         let config = write_files(folder.path(), &authority, profile, &peers, change)?;
         let daemon = programs::built("overlay-daemon")?;
-        let program = if limits.is_empty() { &daemon } else { Path::new("prlimit") };
+        let program = wrapper.first().map_or(daemon.as_path(), Path::new);
         let mut process = Process::start("overlay-daemon", program, &folder.path().join("log"), |command| {
-            if !limits.is_empty() {
-                command.args(limits).arg("--").arg(&daemon);
+            if let [_, arguments @ ..] = wrapper {
+                command.args(arguments).arg(&daemon);
             }
             command.current_dir(home.path()).env("HOME", home.path()).env("TMPDIR", home.path());
             command.arg("run").arg("--config").arg(config).arg("--peers").arg(folder.path().join("peers.toml"));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use overlay_core::config::{KeyExchange, Tls};
 use overlay_core::identity::{TenantId, Topic, TopicFilter};
 use overlay_core::message::MessageId;
 use overlay_core::subscriber::Start;
+use overlay_service::restart::catch_panic;
 use overlay_transport::credentials::KmsError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -56,7 +57,14 @@ struct Shared {
     nonces: Nonces,
     values: OnceLock<Arc<values::Cache>>,
     copies: Arc<values::Copies>,
-    publisher: OnceLock<PublisherTask>,
+    /// None until it is first needed.
+    publisher: Mutex<Option<PublisherTask>>,
+}
+
+impl Shared {
+    fn publisher(&self) -> MutexGuard<'_, Option<PublisherTask>> {
+        self.publisher.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 #[derive(Debug)]
@@ -64,6 +72,16 @@ struct PublisherTask {
     commands: mpsc::Sender<Command>,
     /// Ends with the client.
     _task: JoinSet<()>,
+}
+
+impl PublisherTask {
+    fn start(Shared { connector, backlog, .. }: &Shared) -> Self {
+        let (commands, received) = mpsc::channel(MAX_COMMANDS);
+        let publisher = Publisher::new(Arc::clone(connector), Arc::clone(backlog), received);
+        let mut task = JoinSet::new();
+        task.spawn(catch_panic(publisher.run()).map(drop));
+        Self { commands, _task: task }
+    }
 }
 
 impl Client {
@@ -91,7 +109,7 @@ impl Client {
                 nonces: Nonces::default(),
                 values: OnceLock::new(),
                 copies: Arc::default(),
-                publisher: OnceLock::new(),
+                publisher: Mutex::default(),
             }),
             token,
             tenant: TenantId(0),
@@ -280,22 +298,20 @@ impl Client {
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.
     /// Otherwise, those that a daemon may have get [`PublishError::Unknown`], and the others [`PublishError::Closed`].
     pub async fn close(self) {
-        if let Some(publisher) = self.shared.publisher.get() {
+        let has_started = self.shared.publisher().is_some();
+        if has_started {
             let (done, closed) = oneshot::channel();
-            let _ = publisher.commands.send(Command::Close(done)).await;
+            let _ = self.publisher().send(Command::Close(done)).await;
             let _ = closed.await;
         }
     }
 
-    fn publisher(&self) -> &mpsc::Sender<Command> {
-        let start = || {
-            let (commands, received) = mpsc::channel(MAX_COMMANDS);
-            let mut task = JoinSet::new();
-            let Shared { connector, backlog, .. } = &*self.shared;
-            task.spawn(Publisher::new(Arc::clone(connector), Arc::clone(backlog), received).run());
-            PublisherTask { commands, _task: task }
-        };
-        &self.shared.publisher.get_or_init(start).commands
+    /// The commands of the publishing task. This starts the task, and starts it again if it has ended although the
+    /// client is not closed: by a panic, or with the runtime on which it ran.
+    fn publisher(&self) -> mpsc::Sender<Command> {
+        let mut publisher = self.shared.publisher();
+        publisher.take_if(|task| task.commands.is_closed() && !self.shared.backlog.is_closed());
+        publisher.get_or_insert_with(|| PublisherTask::start(&self.shared)).commands.clone()
     }
 }
 

@@ -3,8 +3,11 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::missing_panics_doc)]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
 
 use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
 use overlay_core::codec;
 use overlay_core::control::{DaemonHello, Hello, HelloReply, Operation, json, parse};
 use overlay_core::frame::{AppProto, Flags, Frame};
@@ -106,6 +109,38 @@ impl ScriptedDaemon {
     /// Sends an event on the subscription that `start` opened.
     pub async fn push(&mut self, start: &Frame, record: &Record) {
         self.send(&Frame::new(Flags::EVENT, start.app, start.tenant, start.corr_id, record.encode())).await;
+    }
+}
+
+/// Makes the task panic that next wakes a future, as a bug in that task would.
+#[derive(Debug, Default)]
+pub struct Tripwire {
+    has_tripped: AtomicBool,
+}
+
+impl Tripwire {
+    /// Polls `future`, which must not be ready yet.
+    pub fn on(future: &mut (impl Future + Unpin)) -> Arc<Self> {
+        let tripwire = Arc::<Self>::default();
+        assert!(future.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&tripwire)))).is_pending());
+        tripwire
+    }
+
+    pub fn has_tripped(&self) -> bool {
+        self.has_tripped.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the panic.
+    pub async fn tripped(&self) {
+        while !self.has_tripped() {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+impl Wake for Tripwire {
+    fn wake(self: Arc<Self>) {
+        assert!(self.has_tripped.swap(true, Ordering::Relaxed), "a test makes this task panic");
     }
 }
 

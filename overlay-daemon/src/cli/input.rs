@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use overlay_core::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader};
 
+use super::async_file::{self, FileReader};
 use super::error::CliError;
 use super::stable_file::StableFile;
 
@@ -79,10 +80,12 @@ impl Input {
     /// Publishes standard input. If a shell has connected it to a file, the rule of [`Self::file`] holds.
     pub(super) async fn stdin(split: Split) -> Result<Self, CliError> {
         let name = "standard input".to_owned();
+        let failed = |source| CliError::Input { name: name.clone(), source };
         let input = if split == Split::Lines {
-            Self::new(name, BufReader::new(tokio::io::stdin()), split)
+            let file = FileReader::new(async_file::stdin().map_err(failed)?);
+            Self::new(name, BufReader::new(file), split)
         } else {
-            let file = StableFile::stdin().await.map_err(|source| CliError::Input { name: name.clone(), source })?;
+            let file = StableFile::stdin().await.map_err(failed)?;
             Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split)
         };
         Ok(Self { may_be_empty: false, ..input })
@@ -93,7 +96,7 @@ impl Input {
         let name = path.display().to_string();
         let failed = |source| CliError::Input { name: name.clone(), source };
         if split == Split::Lines {
-            let file = tokio::fs::File::open(path).await.map_err(failed)?;
+            let file = FileReader::new(async_file::open(path).await.map_err(failed)?);
             return Ok(Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split));
         }
         let file = StableFile::open(path).await.map_err(failed)?;

@@ -7,6 +7,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use overlay_service::restart;
 
 use crate::stderr;
 use overlay_transport::clock::Clock;
@@ -17,6 +18,7 @@ mod error;
 mod connect;
 mod expiry_log;
 
+mod async_file;
 mod stable_file;
 mod input;
 mod publish;
@@ -151,9 +153,14 @@ fn run_async(command: impl Future<Output = Result<(), CliError>>) -> ExitCode {
             return ExitCode::from(FAILED);
         }
     };
-    let result = runtime.block_on(command);
-    // A read of standard input cannot be cancelled. Do not wait for it.
-    runtime.shutdown_background();
+    let result = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            result = command => result,
+            // Kubernetes or another supervisor then starts a sidecar or a follower again.
+            crash_loop = restart::crash_loop() => Err(CliError::Failed(crash_loop.to_string())),
+        }
+    });
     match result {
         Ok(()) | Err(CliError::OutputClosed) => ExitCode::SUCCESS,
         Err(error) => {

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use self::read_ahead::ReadAhead;
 use super::args::PublishArgs;
+use super::async_file::Stdout;
 use super::connect::connect;
 use super::error::CliError;
 use super::input::{Input, Split};
@@ -24,7 +25,7 @@ pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
     let input = open_input(args.message, args.file.as_deref(), split).await?;
     let (client, token_file) = connect(&args.target).await?;
     let client = client.with_tenant(args.tenant).with_publish_timeout(args.timeout);
-    let report = Report::new(args.quiet, split, tokio::io::stdout());
+    let report = Report::new(args.quiet, split, Stdout::default());
     let mut template = OutgoingMessage::new(args.topic, "");
     for (name, value) in [("content-type", args.content_type), ("sender", args.sender)] {
         if let Some(value) = value {

@@ -2,14 +2,16 @@
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use overlay_service::blocking;
 use overlay_transport::clock::Clock;
 use tokio::io::{AsyncRead, ReadBuf};
+
+use super::async_file::{self, FileReader};
 
 /// For so many seconds after a change, the next one may leave a file's times as they are: they are coarse, a long write
 /// sets them when it begins, and a mapped page only after its writeback.
@@ -21,9 +23,7 @@ const FOLDER: &str = "it is a folder. Pass an archive of it on standard input: t
 /// A file whose reads fail once it has changed. Its size and times are compared at each read. A file that has changed
 /// recently is also read twice, and both readings must be equal.
 pub(super) struct StableFile {
-    reader: tokio::fs::File,
-    /// The same open file, for its metadata.
-    file: File,
+    reader: FileReader,
     opened: Metadata,
     /// The hash of the first reading, and that of the second so far.
     hashes: Option<(blake3::Hash, blake3::Hasher)>,
@@ -33,7 +33,7 @@ impl StableFile {
     /// Reads from the file's current position. Pipes and devices are read without a check.
     async fn new(file: File) -> io::Result<Self> {
         let unix_seconds = Clock::start().unix_ms() / 1_000;
-        tokio::task::spawn_blocking(move || Self::at(file, unix_seconds)).await?
+        blocking::run(move || Self::at(file, unix_seconds)).await?
     }
 
     /// Opens the file that a command line names. `-` stands for standard input.
@@ -41,7 +41,7 @@ impl StableFile {
         if path.as_os_str() == "-" {
             return Self::stdin().await;
         }
-        let file = Self::new(tokio::fs::File::open(path).await?.into_std().await).await?;
+        let file = Self::new(async_file::open(path).await?).await?;
         if file.opened.is_dir() {
             return Err(io::Error::other(FOLDER));
         }
@@ -50,7 +50,7 @@ impl StableFile {
 
     /// Standard input, which a shell may have connected to a file.
     pub(super) async fn stdin() -> io::Result<Self> {
-        Self::new(io::stdin().as_fd().try_clone_to_owned()?.into()).await
+        Self::new(async_file::stdin()?).await
     }
 
     fn at(mut file: File, unix_seconds: u64) -> io::Result<Self> {
@@ -64,7 +64,7 @@ impl StableFile {
             file.seek(SeekFrom::Start(start))?;
             hashes = Some((first, blake3::Hasher::new()));
         }
-        Ok(Self { reader: file.try_clone()?.into(), file, opened, hashes })
+        Ok(Self { reader: FileReader::new(file), opened, hashes })
     }
 
     /// As it was when the file was opened.
@@ -84,7 +84,7 @@ impl StableFile {
             }
         }
         let before = &self.opened;
-        let now = self.file.metadata()?;
+        let now = self.reader.file().metadata()?;
         // Its ctime also changes with its owner or mode, and when another file is renamed over it. Its bytes then stay.
         let attributes = |file: &Metadata| (file.nlink(), file.mode(), file.uid(), file.gid());
         let changed_at = |file: &Metadata| (file.ctime(), file.ctime_nsec());

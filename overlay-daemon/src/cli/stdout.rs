@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use overlay_service::blocking;
 use overlay_service::terminal::escape;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -30,7 +31,7 @@ pub(super) async fn while_read(printing: impl Future<Output = Result<(), CliErro
 /// Waits until nobody can read standard output any more. `head` closes it, for example.
 async fn closed() {
     // This thread waits until the process ends. `poll` always reports errors, whatever else it is asked for.
-    let closed = tokio::task::spawn_blocking(|| {
+    let closed = blocking::run(|| {
         let stdout = io::stdout();
         let mut output = [PollFd::new(&stdout, PollFlags::empty())];
         while poll(&mut output, None) == Err(Errno::INTR) {}

@@ -13,6 +13,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::args::SubscribeArgs;
+use super::async_file::Stdout;
 use super::connect::connect;
 use super::error::CliError;
 use super::output::{self, Format};
@@ -40,7 +41,7 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     // Scripts wait for it before they publish.
     stderr::print_line(format_args!("subscribed to {names}"));
     let origin = token_file.read().ok().and_then(|token| UnverifiedClaims::of(&token).aud);
-    let output = tokio::io::stdout();
+    let output = Stdout::default();
     let tenant = args.tenant;
     let count = args.count;
     let mut printer =

@@ -7,6 +7,7 @@ use overlay_core::config::{Peer, PeerIndex};
 use overlay_core::identity::SpiffeId;
 use overlay_core::status::Reason;
 use overlay_core::transport::Transport;
+use overlay_service::restart::{self, catch_panic};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -62,11 +63,19 @@ pub(super) struct Dialer {
 impl Dialer {
     /// Dials until it is retired, and then waits for the open sessions. Dropping the task ends them.
     pub(super) async fn run(mut self) {
-        let retired = self.retired.clone();
         let mut sessions = JoinSet::new();
         let mut schedule = DialSchedule::new(self.context.sessions.clock);
+        // The open sessions outlast a panic.
+        while catch_panic(self.keep_dialing(&mut schedule, &mut sessions)).await.is_err() {
+            tokio::time::sleep(restart::DELAY).await;
+        }
+        while sessions.join_next().await.is_some() {}
+    }
+
+    async fn keep_dialing(&mut self, schedule: &mut DialSchedule, sessions: &mut JoinSet<u64>) {
+        let retired = self.retired.clone();
         loop {
-            match next_step(&schedule, &mut self.connected, &retired, &mut sessions).await {
+            match next_step(schedule, &mut self.connected, &retired, sessions).await {
                 Step::Stop => break,
                 Step::SessionEnded(number) => {
                     schedule.handle_end(number, !sessions.is_empty());
@@ -77,7 +86,7 @@ impl Dialer {
             let Some(result) = retired.run_until_cancelled(self.connect()).await else { break };
             match result {
                 Ok((connection, keys)) => {
-                    self.start_session(connection, &keys, &mut schedule, &mut sessions);
+                    self.start_session(connection, &keys, schedule, sessions);
                     continue;
                 }
                 Err(error) => {
@@ -93,11 +102,14 @@ impl Dialer {
             }
             schedule.handle_failure();
         }
-        while sessions.join_next().await.is_some() {}
     }
 
     /// Dials a session for objects whenever the hub wants one, until it is retired.
     pub(super) async fn run_transfers(self, wanted: Arc<Notify>) {
+        restart::after_panics(|| self.keep_dialing_for_transfers(&wanted)).await;
+    }
+
+    async fn keep_dialing_for_transfers(&self, wanted: &Notify) {
         while self.retired.run_until_cancelled(wanted.notified()).await.is_some() {
             let pause = tokio::time::sleep(TRANSFER_DIAL_INTERVAL);
             match self.connect().await {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_core::config::{DaemonConfig, KeyExchange, Peer, PeersConfig, Readiness};
 use overlay_core::transport::Transport;
+use overlay_service::blocking;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -128,7 +129,7 @@ impl ConfigReloader {
     /// Reads the files when they or `requests` change. Runs until it is dropped, which also
     /// ends the sessions with dialed peers.
     pub async fn run(mut self, mut requests: watch::Receiver<u64>) {
-        let mut watch = FileWatch::start(self.files.paths(), INTERVAL);
+        let mut watch = FileWatch::new(self.files.paths(), INTERVAL);
         let mut reported = None;
         loop {
             let is_applied = *self.subscribers.applied.borrow();
@@ -147,7 +148,7 @@ impl ConfigReloader {
                 let peers = config_file::read_peers(&files.peers, Some(config.as_ref().unwrap_or(&running)));
                 (config, peers, !files.peers.exists())
             };
-            let Ok((config, peers, is_removed)) = tokio::task::spawn_blocking(read).await else { continue };
+            let Ok((config, peers, is_removed)) = blocking::run(read).await else { continue };
             let problems = self.apply(config, peers).await;
             if !problems.is_empty() && reported.as_ref() != Some(&problems) {
                 self.metrics.reloads.count_config(false);
@@ -227,7 +228,7 @@ impl ConfigReloader {
         }
         let keys = Arc::clone(&self.keys);
         let unix_ms = self.clock.unix_ms();
-        tokio::task::spawn_blocking(move || keys.set_key_exchange(policy, unix_ms)).await.unwrap_or(false)
+        blocking::run(move || keys.set_key_exchange(policy, unix_ms)).await.unwrap_or(false)
     }
 
     /// Sends the running configuration to everyone whom a change concerns, and shows its hashes.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_service::blocking;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -30,7 +31,7 @@ impl KeyReloader {
     pub async fn run(self, mut requests: watch::Receiver<u64>) {
         let mut generation = self.keys.current().generation();
         self.metrics.reloads.set_certificate_expiry(self.keys.current().not_after_ms());
-        let mut watch = FileWatch::start(self.keys.paths(), INTERVAL);
+        let mut watch = FileWatch::new(self.keys.paths(), INTERVAL);
         loop {
             let were_outdated = self.keys.are_outdated();
             let is_requested = tokio::select! {
@@ -63,7 +64,7 @@ impl KeyReloader {
             }
             keys.reload(unix_ms)
         };
-        if let Ok(Reload::Rejected(errors)) = tokio::task::spawn_blocking(reload).await {
+        if let Ok(Reload::Rejected(errors)) = blocking::run(reload).await {
             self.metrics.reloads.count_keys(false);
             let errors = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             tracing::warn!(errors, "new keys cannot be used, the old ones stay in use");
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
     use overlay_transport::testing::{KeyVolume, LeafOptions, TestCa, TokenIssuer};
 
-    /// Paused time stands still while the watch has its thread, so no timer causes these reloads.
+    /// Paused time stands still while a task is busy, so no timer causes these reloads.
     #[tokio::test(start_paused = true)]
     async fn replaced_files_are_loaded_after_a_change_or_on_request() {
         let ca = TestCa::new();
@@ -108,6 +109,11 @@ mod tests {
         let mut updates = keys.subscribe();
         let (requests, requested) = watch::channel(0);
         let mut tasks = JoinSet::new();
+        tasks.spawn(async {
+            loop {
+                tokio::task::yield_now().await;
+            }
+        });
         tasks.spawn(KeyReloader { keys, metrics: Arc::clone(&metrics), clock }.run(requested));
 
         volume.replace(&files());

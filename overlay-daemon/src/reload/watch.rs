@@ -3,14 +3,16 @@
 //! It polls their metadata. inotify(7) would miss a replaced symbolic link anywhere above them and changes on a network
 //! file system, and all pods of a user on one machine share 128 instances by default.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::thread;
 use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 /// After so long, files are read whatever their metadata says: some file systems have no true times.
 const REREAD_INTERVAL: Duration = Duration::from_secs(20);
@@ -21,33 +23,54 @@ const REPORTS: u8 = 4;
 /// Looks at some files until it is dropped. It has a thread of its own, so that a look wakes no runtime, and a file
 /// system that hangs delays no other files.
 pub(super) struct FileWatch {
-    changes: watch::Receiver<()>,
-    /// The thread ends when this is dropped.
-    _running: SyncSender<()>,
-    _thread: JoinHandle<()>,
+    paths: Vec<PathBuf>,
+    interval: Duration,
+    /// None until a thread has started.
+    thread: Option<WatchThread>,
 }
 
 impl FileWatch {
-    pub(super) fn start(paths: Vec<PathBuf>, interval: Duration) -> Self {
+    pub(super) fn new(paths: Vec<PathBuf>, interval: Duration) -> Self {
+        Self { paths, interval, thread: None }
+    }
+
+    /// Waits until a file may have another content. This starts the thread if none runs. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        if self.thread.as_ref().is_none_or(WatchThread::has_ended) {
+            self.thread = WatchThread::start(self.paths.clone(), self.interval).ok();
+        }
+        // Without a thread, only reading the files tells.
+        let Some(thread) = &mut self.thread else { return sleep(self.interval).await };
+        tokio::select! {
+            Ok(()) = thread.changes.changed() => {}
+            () = sleep(REREAD_INTERVAL) => {}
+        }
+    }
+}
+
+struct WatchThread {
+    changes: watch::Receiver<()>,
+    /// The thread ends when this is dropped.
+    _running: SyncSender<()>,
+}
+
+impl WatchThread {
+    fn start(paths: Vec<PathBuf>, interval: Duration) -> io::Result<Self> {
         let (running, stopped) = sync_channel(0);
         let (changed, changes) = watch::channel(());
         let mut files = Files::new(paths);
-        let thread = tokio::task::spawn_blocking(move || {
+        thread::Builder::new().name("files".to_owned()).spawn(move || {
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 if files.may_have_changed() {
                     changed.send_replace(());
                 }
             }
-        });
-        Self { changes, _running: running, _thread: thread }
+        })?;
+        Ok(Self { changes, _running: running })
     }
 
-    /// Waits until a file may have another content. Cancel safe.
-    pub(super) async fn changed(&mut self) {
-        tokio::select! {
-            Ok(()) = self.changes.changed() => {}
-            () = tokio::time::sleep(REREAD_INTERVAL) => {}
-        }
+    fn has_ended(&self) -> bool {
+        self.changes.has_changed().is_err()
     }
 }
 

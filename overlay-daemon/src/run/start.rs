@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use futures::FutureExt;
 use overlay_core::config::{DaemonConfig, PeersConfig};
 use overlay_core::identity::Incarnation;
 use overlay_core::node::{Node, SessionId};
 use overlay_core::transfer::Engine;
+use overlay_service::blocking;
 use overlay_service::signals::Signals;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};
@@ -71,7 +73,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
     } else if peers.exclude_own_zone {
         tracing::warn!("exclude_own_zone has no effect, because this daemon has no zone: set --zone or OVERLAY_ZONE");
     }
-    let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers);
+    let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers)?;
     let (draining, is_draining) = watch::channel(false);
     let sources = Sources {
         config: live.readiness,
@@ -144,12 +146,13 @@ impl Starter {
         peers: Peers,
         inputs: mpsc::Receiver<Input>,
         idle_writers: mpsc::Receiver<(SessionId, BatchSender)>,
-    ) -> (watch::Receiver<Heartbeat>, watch::Sender<ReadinessState>) {
+    ) -> std::io::Result<(watch::Receiver<Heartbeat>, watch::Sender<ReadinessState>)> {
         let (heartbeat, current_heartbeat) = watch::channel(Heartbeat::default());
         let (readiness, current_readiness) = watch::channel(ReadinessState::default());
         let (objects, events) = std::sync::mpsc::sync_channel(1);
         let SessionContext { hub, metrics, clock, .. } = self.sessions.clone();
-        self.tasks.servers.spawn_blocking(move || Worker { engine, events, hub, metrics, clock }.run());
+        let worker = blocking::start(move || Worker { engine, events, hub, metrics, clock }.run())?;
+        self.tasks.servers.spawn(worker.map(drop));
         let hub = Hub {
             node,
             clock: self.sessions.clock,
@@ -164,7 +167,7 @@ impl Starter {
             heartbeat,
         };
         self.tasks.servers.spawn(hub.run(self.shutdown.all.clone()));
-        (current_heartbeat, readiness)
+        Ok((current_heartbeat, readiness))
     }
 
     /// Starts the accept loops and the admin server.

@@ -2,7 +2,7 @@
 //!
 //! The system's resolver blocks a thread, and can't be cancelled. While no name server answers, each caller gives up its
 //! lookup after a timeout and starts another. In a process with many callers, such as the operator with its clients or a
-//! daemon with its peers, the abandoned lookups would fill tokio's threads, and then its unbounded queue. So a lookup
+//! daemon with its peers, the abandoned lookups would take ever more threads. So a lookup
 //! waits for a slot before it gets a thread, and keeps that slot until the resolver returns.
 //!
 //! While the first name server is silent, each query takes 5 s, and a name with search domains needs several. That is
@@ -15,8 +15,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use overlay_service::blocking;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// It is longer than the 5 s after which glibc asks the second name server. It is shorter than the 10 s of a request,
@@ -48,7 +48,7 @@ static LAST_ANSWERS: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTree
 /// Call it before `TcpStream::connect`, which would look a name up without a slot.
 ///
 /// # Errors
-/// The name has no port, or the system's resolver can't resolve it in time.
+/// The name has no port, the system's resolver can't resolve it in time, or no thread can start.
 pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     timeout(FRESH_LOOKUP_TIMEOUT, look_up(name, ask_system)).await.map_err(|_| no_answer())?
 }
@@ -133,17 +133,18 @@ async fn in_slot<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let slot = slots.acquire().await.map_err(io::Error::other)?;
-    let running = spawn_blocking(move || {
+    // This doesn't wait for a thread: the callers try again, and an earlier answer may serve them meanwhile.
+    let running = blocking::start(move || {
         let result = lookup();
         drop(slot);
         result
-    });
-    running.await.map_err(io::Error::other)?
+    })?;
+    running.await?
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use std::future::{pending, ready};
     use std::sync::mpsc;
 
     use futures::FutureExt;
@@ -178,15 +179,18 @@ mod tests {
         let (answer, slow) = mpsc::sync_channel(1);
         assert!(look_up(name, move |_| slow.recv().unwrap()).now_or_never().is_none());
         answer.send(Ok(addresses(1))).unwrap();
-        // The paused clock stands still until that lookup has ended.
+        while last_answer(name).is_none() {
+            tokio::task::yield_now().await;
+        }
         assert_eq!(or_stale(name, pending()).await.unwrap(), addresses(1));
         let impatient = timeout(Duration::from_secs(1), or_stale(name, pending()));
         assert_eq!(impatient.await.unwrap().unwrap(), addresses(1));
 
-        assert_eq!(or_stale(name, look_up(name, |_| Ok(addresses(2)))).await.unwrap(), addresses(2));
-        let outage = look_up(name, |_| Err(io::Error::other("SERVFAIL")));
-        assert_eq!(or_stale(name, outage).await.unwrap(), addresses(2));
-        or_stale(name, look_up(name, |_| Err(io::ErrorKind::NotFound.into()))).await.unwrap_err();
+        // Each lookup ends before its timeout begins, since the paused clock doesn't wait for a thread.
+        let answered = async |answer| or_stale(name, ready(look_up(name, |_| answer).await)).await;
+        assert_eq!(answered(Ok(addresses(2))).await.unwrap(), addresses(2));
+        assert_eq!(answered(Err(io::Error::other("SERVFAIL"))).await.unwrap(), addresses(2));
+        answered(Err(io::ErrorKind::NotFound.into())).await.unwrap_err();
         let error = or_stale(name, pending()).await.unwrap_err();
         assert!(error.to_string().contains("DNS"), "{error}");
     }

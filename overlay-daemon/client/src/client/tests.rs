@@ -12,7 +12,7 @@ use tokio::net::UnixListener;
 
 use super::*;
 use crate::subscribe::subscription::Event;
-use crate::testing::{ScriptedDaemon, message};
+use crate::testing::{ScriptedDaemon, Tripwire, message};
 
 mod counted;
 mod values;
@@ -83,6 +83,26 @@ async fn a_message_without_an_answer_is_repeated_in_another_session() {
     };
     let (id, _daemon) = tokio::join!(test.client.publish(hello()), script);
     assert_eq!(id, Ok(MessageId([7; 32])));
+}
+
+#[tokio::test]
+async fn publishing_goes_on_after_a_panic_of_its_task() {
+    let test = Test::new();
+    let mut answered = test.client.send(hello()).await.unwrap();
+    let unanswered = test.client.send(hello()).await.unwrap();
+    let _tripwire = Tripwire::on(&mut answered);
+    let (mut daemon, first_publisher) = test.accept_publisher().await;
+    let sent = daemon.receive().await.unwrap();
+    daemon.receive().await.unwrap();
+    daemon.ok(&sent, vec![7; 32]).await;
+    assert!(matches!(unanswered.await, Err(PublishError::Unknown(_))));
+
+    let receipt = test.client.send(hello()).await.unwrap();
+    let (mut daemon, second_publisher) = test.accept_publisher().await;
+    assert_ne!(first_publisher, second_publisher, "its numbers begin again");
+    let sent = daemon.receive().await.unwrap();
+    daemon.ok(&sent, vec![8; 32]).await;
+    assert_eq!(receipt.await, Ok(MessageId([8; 32])));
 }
 
 #[tokio::test(start_paused = true)]

@@ -64,6 +64,15 @@ impl Pending {
     }
 }
 
+impl Drop for Pending {
+    /// Without an answer, the caller would take the message for one that was never sent.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.finish_unknown("the publishing task has panicked");
+        }
+    }
+}
+
 /// The stream on which the messages of a topic are sent.
 #[derive(Debug)]
 struct Stream {
@@ -319,7 +328,7 @@ impl TopicQueue {
         self.pause(rejection, now)
     }
 
-    fn handle_rejection(&mut self, message: Pending, rejection: Rejection, now: Instant) -> Load {
+    fn handle_rejection(&mut self, mut message: Pending, rejection: Rejection, now: Instant) -> Load {
         let is_first = !std::mem::replace(&mut self.is_interrupted, true);
         if rejection.code == 401 {
             // The token has expired. The next stream begins with the one that has replaced it, if any.
@@ -329,7 +338,8 @@ impl TopicQueue {
         }
         let load = if rejection.code == 400 && message.needs_probe {
             // On a slow link, other topics may have delayed its chunks beyond the daemon's timeout.
-            self.retries.push(Pending { needs_probe: false, ..message });
+            message.needs_probe = false;
+            self.retries.push(message);
             Load::Unknown
         } else if rejection.retry_after.is_none() {
             self.give_up(message, PublishError::Rejected(rejection));

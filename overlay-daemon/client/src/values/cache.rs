@@ -9,9 +9,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use futures::FutureExt;
 use overlay_core::identity::{TenantId, TopicFilter};
 use overlay_core::time::{Millis, Time};
 use overlay_core::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, View};
+use overlay_service::restart::catch_panic;
 use overlay_transport::clock::Clock;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -80,7 +82,7 @@ impl Registration {
 
     fn is_readable_with(&self, token: &TokenSnapshot, time: Time) -> bool {
         let Some(accepted) = &self.accepted_token else { return false };
-        accepted.hash == token.hash && !accepted.has_expired(time.unix_ms)
+        accepted.hash == token.hash && !accepted.has_expired(time.unix_ms) && !self.signals.has_ended()
     }
 }
 
@@ -290,7 +292,7 @@ impl Cache {
         let id = FeedId { tenant: spec.tenant, mirror };
         let signals = FeedSignals::new();
         let mut tasks = JoinSet::new();
-        tasks.spawn(task(id, signals.clone()));
+        tasks.spawn(catch_panic(task(id, signals.clone())).map(drop));
         let feed = Arc::new(Feed { cache: Arc::clone(self), id, signals: signals.clone(), _task: tasks });
         let registration =
             Registration { spec: spec.clone(), accepted_token: None, feed: Arc::downgrade(&feed), signals };

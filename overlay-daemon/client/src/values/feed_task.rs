@@ -3,6 +3,9 @@
 //! A mirror outlasts sessions and daemons. This task opens a session, passes its updates to the mirror, and tells the
 //! daemon when the mirror's keys change. If the session fails, the task reconnects after a backoff. If the session works
 //! but the daemon is cut off or doesn't answer, the task looks for another daemon, and moves once it has found one.
+//!
+//! A panic in a session counts as its failure. If the task ends in any other way, the feed ends too: its watches get an
+//! error, and the next read or watch starts a new feed.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -19,6 +22,7 @@ use overlay_core::identity::Incarnation;
 use overlay_core::record::COMMITS_SINCE;
 use overlay_core::time::{TICK_MS, Time};
 use overlay_core::values::{KeyChange, MOVE_MS, Mirror, Mode, Step, Update};
+use overlay_service::restart::{Panicked, catch_panic};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout_at};
@@ -50,6 +54,15 @@ pub(super) struct FeedTask {
     pub(super) is_copy: bool,
     /// How much memory all mirrors may take together.
     pub(super) max_bytes: u64,
+}
+
+impl Drop for FeedTask {
+    /// This must not take the cache's lock: a runtime that shuts down drops a new task at once, while that is held.
+    fn drop(&mut self) {
+        if !self.signals.has_ended() {
+            self.signals.status.send_replace(FeedStatus::Ended(ValueError::watch_ended()));
+        }
+    }
 }
 
 /// Why the task leaves a session that has not failed.
@@ -114,7 +127,8 @@ impl Retryable for StayConnected<'_> {
         let mut mode = if self.task.is_copy { Mode::Changing } else { Mode::Fixed };
         let mut next_session = None;
         loop {
-            let outcome = self.task.run_session(next_session.take(), mode).await;
+            let outcome = catch_panic(self.task.run_session(next_session.take(), mode)).await;
+            let outcome = outcome.unwrap_or_else(|panicked| Err(self.task.handle_panic(panicked)));
             let is_restart = matches!(outcome, Ok(Leave::Restart));
             if !is_restart {
                 self.task.with_mirror(Mirror::handle_disconnected);
@@ -164,6 +178,12 @@ impl FeedTask {
             }
             () = self.run_timers(&disconnected) => {}
         }
+    }
+
+    /// The mirror may have only a part of an update. As after a refusal, it answers no read until it is loaded again.
+    fn handle_panic(&self, panicked: Panicked) -> ValueError {
+        self.with_mirror(|mirror, _| mirror.handle_refusal());
+        ValueError::Unavailable(panicked.to_string())
     }
 
     /// Lets the mirror notice a silent daemon, and evicts unused keys. Returns when the feed has no keys left.

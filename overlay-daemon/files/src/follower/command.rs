@@ -56,6 +56,10 @@ impl ShellCommand<'_> {
         let status = match timeout(self.time_limit, self.run_to_end(&mut output)).await {
             Ok(Ok(status)) if status.success() => return Ok(()),
             Ok(Ok(status)) => status,
+            // The limit of pids says nothing about the version.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(Failure::NotReady(format!("{label} cannot start, so check the limit of pids: {error}")));
+            }
             Ok(Err(error)) => return Err(Failure::Refused(format!("{label} cannot be run by /bin/sh: {error}"))),
             Err(_) => return Err(Failure::Refused(format!("{label} did not end within {:?}", self.time_limit))),
         };

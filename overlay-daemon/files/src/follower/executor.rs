@@ -104,9 +104,14 @@ impl<'a> Executor<'a> {
         work: impl FnOnce(&mut Store) -> T + Send + 'static,
     ) -> io::Result<T> {
         let mut store = self.store.take().ok_or(io::ErrorKind::NotFound)?;
-        let (result, store) = blocking(move || io::Result::Ok((work(&mut store), store))).await?;
-        self.store = Some(store);
-        Ok(result)
+        match blocking(move || io::Result::Ok((work(&mut store), store))).await {
+            Ok((result, store)) => {
+                self.store = Some(store);
+                Ok(result)
+            }
+            // The work has panicked, and the store is gone with it. Its state is on the disk.
+            Err(panicked) => self.open_store().await.and(Err(panicked)),
+        }
     }
 
     /// Runs an action on the store.

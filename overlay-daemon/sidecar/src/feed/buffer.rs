@@ -18,6 +18,8 @@ pub(crate) type Item = subscriber::Item<Bytes>;
 pub(super) enum End {
     /// What it needs next is only at the daemon.
     Evicted,
+    /// The feed's task has panicked, so another feed has to go on.
+    Panicked,
     Failed(Problem),
 }
 

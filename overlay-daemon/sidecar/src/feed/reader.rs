@@ -89,7 +89,7 @@ impl Reader {
             match read {
                 Some(Ok(Some(item))) => return Ok(Next::Item(self.narrow(item))),
                 Some(Ok(None)) => return Ok(Next::Doubt),
-                Some(Err(End::Evicted)) => {
+                Some(Err(End::Evicted | End::Panicked)) => {
                     let before = self.doubt().map(|doubt| doubt.cause);
                     self.replay(false)?;
                     if self.doubt().map(|doubt| doubt.cause) != before {

@@ -10,7 +10,9 @@ use axum::extract::FromRequestParts;
 use axum::http::Request;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use overlay_client::Client;
-use overlay_client::testing::ScriptedDaemon;
+use overlay_client::testing::{ScriptedDaemon, Tripwire, message};
+use overlay_core::control::Operation;
+use overlay_core::frame::Frame;
 use overlay_core::record::COUNTS_SINCE;
 use overlay_core::subscriber::Start;
 use tempfile::TempDir;
@@ -55,10 +57,7 @@ impl Test {
 
     /// Opens a reader that needs a new feed. Its daemon does not count, and only answers pings.
     async fn open(&mut self, topic: &str, start: Start) -> Reader {
-        let header = format!("Bearer a.{}.c", BASE64_URL_SAFE_NO_PAD.encode(CLAIMS));
-        let (mut parts, ()) = Request::builder().header("authorization", header).body(()).unwrap().into_parts();
-        let token = BearerToken::from_request_parts(&mut parts, &()).await.unwrap();
-        let interest = Interest::new(token, Topics::from_iter([topic.parse().unwrap()])).unwrap();
+        let interest = interest(topic).await;
         let accept = async {
             let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
             self.tasks.spawn(async move {
@@ -70,6 +69,47 @@ impl Test {
         };
         tokio::join!(Reader::open(Arc::clone(&self.feeds), interest, start), accept).0.unwrap()
     }
+
+    /// Accepts a subscription as a daemon that does not count.
+    async fn accept(&self) -> (ScriptedDaemon, Frame, Operation) {
+        let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
+        daemon.answer_hello_with(1, COUNTS_SINCE - 1).await;
+        let (start, operation) = daemon.start().await;
+        daemon.ok(&start, "").await;
+        (daemon, start, operation)
+    }
+}
+
+async fn interest(topic: &str) -> Interest {
+    let header = format!("Bearer a.{}.c", BASE64_URL_SAFE_NO_PAD.encode(CLAIMS));
+    let (mut parts, ()) = Request::builder().header("authorization", header).body(()).unwrap().into_parts();
+    let token = BearerToken::from_request_parts(&mut parts, &()).await.unwrap();
+    Interest::new(token, Topics::from_iter([topic.parse().unwrap()])).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_resumes_after_a_panic_of_its_feed() {
+    let test = Test::new();
+    let opening = Reader::open(Arc::clone(&test.feeds), interest("news").await, Start::Now);
+    let (reader, (mut daemon, start, _)) = tokio::join!(opening, test.accept());
+    let mut reader = reader.unwrap();
+    let tripwire = Tripwire::on(&mut pin!(reader.next()));
+    daemon.push(&start, &message(1, b"lost with the task")).await;
+    tripwire.tripped().await;
+
+    let replay = async {
+        let (mut daemon, start, operation) = test.accept().await;
+        assert!(matches!(operation, Operation::Subscribe { since_ms: Some(_), .. }), "{operation:?}");
+        daemon.push(&start, &message(1, b"lost with the task")).await;
+        daemon
+    };
+    let read = async {
+        while !matches!(reader.next().await.unwrap(), Next::Item(Item::Message { number: 1, .. })) {
+            assert!(reader.doubt().is_some());
+        }
+    };
+    timeout(MINUTE, async { tokio::join!(replay, read) }).await.unwrap();
+    assert!(reader.is_replaying());
 }
 
 #[tokio::test(start_paused = true)]

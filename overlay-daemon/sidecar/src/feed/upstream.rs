@@ -8,6 +8,7 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update};
 use overlay_core::counts::Cause;
 use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_service::restart::{self, Panicked, catch_panic};
 use overlay_transport::clock::Clock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinSet, yield_now};
@@ -39,12 +40,32 @@ pub(super) struct Sessions {
     replays: Arc<Semaphore>,
     /// When the log last said that the mesh is away.
     logged_at: AtomicU64,
+    /// No replay begins before this time, so that a feed which always panics doesn't spin.
+    restart_at: AtomicU64,
 }
 
 impl Sessions {
     pub(super) fn new(octet_stream: OctetStream) -> Self {
         let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
-        Self { clock: Clock::start(), octet_stream, live, replays, logged_at: AtomicU64::new(0) }
+        Self {
+            clock: Clock::start(),
+            octet_stream,
+            live,
+            replays,
+            logged_at: AtomicU64::new(0),
+            restart_at: AtomicU64::new(0),
+        }
+    }
+
+    fn handle_panic(&self) {
+        self.restart_at.store(self.clock.now().0 + restart::DELAY.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    async fn wait_for_restart(&self) {
+        let wait_ms = self.restart_at.load(Ordering::Relaxed).saturating_sub(self.clock.now().0);
+        if wait_ms > 0 {
+            sleep(Duration::from_millis(wait_ms)).await;
+        }
     }
 
     fn log_delay(&self, error: &dyn std::fmt::Display) {
@@ -163,7 +184,21 @@ struct Receiver {
 }
 
 impl Receiver {
-    async fn run(self, client: Client, topics: Vec<TopicFilter>, mut permit: Option<OwnedSemaphorePermit>) {
+    /// Fills the buffer, and closes it at the end, however that comes.
+    async fn run(self, client: Client, topics: Vec<TopicFilter>, permit: Option<OwnedSemaphorePermit>) {
+        let ended = catch_panic(self.fill(client, topics, permit)).await;
+        let end = ended.unwrap_or_else(|Panicked| {
+            self.sessions.handle_panic();
+            self.state.admission.send_replace(Admission::Delayed);
+            End::Panicked
+        });
+        self.state.buffer().close(end);
+    }
+
+    async fn fill(&self, client: Client, topics: Vec<TopicFilter>, mut permit: Option<OwnedSemaphorePermit>) -> End {
+        if self.start != Start::Now {
+            self.sessions.wait_for_restart().await;
+        }
         if permit.is_none() {
             self.sessions.log_delay(&"all sessions that read the log are in use");
             self.state.admission.send_replace(Admission::Delayed);
@@ -183,8 +218,8 @@ impl Receiver {
                 End::Failed(problem)
             }
         };
-        self.state.buffer().close(end);
         drop(permit);
+        end
     }
 
     /// Tries until a daemon accepts the subscription, or rejects it for good.

@@ -10,8 +10,8 @@ use overlay_service::stderr::{self, print_line};
 use overlay_service::stdout::write_text;
 use overlay_service::{completion, terminal};
 
-/// How long the program waits at its end for work on blocking threads, such as writing a file.
-const BLOCKING_GRACE: Duration = Duration::from_secs(2);
+/// How long the program waits at its end for the runtime to drop its tasks, which removes their files and children.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Run meshes of overlay daemons, in a Kubernetes cluster or on this machine
 #[derive(Debug, Parser)]
@@ -47,8 +47,7 @@ fn main() -> ExitCode {
         Err(error) => return fail(&error),
     };
     let code = executor.block_on(run());
-    // Dropping the runtime would wait for every DNS lookup, and those hang while no name server answers.
-    executor.shutdown_timeout(BLOCKING_GRACE);
+    executor.shutdown_timeout(SHUTDOWN_TIMEOUT);
     stderr::flush();
     code
 }

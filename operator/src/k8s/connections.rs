@@ -6,7 +6,9 @@
 //! Connections speak HTTP/1.1, so each watch has its own. With HTTP/2, all would share one, since hyper opens no second.
 //! The API server allows 100 streams on it, so a 101st watch could block every request.
 
+use std::net::SocketAddr;
 use std::time::Duration;
+use std::{io, vec};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,6 +18,7 @@ use hyper::header::HeaderValue;
 use hyper::rt::{Read, Write};
 use hyper::{Response, Uri};
 use hyper_util::client::legacy::Builder;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::client::legacy::connect::{Connection, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -23,7 +26,7 @@ use kube::Config;
 use kube::client::{Body, ConfigExt, DynBody};
 use percent_encoding::percent_decode_str;
 use tower::util::BoxService;
-use tower::{BoxError, Service, ServiceBuilder};
+use tower::{BoxError, Service, ServiceBuilder, service_fn};
 
 use super::service::HttpService;
 use super::time_limit::REQUEST_TIMEOUT;
@@ -38,7 +41,7 @@ const _: () = assert!(IDLE_TIMEOUT.as_secs() < REQUEST_TIMEOUT.as_secs());
 
 /// A service that sends requests to the cluster of `config`.
 pub(super) fn service(config: &Config) -> kube::Result<HttpService> {
-    let mut tcp = HttpConnector::new();
+    let mut tcp = HttpConnector::new_with_resolver(service_fn(resolve));
     tcp.enforce_http(false);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let Some(proxy) = &config.proxy_url else { return service_over(tcp, config) };
@@ -48,6 +51,11 @@ pub(super) fn service(config: &Config) -> kube::Result<HttpService> {
         Some("https") => service_over(tunnel(proxy, config.rustls_https_connector_with_connector(tcp)?), config),
         _ => Err(kube::Error::ProxyProtocolUnsupported { proxy_url: Box::new(proxy.clone()) }),
     }
+}
+
+/// Replaces hyper's resolver, which panics if no thread can start. The connector sets the port.
+async fn resolve(name: Name) -> io::Result<vec::IntoIter<SocketAddr>> {
+    Ok(overlay_transport::resolve(&format!("{name}:0")).await?.into_iter())
 }
 
 /// Connects through an HTTP proxy, with the user and the password in its URL.

@@ -10,6 +10,7 @@ use std::fs;
 use std::path::Path;
 
 use overlay_files::follower::has_version;
+use overlay_service::restart;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -96,7 +97,12 @@ impl Files {
         let may_follow = !self.is_writing() && self.stopping.is_empty();
         for slot in self.slots.iter_mut().filter(|slot| slot.task.is_empty()) {
             if may_follow || slot.job.source().is_some() {
-                slot.task.spawn(slot.job.clone().run(self.notices.clone(), slot.has_tried.clone(), slot.stop.clone()));
+                let job = slot.job.clone();
+                let notices = self.notices.clone();
+                let has_tried = slot.has_tried.clone();
+                let stop = slot.stop.clone();
+                let start = move || job.clone().run(notices.clone(), has_tried.clone(), stop.clone());
+                slot.task.spawn(restart::after_panics(start));
             }
         }
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::OptionFuture;
 use overlay_core::transfer::STOPPING_WITH_ONLY_COPIES;
 use overlay_files::Notice;
+use overlay_service::restart;
 use overlay_service::signals::Signals;
 use rustix::process::Signal;
 use tokio::signal::unix::SignalKind;
@@ -263,7 +264,9 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
             let calm = self.calm.subscribe();
             let results = self.results.clone();
             let mut requests = member.requests.subscribe();
-            let probing = probe::watch(member.id, count, member.program.probe(), calm, results);
+            let id = member.id;
+            let target = member.program.probe();
+            let probing = restart::after_panics(move || probe::watch(id, count, target, calm.clone(), results.clone()));
             self.probes.spawn(async move {
                 tokio::select! {
                     () = probing => {}

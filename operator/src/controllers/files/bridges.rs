@@ -9,10 +9,11 @@ use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use futures::FutureExt;
 use futures::channel::mpsc;
+use futures::{FutureExt, SinkExt};
 use kube::runtime::reflector::{ObjectRef, Store};
 use overlay_client::TopicFilter;
+use overlay_service::restart::{self, Panicked, catch_panic};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -33,6 +34,8 @@ use crate::log_target;
 
 /// The bridge of a deleted OverlayNode ends within this time. A deletion triggers no reconciliation.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// Why the status of a new bridge is unknown.
+const CONNECTING: &str = "the operator is connecting to the mesh";
 
 /// A bridge for each OverlayNode that needs one.
 pub(crate) struct Bridges {
@@ -53,7 +56,7 @@ struct RunningBridge {
     /// When the bridge started. The wait for its stable copies counts from here.
     started: Instant,
     /// Has one task. Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
-    task: JoinSet<Infallible>,
+    _task: JoinSet<()>,
     /// The files with the bridge's certificate and tokens. Reconciliations renew them, and the task only reads them.
     credentials: Credentials,
 }
@@ -95,9 +98,9 @@ impl Bridges {
         let mut running = self.lock();
 
         // Stop a bridge that no longer fits.
-        if let Some(bridge) = running.get_mut(&plan.node) {
-            // The task never returns, so it has ended only if it has panicked.
-            let has_crashed = bridge.task.try_join_next().is_some();
+        if let Some(bridge) = running.get(&plan.node) {
+            // A bridge drops the sender of its status only if it panics.
+            let has_crashed = bridge.status.has_changed().is_err();
             // A bridge starts only with a ready daemon, but stays while any daemon exists.
             let has_no_work = daemons.existing == 0 && !plan.works_without_mesh();
             if has_crashed || bridge.plan != *plan || has_no_work {
@@ -105,6 +108,9 @@ impl Bridges {
                 // With another UID, the OverlayNode was created again, and must not inherit that status.
                 if bridge.plan.uid == plan.uid {
                     previous = bridge.status.borrow().clone();
+                }
+                if has_crashed {
+                    previous = FilesStatus::unknown(plan, &previous, CONNECTING);
                 }
                 running.remove(&plan.node);
             }
@@ -182,8 +188,15 @@ impl Bridges {
         let (observed_sender, observed) = watch::channel(Observed::default());
         let outlet = Outlet { status: status_sender, reconcile: self.reconcile.clone() };
         let mut task = JoinSet::new();
-        task.spawn(bridge.run(observed_sender, outlet));
-        Ok(RunningBridge { plan: plan.clone(), status, observed, started: Instant::now(), task, credentials })
+        let mut reconcile = self.reconcile.clone();
+        let node = plan.node.clone();
+        task.spawn(async move {
+            let Err(Panicked) = catch_panic(bridge.run(observed_sender, outlet)).await;
+            sleep(restart::DELAY).await;
+            // That reconciliation starts a new bridge.
+            reconcile.send(node).await.ok();
+        });
+        Ok(RunningBridge { plan: plan.clone(), status, observed, started: Instant::now(), _task: task, credentials })
     }
 
     /// Runs forever, and ends the bridges of OverlayNodes that are being deleted or have left the cache `nodes`.
@@ -204,7 +217,7 @@ impl Bridges {
 /// That is `previous` if it describes the present spec, so that the status stays when another operator becomes the
 /// leader. Otherwise the status is unknown, because an earlier spec may have had other applications.
 fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> FilesStatus {
-    let unknown = FilesStatus::unknown(plan, previous, "the operator is connecting to the mesh");
+    let unknown = FilesStatus::unknown(plan, previous, CONNECTING);
     // `unknown` has an entry for each ConfigMap and each key of the plan. `previous` must have as many.
     let is_complete =
         previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::core::{ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
+use overlay_service::restart;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -72,8 +73,14 @@ impl Watches {
             return running;
         }
         let subscriptions = Arc::default();
+        let start = {
+            let cluster = self.cluster.clone();
+            let namespace = namespace.to_owned();
+            let subscriptions = Arc::clone(&subscriptions);
+            move || keep_watching(cluster.clone(), namespace.clone(), Arc::clone(&subscriptions))
+        };
         let mut task = JoinSet::new();
-        task.spawn(keep_watching(self.cluster.clone(), namespace.to_owned(), Arc::clone(&subscriptions)));
+        task.spawn(restart::after_panics(start));
         let started = Arc::new(NamespaceWatch { subscriptions, _task: task });
         watches.retain(|_, watch| watch.strong_count() > 0);
         watches.insert(namespace.to_owned(), Arc::downgrade(&started));

@@ -10,15 +10,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use overlay_sync::{ByteCounter, CountedBytes};
+
 use super::by_time::Coverage;
 use super::doubt::Doubt;
+use super::flows::FlowMessage;
 use super::position::Position;
+use super::reader_flows::FlowRecord;
 use crate::counts::{Counts, Serial};
 use crate::identity::Topic;
 use crate::message::{MessageId, PublisherId};
 
 /// The bytes that an entry takes besides its body and its counts.
 const ENTRY_BYTES: usize = 512;
+/// The part of [`ENTRY_BYTES`] that is neither in the entry's record nor in the queue, which both count their own.
+const STATE_BYTES: usize = 192;
 /// The bytes that the count of one origin takes, at most.
 const COUNT_BYTES: usize = 32;
 /// How long an entry is kept. Readers join a feed by their positions, and those lag by up to 20 s.
@@ -113,6 +119,8 @@ impl JoinPoint {
 pub(super) struct Entry<T> {
     /// What the application gets. None if only the position or the doubt has changed.
     pub(super) item: Option<Item<T>>,
+    /// The place of its message, if it has one.
+    pub(super) record: Option<Arc<FlowRecord>>,
     /// The state right after it.
     pub(super) state: Arc<FeedState>,
     bytes: usize,
@@ -131,6 +139,9 @@ pub struct Buffer<T> {
     /// The cursor after the last entry. Its time may be later than that entry's.
     head: Cursor,
     coverage: Coverage,
+    pub(super) counter: ByteCounter,
+    /// What the entries take besides their bodies and records.
+    memory: CountedBytes,
 }
 
 impl<T> Buffer<T> {
@@ -140,7 +151,26 @@ impl<T> Buffer<T> {
         let coverage = Coverage::new(&start);
         let state = Arc::new(FeedState { position: start, doubt: Some(doubt), follows_gap: false });
         let head = Cursor { index: 0, state };
-        Self { entries: VecDeque::new(), bytes: 0, max_bytes, base: head.clone(), head, coverage }
+        let counter = ByteCounter::default();
+        let memory = counter.count(0);
+        Self { entries: VecDeque::new(), bytes: 0, max_bytes, base: head.clone(), head, coverage, counter, memory }
+    }
+
+    /// Counts its memory in `counter`, and what its readers keep of it. Bodies are left to whoever makes them.
+    #[must_use]
+    pub fn counted_in(self, counter: &ByteCounter) -> Self {
+        Self { counter: counter.clone(), memory: counter.count(0), ..self }
+    }
+
+    /// The bytes of its entries, with their bodies.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the bound on [`Self::bytes`], from the next [`Self::advance`] on.
+    pub fn set_max_bytes(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
     }
 
     /// The feed has only what is published from `at` on.
@@ -180,14 +210,39 @@ impl<T> Buffer<T> {
         let mut bytes = 0;
         if needs_entry {
             bytes = ENTRY_BYTES + body_bytes.unwrap_or(0) + COUNT_BYTES * origins;
-            self.entries.push_back(Entry { item, state: Arc::clone(&self.head.state), bytes, received_at: now });
+            let record = item.as_ref().and_then(|item| self.record(item, now));
+            self.entries.push_back(Entry {
+                item,
+                record,
+                state: Arc::clone(&self.head.state),
+                bytes,
+                received_at: now,
+            });
             self.bytes += bytes;
             self.head.index += 1;
         }
         while self.is_beyond_limits(now) {
             self.evict();
         }
+        self.count_memory();
         bytes
+    }
+
+    /// The record of an item that has brought the feed to its head. None for a gap.
+    fn record(&self, item: &Item<T>, now: u64) -> Option<Arc<FlowRecord>> {
+        let Item::Message { publisher, ref topic, number, serial, .. } = *item else { return None };
+        let is_counted = self.head.state.position.counts.is_some();
+        Some(FlowRecord::new(FlowMessage { publisher, topic, number, serial, is_counted }, now, &self.counter))
+    }
+
+    fn count_memory(&mut self) {
+        if self.entries.len() < self.entries.capacity() / 8 {
+            self.entries.shrink_to(self.entries.capacity() / 4);
+        }
+        // The number of origins rarely changes, so that of the head stands for all entries.
+        let origins = self.head.state.position.counts.as_ref().map_or(0, Counts::len);
+        let states = self.entries.len() * (STATE_BYTES + COUNT_BYTES * origins);
+        self.memory.set(states + self.entries.capacity() * size_of::<Entry<T>>());
     }
 
     fn is_beyond_limits(&self, now: u64) -> bool {
@@ -201,6 +256,7 @@ impl<T> Buffer<T> {
         while !self.entries.is_empty() {
             self.evict();
         }
+        self.count_memory();
     }
 
     /// The cursor after the last entry.

@@ -12,6 +12,9 @@ use crate::counts::Serial;
 use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 
+/// What a flow takes in [`Flows`] besides the text of its topic, with its share of a table that doubles.
+const FLOW_BYTES: usize = 176;
+
 /// How a message follows those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Novelty {
@@ -37,21 +40,56 @@ pub(super) struct FlowMessage<'a> {
 
 /// What a subscription has had of one flow.
 #[derive(Clone, Copy, Debug)]
-struct Flow {
+pub(super) struct Flow {
     /// Every number from this one up to `last` was delivered or reported.
-    complete_from: u64,
-    last: u64,
+    pub(super) complete_from: u64,
+    pub(super) last: u64,
     /// The origin that counted `last`, if that is known.
-    origin: Option<Incarnation>,
-    delivered_at: u64,
+    pub(super) origin: Option<Incarnation>,
+    pub(super) delivered_at: u64,
     /// Whether a gap has come since `last` that may stand for messages of this flow.
-    follows_gap: bool,
+    pub(super) follows_gap: bool,
     /// Whether the numbers that are skipped after `last` are certainly lost. They are not before a subscription has
     /// been current: it may then get an old message whose successors its first position covers.
-    are_skips_losses: bool,
+    pub(super) are_skips_losses: bool,
 }
 
 impl Flow {
+    /// The flow as it would be if it began with `message`. `was_current` says whether the subscription has been current.
+    pub(super) fn begin(message: FlowMessage<'_>, was_current: bool, now: u64) -> Self {
+        Self {
+            complete_from: message.number,
+            last: message.number,
+            origin: message.serial.map(|serial| serial.origin),
+            delivered_at: now,
+            follows_gap: false,
+            are_skips_losses: was_current || !message.is_counted,
+        }
+    }
+
+    /// Notes a further message, and returns how it follows those before it. `restarted` is from [`Self::begin`].
+    pub(super) fn advance(&mut self, restarted: Self, is_counted: bool) -> Novelty {
+        let number = restarted.last;
+        if number < self.complete_from && is_counted {
+            // It was neither delivered nor reported, and delivering it now would break the publisher's order. This one
+            // gap stands for all earlier messages.
+            self.complete_from = 0;
+            Novelty::Gap(0)
+        } else if number <= self.last {
+            Novelty::Repeated
+        } else if number - 1 == self.last {
+            *self = Self { complete_from: self.complete_from, ..restarted };
+            Novelty::New
+        } else if self.follows_gap {
+            *self = restarted;
+            Novelty::New
+        } else {
+            let lost = self.lost_before(&restarted);
+            self.last = number - 1;
+            Novelty::Gap(lost)
+        }
+    }
+
     /// How many messages are certainly lost between `last` and a later message.
     fn lost_before(&self, next: &Self) -> u32 {
         // A daemon that was frozen publishes what the publisher has long since repeated elsewhere. The messages between
@@ -69,19 +107,19 @@ impl Flow {
 pub(super) struct Flows {
     flows: LruCache<(PublisherId, Topic), Flow>,
     capacity: usize,
-    known_since: u64,
+    bytes: usize,
     was_current: bool,
 }
 
 impl Flows {
-    pub(super) fn new(capacity: usize, now: u64) -> Self {
+    pub(super) fn new(capacity: usize) -> Self {
         // A cache with a capacity would allocate all of it at once.
-        Self { flows: LruCache::unbounded(), capacity, known_since: now, was_current: false }
+        Self { flows: LruCache::unbounded(), capacity, bytes: 0, was_current: false }
     }
 
-    /// Every message that was delivered after this time is recognised if it comes again.
-    pub(super) fn known_since(&self) -> u64 {
-        self.known_since
+    /// The memory that the flows take.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Notes that the subscription is current.
@@ -91,8 +129,7 @@ impl Flows {
 
     /// Notes a gap that came from upstream, so that the same messages are not reported again. None stands for any
     /// topic.
-    pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>, now: u64) {
-        self.known_since = now;
+    pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>) {
         for ((_, topic), flow) in &mut self.flows {
             if gap_topic.is_none_or(|gap_topic| gap_topic == topic) {
                 flow.follows_gap = true;
@@ -102,46 +139,22 @@ impl Flows {
 
     /// Notes a message, and returns how it follows those before it.
     pub(super) fn insert(&mut self, message: FlowMessage<'_>, now: u64) -> Novelty {
-        let FlowMessage { publisher, topic, number, serial, is_counted } = message;
-        let key = (publisher, topic.clone());
-        // The flow as it would be if it began with this message.
-        let restarted = Flow {
-            complete_from: number,
-            last: number,
-            origin: serial.map(|serial| serial.origin),
-            delivered_at: now,
-            follows_gap: false,
-            are_skips_losses: self.was_current || !is_counted,
-        };
-        let Some(flow) = self.flows.get_mut(&key) else {
-            self.flows.put(key, restarted);
-            self.evict_excess();
-            return Novelty::New;
-        };
-        if number < flow.complete_from && is_counted {
-            // It was neither delivered nor reported, and delivering it now would break the publisher's order. This one
-            // gap stands for all earlier messages.
-            flow.complete_from = 0;
-            Novelty::Gap(0)
-        } else if number <= flow.last {
-            Novelty::Repeated
-        } else if number - 1 == flow.last {
-            *flow = Flow { complete_from: flow.complete_from, ..restarted };
-            Novelty::New
-        } else if flow.follows_gap {
-            *flow = restarted;
-            Novelty::New
-        } else {
-            let lost = flow.lost_before(&restarted);
-            flow.last = number - 1;
-            Novelty::Gap(lost)
+        let key = (message.publisher, message.topic.clone());
+        let restarted = Flow::begin(message, self.was_current, now);
+        if let Some(flow) = self.flows.get_mut(&key) {
+            return flow.advance(restarted, message.is_counted);
         }
+        self.flows.put(key, restarted);
+        self.bytes += flow_bytes(message.topic);
+        if self.flows.len() > self.capacity
+            && let Some(((_, topic), _)) = self.flows.pop_lru()
+        {
+            self.bytes -= flow_bytes(&topic);
+        }
+        Novelty::New
     }
+}
 
-    fn evict_excess(&mut self) {
-        while self.flows.len() > self.capacity {
-            let Some((_, evicted)) = self.flows.pop_lru() else { break };
-            self.known_since = self.known_since.max(evicted.delivered_at);
-        }
-    }
+fn flow_bytes(topic: &Topic) -> usize {
+    FLOW_BYTES + topic.as_str().len()
 }

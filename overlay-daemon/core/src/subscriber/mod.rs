@@ -10,6 +10,7 @@
 
 mod position;
 mod flows;
+mod reader_flows;
 mod doubt;
 mod reassembly;
 mod by_time;

@@ -4,14 +4,17 @@
 //!
 //! Times are milliseconds since 1970.
 
+use overlay_sync::ByteCounter;
+
 use super::buffer::{Buffer, Cursor, Entry, Item, JoinPoint};
 use super::doubt::Doubt;
-use super::flows::{FlowMessage, Flows, Novelty};
+use super::flows::Novelty;
 use super::position::Position;
+use super::reader_flows::ReaderFlows;
 use crate::counts::Cause;
 use crate::identity::Topic;
 
-/// The most pairs of publisher and topic whose last message is remembered, besides one for each topic.
+/// For so many pairs of publisher and topic, the last message is remembered, besides one for each topic.
 const MAX_FLOWS: usize = 512;
 /// A reader whose next item has waited for longer than this is behind.
 const MAX_WAIT_MS: u64 = 5_000;
@@ -34,7 +37,7 @@ pub enum Read<T> {
 pub struct Reader {
     /// Where it is now. The covered counts lose each origin in which the feed has caught up with them.
     point: JoinPoint,
-    flows: Flows,
+    flows: ReaderFlows,
     doubt: Option<Doubt>,
 }
 
@@ -42,7 +45,7 @@ impl Reader {
     /// A reader that joins at `point`. `topics` is the number of its topics.
     #[must_use]
     pub fn new(point: JoinPoint, topics: usize, now: u64) -> Self {
-        let mut reader = Self { point: point.clone(), flows: Flows::new(MAX_FLOWS + topics, now), doubt: None };
+        let mut reader = Self { point: point.clone(), flows: ReaderFlows::new(MAX_FLOWS + topics, now), doubt: None };
         reader.resume(point, now);
         reader
     }
@@ -107,6 +110,12 @@ impl Reader {
         self.doubt
     }
 
+    /// The memory of its own with which it remembers the last message of each publisher and topic.
+    #[must_use]
+    pub fn flow_bytes(&self) -> usize {
+        self.flows.bytes()
+    }
+
     /// Skips to a later cursor of its buffer. Nothing before that cursor may concern the reader.
     pub fn skip_to(&mut self, cursor: Cursor) {
         let point = &mut self.point;
@@ -149,7 +158,7 @@ impl Reader {
                 self.skip_to(buffer.head().clone());
                 return Read::CaughtUp;
             };
-            if let Some(item) = self.read_entry(entry, &wants, now) {
+            if let Some(item) = self.read_entry(entry, &wants, &buffer.counter, now) {
                 return Read::Item(item);
             }
         }
@@ -157,7 +166,13 @@ impl Reader {
 
     /// Moves past the entry at the cursor, and returns its item if the reader needs that. If a gap must come first, it
     /// returns the gap, and stays before the entry.
-    fn read_entry<T: Clone>(&mut self, entry: &Entry<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> Option<Item<T>> {
+    fn read_entry<T: Clone>(
+        &mut self,
+        entry: &Entry<T>,
+        wants: impl Fn(&Topic) -> bool,
+        counter: &ByteCounter,
+        now: u64,
+    ) -> Option<Item<T>> {
         let item = match self.needed_item(entry, wants) {
             None => None,
             Some(Item::Gap { missed, topic }) => {
@@ -166,11 +181,8 @@ impl Reader {
                 let missed = if self.point.covered.is_empty() { *missed } else { 0 };
                 Some(Item::Gap { missed, topic: topic.clone() })
             }
-            Some(message @ Item::Message { publisher, topic, number, serial, .. }) => {
-                let is_counted = entry.state.position.counts.is_some();
-                let in_flow =
-                    FlowMessage { publisher: *publisher, topic, number: *number, serial: *serial, is_counted };
-                match self.flows.insert(in_flow, now) {
+            Some(message @ Item::Message { topic, .. }) => {
+                match entry.record.as_ref().map_or(Novelty::New, |record| self.flows.insert(record, counter)) {
                     Novelty::New => Some(message.clone()),
                     Novelty::Repeated => None,
                     Novelty::Gap(missed) => return Some(Item::Gap { missed, topic: Some(topic.clone()) }),

@@ -131,7 +131,7 @@ impl SubscriptionState {
             position: start.position(time.unix_ms),
             watermark: start.watermark(time),
             start: Some(start),
-            flows: Flows::new(MAX_FLOWS, time.unix_ms),
+            flows: Flows::new(MAX_FLOWS),
             doubt: DoubtReporter::new(time),
             stream: None,
             last_frame_at: time.now,
@@ -227,7 +227,7 @@ impl SubscriptionState {
             match received {
                 Received::Progress(progress) => self.handle_progress(progress, time),
                 Received::Gap { missed, topic } => {
-                    self.flows.handle_gap(topic.as_ref(), time.unix_ms);
+                    self.flows.handle_gap(topic.as_ref());
                     self.position.is_exact = false;
                     return Some(Event::Gap { missed, topic });
                 }
@@ -328,6 +328,12 @@ impl SubscriptionState {
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
         self.doubt.reported()
+    }
+
+    /// The memory that it takes to remember the last message of each publisher and topic.
+    #[must_use]
+    pub fn flow_bytes(&self) -> usize {
+        self.flows.bytes()
     }
 
     /// Whether another daemon may serve the subscription better than the one in this session.

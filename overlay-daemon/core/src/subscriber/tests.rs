@@ -14,6 +14,7 @@ use crate::time::{Millis, Time};
 mod records;
 mod following;
 mod reading;
+mod sharing;
 
 const EPOCH: u64 = 1_700_000_000_000;
 

@@ -135,14 +135,14 @@ fn each_message_comes_once_or_is_reported_once() {
 
 #[test]
 fn the_least_recent_flow_is_evicted() {
-    let mut flows = Flows::new(2, 0);
+    let mut flows = Flows::new(2);
     let mut insert = |publisher, now| {
         let publisher = PublisherId([publisher; 16]);
         flows.insert(FlowMessage { publisher, topic: &news(), number: 1, serial: None, is_counted: true }, now)
     };
     let novelties = [insert(1, 10), insert(2, 20), insert(1, 30), insert(3, 40), insert(1, 50)];
     assert_eq!(novelties, [Novelty::New, Novelty::New, Novelty::Repeated, Novelty::New, Novelty::Repeated]);
-    assert_eq!(flows.known_since(), 20);
+    assert_eq!(flows.bytes(), 2 * 180);
 }
 
 #[test]

@@ -1,0 +1,184 @@
+//! The flows of a [`Reader`](super::Reader).
+//!
+//! A sidecar has thousands of readers, and most of them have had the same messages. So a feed makes one [`FlowRecord`]
+//! for each message, and a reader keeps only a reference to the last record of each flow, and 8 bytes of its own. It
+//! judges messages by the same rules as a subscription, in [`Flow`].
+//!
+//! Times are milliseconds since 1970.
+
+use std::sync::Arc;
+
+use overlay_sync::{ByteCounter, CountedBytes};
+
+use super::flows::{Flow, FlowMessage, Novelty};
+use crate::counts::Serial;
+use crate::identity::{Incarnation, Topic};
+use crate::message::PublisherId;
+
+/// What a record takes besides the text of its topic.
+const RECORD_BYTES: usize = 144;
+/// The table grows and evicts by at least so many flows at a time.
+const MIN_STEP: usize = 4;
+/// The [`Slot::complete_for`] of a flow that is complete from its beginning.
+const ALL: u16 = u16::MAX;
+
+/// The place of a message in its flow, which all readers of the message share.
+#[derive(Debug)]
+pub(super) struct FlowRecord {
+    publisher: PublisherId,
+    topic: Topic,
+    number: u64,
+    serial: Option<Serial>,
+    is_counted: bool,
+    received_at: u64,
+    /// A record can outlast its feed, so it counts its memory itself.
+    _memory: CountedBytes,
+}
+
+impl FlowRecord {
+    pub(super) fn new(message: FlowMessage<'_>, received_at: u64, counter: &ByteCounter) -> Arc<Self> {
+        let FlowMessage { publisher, topic, number, serial, is_counted } = message;
+        let _memory = counter.count(RECORD_BYTES + topic.as_str().len());
+        Arc::new(Self { publisher, topic: topic.clone(), number, serial, is_counted, received_at, _memory })
+    }
+
+    fn message(&self) -> FlowMessage<'_> {
+        let Self { publisher, number, serial, is_counted, .. } = *self;
+        FlowMessage { publisher, topic: &self.topic, number, serial, is_counted }
+    }
+
+    fn key(&self) -> (&[u8; 16], &Topic) {
+        (&self.publisher.0, &self.topic)
+    }
+
+    fn origin(&self) -> Option<Incarnation> {
+        self.serial.map(|serial| serial.origin)
+    }
+}
+
+/// A [`Flow`] in 16 bytes.
+#[derive(Debug)]
+struct Slot {
+    last: Arc<FlowRecord>,
+    /// The value of [`ReaderFlows::uses`] at the flow's last message.
+    used_at: u32,
+    /// So many numbers before the last one were delivered or reported too, at least. A message that repeats an even
+    /// earlier one causes a needless gap, but is not delivered again.
+    complete_for: u16,
+    follows_gap: bool,
+    are_skips_losses: bool,
+}
+
+impl Slot {
+    /// Packs a flow whose last message is `last`.
+    fn new(flow: Flow, last: Arc<FlowRecord>, used_at: u32) -> Self {
+        let complete_for = match flow.complete_from {
+            0 => ALL,
+            first => u16::try_from(flow.last - first).unwrap_or(ALL).min(ALL - 1),
+        };
+        Self { last, used_at, complete_for, follows_gap: flow.follows_gap, are_skips_losses: flow.are_skips_losses }
+    }
+
+    fn flow(&self) -> Flow {
+        let last = &self.last;
+        Flow {
+            complete_from: if self.complete_for == ALL { 0 } else { last.number - u64::from(self.complete_for) },
+            last: last.number,
+            origin: last.origin(),
+            delivered_at: last.received_at,
+            follows_gap: self.follows_gap,
+            are_skips_losses: self.are_skips_losses,
+        }
+    }
+}
+
+/// Remembers at least the `capacity` flows that were used last. The next message of an evicted flow counts as its first.
+#[derive(Debug)]
+pub(super) struct ReaderFlows {
+    /// Ordered by publisher and topic. A hash table would take twice the memory.
+    slots: Vec<Slot>,
+    capacity: usize,
+    /// Counts the messages, and wraps around.
+    uses: u32,
+    known_since: u64,
+    was_current: bool,
+}
+
+impl ReaderFlows {
+    pub(super) fn new(capacity: usize, now: u64) -> Self {
+        Self { slots: Vec::new(), capacity, uses: 0, known_since: now, was_current: false }
+    }
+
+    /// The memory that it shares with no other reader.
+    pub(super) fn bytes(&self) -> usize {
+        self.slots.capacity() * size_of::<Slot>()
+    }
+
+    /// Every message that was received after this time is recognised if it comes again.
+    pub(super) fn known_since(&self) -> u64 {
+        self.known_since
+    }
+
+    /// Notes that the reader is current.
+    pub(super) fn handle_current(&mut self) {
+        self.was_current = true;
+    }
+
+    /// Notes a gap that came from the feed, so that the same messages are not reported again. None stands for any topic.
+    pub(super) fn handle_gap(&mut self, gap_topic: Option<&Topic>, now: u64) {
+        self.known_since = now;
+        for slot in &mut self.slots {
+            if gap_topic.is_none_or(|gap_topic| *gap_topic == slot.last.topic) {
+                slot.follows_gap = true;
+            }
+        }
+    }
+
+    /// Notes a message, and returns how it follows those before it.
+    pub(super) fn insert(&mut self, record: &Arc<FlowRecord>, counter: &ByteCounter) -> Novelty {
+        self.uses = self.uses.wrapping_add(1);
+        let restarted = Flow::begin(record.message(), self.was_current, record.received_at);
+        let slot = match self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key()) {
+            Ok(index) => &mut self.slots[index],
+            Err(index) => {
+                self.add(index, Slot::new(restarted, Arc::clone(record), self.uses));
+                return Novelty::New;
+            }
+        };
+        let mut flow = slot.flow();
+        let novelty = flow.advance(restarted, record.is_counted);
+        let last = if novelty == Novelty::New {
+            Arc::clone(record)
+        } else if flow.last == slot.last.number {
+            Arc::clone(&slot.last)
+        } else {
+            // A gap has moved the flow to a message that no feed has had.
+            FlowRecord::new(FlowMessage { number: flow.last, ..slot.last.message() }, flow.delivered_at, counter)
+        };
+        *slot = Slot::new(flow, last, self.uses);
+        novelty
+    }
+
+    fn add(&mut self, index: usize, slot: Slot) {
+        // Finding the oldest flows takes a pass over all, so they are evicted in batches.
+        let max_len = self.capacity + MIN_STEP.max(self.capacity / 16);
+        let len = self.slots.len();
+        if len == self.slots.capacity() {
+            self.slots.reserve_exact(MIN_STEP.max(len / 4).min(max_len - len));
+        }
+        self.slots.insert(index, slot);
+        if self.slots.len() == max_len {
+            self.evict_excess();
+        }
+    }
+
+    fn evict_excess(&mut self) {
+        let uses = self.uses;
+        let age = |slot: &Slot| uses.wrapping_sub(slot.used_at);
+        let mut ages: Vec<u32> = self.slots.iter().map(age).collect();
+        let (_, &mut evicted_age, _) = ages.select_nth_unstable(self.capacity);
+        for evicted in self.slots.extract_if(.., |slot| age(slot) >= evicted_age) {
+            self.known_since = self.known_since.max(evicted.last.received_at);
+        }
+    }
+}

@@ -17,6 +17,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::budget::Budget;
+
+mod metered;
 mod invalid_head;
 mod tunnel;
 mod unread_body;
@@ -24,11 +27,17 @@ mod idle;
 mod connection;
 
 use idle::IdleConnections;
+pub use metered::RECEIVE_BUFFER_BYTES;
+use metered::{Meter, MeteredStream};
 pub use tunnel::Tunnel;
 
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, and an
 /// immediate retry would fail too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The longest pause after an accept while uploads flood the server. They wait in the backlog, and probes still pass.
+const MAX_FLOOD_DELAY: Duration = Duration::from_millis(100);
+/// How often the server looks whether that flood is over.
+const FLOOD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What happens to a new connection while there are [`Limits::max_connections`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,18 +114,25 @@ pub enum Routed<'a> {
 pub struct Routes {
     router: Router,
     shortcut: Option<Arc<dyn Shortcut>>,
+    budget: Arc<Budget>,
 }
 
 impl Routes {
     /// Only those requests reach the router that `shortcut` does not answer.
     pub fn with_shortcut(router: Router, shortcut: impl Shortcut + 'static) -> Self {
-        Self { router, shortcut: Some(Arc::new(shortcut)) }
+        Self { router, shortcut: Some(Arc::new(shortcut)), budget: Arc::default() }
+    }
+
+    /// Counts the memory of connections in `budget`. Refusing requests is up to the routes.
+    #[must_use]
+    pub fn with_budget(self, budget: Arc<Budget>) -> Self {
+        Self { budget, ..self }
     }
 }
 
 impl From<Router> for Routes {
     fn from(router: Router) -> Self {
-        Self { router, shortcut: None }
+        Self { router, shortcut: None, budget: Arc::default() }
     }
 }
 
@@ -129,7 +145,9 @@ pub async fn serve(
     on_accept_error: impl Fn(&io::Error),
     cancel: CancellationToken,
 ) {
-    let server = Arc::new(connection::Server { routes: routes.into(), limits, idle: IdleConnections::new() });
+    let routes = routes.into();
+    let meter = Meter::new(Arc::clone(&routes.budget));
+    let server = Arc::new(connection::Server { routes, limits, idle: IdleConnections::new() });
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -141,7 +159,7 @@ pub async fn serve(
             accepted = listener.accept() => accepted,
         };
         let stream = match accepted {
-            Ok((stream, _)) => stream,
+            Ok((stream, _)) => MeteredStream::new(stream, Arc::clone(&meter)),
             Err(error) => {
                 on_accept_error(&error);
                 if lacks_descriptors(&error) && !connections.is_empty() {
@@ -163,6 +181,11 @@ pub async fn serve(
                 oldest_first.pop_front().inspect(AbortHandle::abort);
             }
             oldest_first.push_back(connection);
+        }
+        let mut delay = Duration::ZERO;
+        while delay < MAX_FLOOD_DELAY && meter.is_flooded() {
+            sleep(FLOOD_INTERVAL).await;
+            delay += FLOOD_INTERVAL;
         }
     }
     drop(listener);

@@ -17,13 +17,13 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use super::idle::IdleConnections;
 use super::invalid_head::Socket;
+use super::metered::MeteredStream;
 use super::{Limits, Routed, Routes, Tunnel, unread_body};
 
 /// A kept connection without a whole head for this long has paused. A burst of connections has buffers for so long.
@@ -64,9 +64,7 @@ enum End {
 }
 
 impl Server {
-    pub(super) async fn serve(self: Arc<Self>, mut stream: TcpStream, cancel: CancellationToken) {
-        // The parts of a streamed response must not wait for each other.
-        let _ = stream.set_nodelay(true);
+    pub(super) async fn serve(self: Arc<Self>, mut stream: MeteredStream, cancel: CancellationToken) {
         let answering = self.answer_requests(&mut stream, &cancel);
         let end = match self.limits.total_timeout {
             Some(total) => timeout(total, answering).await.unwrap_or(End::Active),
@@ -74,6 +72,7 @@ impl Server {
         };
         if let Some(linger) = self.limits.linger
             && end == End::Active
+            && !stream.is_evicted()
         {
             let mut lingering = pin!(timeout(linger, unread_body::linger(&mut stream)));
             if cancel.run_until_cancelled(&mut lingering).await.is_none() {
@@ -82,7 +81,7 @@ impl Server {
         }
     }
 
-    async fn answer_requests(&self, stream: &mut TcpStream, cancel: &CancellationToken) -> End {
+    async fn answer_requests(&self, stream: &mut MeteredStream, cancel: &CancellationToken) -> End {
         let mut head = Bytes::new();
         let mut head_deadline = None;
         // Without the box, an idle connection would keep the memory of this large future.
@@ -94,7 +93,8 @@ impl Server {
             // Some clients send an empty line after a body (RFC 9112, 2.2).
             if head.trim_ascii().is_empty() {
                 head = Bytes::new();
-                if !self.idle.await_request(stream, cancel).await {
+                stream.handle_pause();
+                if !self.idle.await_request(stream.get_ref(), cancel).await {
                     return End::Idle;
                 }
             } else if Instant::now() >= *head_deadline.get_or_insert(Instant::now() + self.limits.head_timeout) {
@@ -108,7 +108,7 @@ impl Server {
     /// client's, and it is told: they are not logged.
     async fn answer_until_pause(
         &self,
-        stream: &mut TcpStream,
+        stream: &mut MeteredStream,
         head: Bytes,
         cancel: &CancellationToken,
     ) -> Option<Pause> {

@@ -8,18 +8,19 @@ use std::task::{Context, Poll};
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
+
+use super::metered::MeteredStream;
 
 /// A connection that holds back a last answer with an error status and no body. Only its owner shuts it down.
 pub(super) struct Socket<'a> {
-    stream: &'a mut TcpStream,
+    stream: &'a mut MeteredStream,
     /// What has been read from `stream` before, and is read again first.
     unread: Bytes,
     held: Option<StatusCode>,
 }
 
 impl<'a> Socket<'a> {
-    pub(super) fn new(stream: &'a mut TcpStream, unread: Bytes) -> Self {
+    pub(super) fn new(stream: &'a mut MeteredStream, unread: Bytes) -> Self {
         Self { stream, unread, held: None }
     }
 

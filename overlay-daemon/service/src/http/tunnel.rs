@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
-use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+
+use super::metered::MeteredStream;
 
 /// The buffer of each direction. It takes a whole piece of an object, which tokio's 8 KiB would pass in eight writes.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -12,16 +12,16 @@ const BUFFER_BYTES: usize = 64 << 10;
 trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-type FarEnd = (Box<dyn Duplex>, OwnedSemaphorePermit);
+type FarEnd = (Box<dyn Duplex>, Box<dyn Send>);
 
 /// The extension of a response with the status 101. The client must wait for that before it sends more.
 #[derive(Clone, Default)]
 pub struct Tunnel(Arc<Mutex<Option<FarEnd>>>);
 
 impl Tunnel {
-    /// A tunnel to `far_end`, which holds `permit` until it closes.
-    pub fn new(far_end: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, permit: OwnedSemaphorePermit) -> Self {
-        Self(Arc::new(Mutex::new(Some((Box::new(far_end), permit)))))
+    /// A tunnel to `far_end`, which holds `guard` until it closes.
+    pub fn new(far_end: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, guard: impl Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(Some((Box::new(far_end), Box::new(guard))))))
     }
 
     fn take(&self) -> Option<FarEnd> {
@@ -34,8 +34,8 @@ impl Tunnel {
     }
 
     /// Passes bytes in both directions until they end, if there is a far end.
-    pub(super) async fn run(&self, stream: &mut TcpStream) {
-        if let Some((mut far_end, _permit)) = self.take() {
+    pub(super) async fn run(&self, stream: &mut MeteredStream) {
+        if let Some((mut far_end, _guard)) = self.take() {
             let _ = copy_bidirectional_with_sizes(stream, &mut far_end, BUFFER_BYTES, BUFFER_BYTES).await;
         }
     }

@@ -13,8 +13,9 @@ use axum::http::header::CONNECTION;
 use axum::response::Response;
 use hyper::body::{Frame, Incoming, SizeHint};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use super::metered::MeteredStream;
 
 /// A client that sends nothing for this long has sent everything.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -38,10 +39,15 @@ impl Reading {
 
 /// Discards what the client still sends. Closing a socket with unread bytes resets the connection, and the client would
 /// see that instead of its answer.
-pub(super) async fn linger(stream: &mut TcpStream) {
+pub(super) async fn linger(stream: &mut MeteredStream) {
     let _ = stream.shutdown().await;
     let mut discarded = vec![0; 16 * 1_024];
-    while let Ok(Ok(1..)) = timeout(SILENCE, stream.read(&mut discarded)).await {}
+    while let Ok(Ok(length @ 1..)) = timeout(SILENCE, stream.read(&mut discarded)).await {
+        // After a full read, more waits in the kernel.
+        if length == discarded.len() {
+            stream.handle_refused_upload();
+        }
+    }
 }
 
 /// A body that notes when it was read to its end.

@@ -166,6 +166,10 @@ impl Driver {
         self.subscription.doubt()
     }
 
+    pub(crate) fn flow_bytes(&self) -> usize {
+        self.subscription.flow_bytes()
+    }
+
     /// Waits for what happens next. An error ends the subscription.
     pub(super) async fn next(&mut self) -> Result<Outcome, SubscribeError> {
         if let Some(event) = self.subscription.poll_event(self.time) {

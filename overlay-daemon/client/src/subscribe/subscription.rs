@@ -87,6 +87,8 @@ pub struct State {
     pub doubt: Option<subscriber::Doubt>,
     /// The number of the message, if the update is one.
     pub serial: Option<Serial>,
+    /// The memory that the subscription takes to recognise repeated messages.
+    pub flow_bytes: usize,
 }
 
 /// A stream of [`Event`]s. It reconnects and resumes by itself, and ends only after an error that no other session can
@@ -102,7 +104,7 @@ pub struct Subscription {
 
 impl Subscription {
     pub(crate) fn new(driver: Driver) -> Self {
-        let state = State { position: driver.position(), doubt: driver.doubt(), serial: None };
+        let state = State { position: driver.position(), doubt: driver.doubt(), serial: None, flow_bytes: 0 };
         let updates = futures::stream::unfold(Some(Box::new(driver)), async |driver| {
             let mut driver = driver?;
             let outcome = driver.next().await;
@@ -110,7 +112,8 @@ impl Subscription {
                 Ok(Outcome::Event(subscriber::Event::Message(message))) => message.serial,
                 _ => None,
             };
-            let state = State { position: driver.position(), doubt: driver.doubt(), serial };
+            let state =
+                State { position: driver.position(), doubt: driver.doubt(), serial, flow_bytes: driver.flow_bytes() };
             let rest = outcome.is_ok().then_some(driver);
             Some(((outcome.map(update), state), rest))
         });

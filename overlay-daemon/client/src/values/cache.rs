@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use futures::FutureExt;
 use overlay_core::identity::{TenantId, TopicFilter};
 use overlay_core::time::{Millis, Time};
-use overlay_core::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, View};
+use overlay_core::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, StaleSession, Update, View};
 use overlay_service::restart::catch_panic;
 use overlay_transport::clock::Clock;
 use tokio::sync::Notify;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::error::ValueError;
 use super::feed::{FeedId, FeedSignals, FeedSpec, FeedStatus};
 use super::sessions::SessionPool;
+use super::shared_memory::SharedMemory;
 use super::token_snapshot::{AcceptedToken, TokenSnapshot};
 use crate::elapsed::ElapsedClock;
 
@@ -41,6 +42,7 @@ impl Drop for Feed {
         let mut state = self.cache.lock();
         state.feeds.remove(&self.id);
         state.view(self.id.tenant).remove_mirror(self.id.mirror);
+        state.count_memory();
     }
 }
 
@@ -92,6 +94,7 @@ struct State {
     feeds: BTreeMap<FeedId, Registration>,
     /// How to wake each open reader.
     readers: BTreeMap<(TenantId, ReaderId), Arc<Notify>>,
+    memory: Option<SharedMemory>,
 }
 
 impl State {
@@ -108,7 +111,14 @@ impl State {
                 changed.notify_one();
             }
         }
+        self.count_memory();
         result
+    }
+
+    fn count_memory(&mut self) {
+        if let Some(memory) = &mut self.memory {
+            memory.update(self.views.values().map(View::memory).sum(), self.feeds.len());
+        }
     }
 
     fn find_feed(&self, spec: &FeedSpec) -> Option<(&FeedId, &Registration)> {
@@ -160,7 +170,8 @@ pub(crate) struct Cache {
 impl Cache {
     pub(crate) fn new(clock: Clock) -> Self {
         let clock = ElapsedClock::new(clock);
-        let state = State { clock, views: BTreeMap::new(), feeds: BTreeMap::new(), readers: BTreeMap::new() };
+        let state =
+            State { clock, views: BTreeMap::new(), feeds: BTreeMap::new(), readers: BTreeMap::new(), memory: None };
         Self { sessions: SessionPool::new(), state: Mutex::new(state) }
     }
 
@@ -212,6 +223,15 @@ impl Cache {
         let (&id, _) =
             state.feeds.iter().find(|(id, feed)| id.tenant == tenant && feed.is_readable_with(token, time))?;
         state.with_view(tenant, |view| read(view, id.mirror, time))
+    }
+
+    pub(super) fn count_in(&self, memory: SharedMemory) {
+        self.lock().memory = Some(memory);
+    }
+
+    /// Evicts about `bytes` of what no watch needs.
+    pub(super) fn evict_reads(&self, tenant: TenantId, bytes: u64) {
+        self.with_view(tenant, |view, time| view.evict_reads(view.mirrored_bytes().saturating_sub(bytes), time.now));
     }
 
     pub(super) fn size(&self) -> CacheSize {
@@ -308,6 +328,22 @@ impl Cache {
 
 /// What the tasks of feeds call.
 impl Cache {
+    /// Passes an update to the mirror of a feed, and keeps all mirrors within `max_bytes` and the shared memory.
+    pub(super) fn handle_update(&self, id: FeedId, update: Update, max_bytes: u64) -> Result<(), StaleSession> {
+        let mut state = self.lock();
+        let time = state.clock.time();
+        let before = state.view(id.tenant).mirrored_bytes();
+        let after = state.with_view(id.tenant, |view| {
+            view.handle_update(id.mirror, update, time)?;
+            view.make_room(id.mirror, max_bytes, time.now);
+            Ok(view.mirrored_bytes())
+        })?;
+        if let Some(max_bytes) = state.memory.as_ref().and_then(|memory| memory.max_mirrored(before, after)) {
+            state.with_view(id.tenant, |view| view.make_room(id.mirror, max_bytes, time.now));
+        }
+        Ok(())
+    }
+
     /// Lets `token` read the copy `id`, because a daemon has accepted it.
     ///
     /// A renewed fixed token gets a copy of its own. That inherits the values of the previous token's copy, so that

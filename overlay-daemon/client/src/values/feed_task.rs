@@ -291,12 +291,7 @@ impl FeedTask {
 
     async fn handle_update(&self, stream: &mut Stream, payload: &[u8]) -> Result<(), ValueError> {
         let update = Update::decode(payload).ok_or(MALFORMED)?;
-        let handled = self.cache.with_view(self.id.tenant, |view, time| {
-            let handled = view.handle_update(self.id.mirror, update, time);
-            view.make_room(self.id.mirror, self.max_bytes, time.now);
-            handled
-        });
-        handled.map_err(ValueError::stale_session)?;
+        self.cache.handle_update(self.id, update, self.max_bytes).map_err(ValueError::stale_session)?;
         if !stream.is_accepted {
             stream.is_accepted = true;
             self.handle_accepted(&stream.token);

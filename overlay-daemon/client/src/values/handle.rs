@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::identity::TenantId;
+use overlay_sync::ByteCounter;
 
 use super::cache::Cache;
 use super::copies::{Copies, CopyStats};
 use super::error::ValueError;
+use super::shared_memory::SharedMemory;
 use super::token_snapshot::TokenSnapshot;
 use crate::connection::endpoint::Connector;
 use crate::timeouts;
@@ -121,6 +123,19 @@ impl Values {
     #[must_use]
     pub fn in_sessions_of_watches(self) -> Self {
         Self { borrows_sessions: true, ..self }
+    }
+
+    /// Counts what all clones of this client hold in `counter`, and lets copies and watches grow only while that is below
+    /// `limit`. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    pub fn count_in(&self, counter: &ByteCounter, limit: u64) {
+        self.cache.count_in(SharedMemory::new(counter, limit));
+    }
+
+    /// Evicts about `bytes` of the copied values that no watch needs. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    pub fn evict_reads(&self, bytes: u64) {
+        self.cache.evict_reads(self.tenant, bytes);
     }
 
     /// What all clones of this client hold in memory, and how many reads were answered from there.

@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | `types`, `error`, `set`, `token_snapshot` | what requests take and return |
 //! | `shared_session`, `request_stream`, `sessions` | the sessions for requests, and their pool |
-//! | `feed`, `cache`, `feed_task`, `copies`, `watch` | feeds, and what reads from them |
+//! | `feed`, `shared_memory`, `cache`, `feed_task`, `copies`, `watch` | feeds, and what reads from them |
 //! | `handle` | [`Values`] and its settings |
 //! | `request`, `exchange` | the retries of a request, and what each attempt sends |
 //! | `read`, `contents`, `write` | the methods that applications call |
@@ -26,6 +26,7 @@ mod shared_session;
 mod request_stream;
 mod sessions;
 mod feed;
+mod shared_memory;
 mod cache;
 mod feed_task;
 mod copies;

@@ -62,6 +62,13 @@ impl ValueSet {
         &self.0
     }
 
+    /// The bytes that the values take. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.bytes()
+    }
+
     /// How many values were added.
     #[must_use]
     pub fn len(&self) -> usize {

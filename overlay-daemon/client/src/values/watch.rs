@@ -194,7 +194,8 @@ impl Watch {
                 "the watch was not read for longer than deletions are remembered: watch again".to_owned(),
             ),
             ReadError::TooLarge => ValueError::Unknown(format!(
-                "the watched values take more than {} MiB: watch fewer keys, or raise this process's memory limit",
+                "the watched values take more than {} MiB, or more than is free: watch fewer keys, or \
+                 raise this process's memory limit",
                 self.max_bytes >> 20
             )),
             ReadError::Forbidden => ValueError::Rejected(Rejection {

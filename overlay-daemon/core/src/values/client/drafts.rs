@@ -46,6 +46,12 @@ impl Drafts {
         self.len += 1;
     }
 
+    /// The bytes that the entries take.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// How many entries there are.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -18,6 +18,9 @@ use crate::values::model::store::Store;
 use crate::values::records::client_record::Update;
 use crate::values::records::standing::Standing;
 
+/// What a key or prefix of a mirror takes, apart from its values.
+const INTEREST_BYTES: u64 = 320;
+
 /// Names a mirror of a view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MirrorId(u64);
@@ -54,6 +57,13 @@ impl View {
     #[must_use]
     pub fn mirrored_bytes(&self) -> u64 {
         self.mirrors.values().map(|mirror| mirror.store().bytes()).sum()
+    }
+
+    /// The bytes of everything that it holds. An entry counts for each store that has it.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        let interests: usize = self.mirrors.values().map(Mirror::interest_count).sum();
+        self.stores().map(Store::bytes).sum::<u64>() + INTEREST_BYTES * interests as u64
     }
 
     /// How many values and tombstones the mirrors have.
@@ -115,15 +125,20 @@ impl View {
     /// Above half of that, unwatched interests are evicted, first from the mirror that was used least recently. Above
     /// all of it, the watches of the mirror that has grown end.
     pub fn make_room(&mut self, grown: MirrorId, max_bytes: u64, now: Millis) {
-        while let Some(excess) = self.bytes_above(max_bytes / 2) {
-            let evictable = self.mirrors.values_mut().filter(|mirror| mirror.has_unwatched());
-            let Some(mirror) = evictable.min_by_key(|mirror| mirror.used_at()) else { break };
-            mirror.evict_reads(excess, now);
-        }
+        self.evict_reads(max_bytes / 2, now);
         if let Some(excess) = self.bytes_above(max_bytes)
             && let Some(mirror) = self.mirrors.get_mut(&grown)
         {
             mirror.end_watches(excess);
+        }
+    }
+
+    /// Evicts unwatched interests until the mirrors take at most `max_bytes`, or none is left.
+    pub fn evict_reads(&mut self, max_bytes: u64, now: Millis) {
+        while let Some(excess) = self.bytes_above(max_bytes) {
+            let evictable = self.mirrors.values_mut().filter(|mirror| mirror.has_unwatched());
+            let Some(mirror) = evictable.min_by_key(|mirror| mirror.used_at()) else { break };
+            mirror.evict_reads(excess, now);
         }
     }
 

@@ -25,6 +25,10 @@ impl Mirror {
         self.interests.all().len() == 0
     }
 
+    pub(crate) fn interest_count(&self) -> usize {
+        self.interests.all().len()
+    }
+
     pub(crate) fn used_at(&self) -> Millis {
         self.used_at
     }

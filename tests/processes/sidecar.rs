@@ -25,6 +25,7 @@ mod followers;
 mod full_links;
 mod heartbeats;
 mod large_values;
+mod memory;
 mod metrics;
 mod objects;
 mod proxies;

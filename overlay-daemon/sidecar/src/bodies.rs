@@ -8,29 +8,32 @@ use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, StatusCode};
 use futures::TryStreamExt;
 use overlay_core::frame::MAX_MESSAGE_BYTES;
+use overlay_service::budget::{Budget, Priority};
+use overlay_sync::CountedBytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
+use super::memory::{self, SMALL_BODY_BYTES};
 use super::problem::Problem;
 
 /// How long an application may take to send a body.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the bodies in a [`Budget`] may take together.
-pub(super) const BUDGET_BYTES: usize = 16 << 20;
+/// What the bodies in a [`Quota`] may take together.
+pub(super) const QUOTA_BYTES: usize = 16 << 20;
 
 /// Bounds the bodies that don't become new messages: forms of subscriptions, values, and repeated requests. A further request
 /// waits before its body is read.
 #[derive(Debug)]
-pub(super) struct Budget(Semaphore);
+pub(super) struct Quota(Semaphore);
 
-impl Default for Budget {
+impl Default for Quota {
     fn default() -> Self {
-        Self(Semaphore::new(BUDGET_BYTES))
+        Self(Semaphore::new(QUOTA_BYTES))
     }
 }
 
-impl Budget {
+impl Quota {
     /// Waits until a body of `bytes` fits.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Problem> {
         let permit = timeout(BODY_TIMEOUT, self.0.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))).await;
@@ -47,7 +50,20 @@ pub(super) fn max_bytes(request: &Request) -> usize {
 }
 
 /// Reads a body of at most 1 MiB. `too_large` says what that limit means for this request.
-pub(super) async fn read(request: Request, too_large: &str) -> Result<Bytes, Problem> {
+pub(super) async fn read(budget: &Budget, request: Request, too_large: &str) -> Result<Bytes, Problem> {
+    let max_bytes = max_bytes(&request);
+    // The request itself counts for a small body.
+    if max_bytes <= SMALL_BODY_BYTES {
+        return collect(request, too_large).await;
+    }
+    let mut counted = memory::admit(budget, Priority::Brief, max_bytes)?;
+    let body = collect(request, too_large).await?;
+    counted.set(body.len());
+    // A message can outlast its request.
+    Ok(memory::guarded(body, counted))
+}
+
+async fn collect(request: Request, too_large: &str) -> Result<Bytes, Problem> {
     let body = timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await;
     let body = body.map_err(|_| late())?;
     body.map_err(|rejection| match rejection.status() {
@@ -57,7 +73,14 @@ pub(super) async fn read(request: Request, too_large: &str) -> Result<Bytes, Pro
 }
 
 /// Reads a body of at most `max_bytes` into one buffer. [`read`] would hold it twice, in parts and as a whole.
-pub(super) async fn read_large(request: Request, max_bytes: usize, too_large: &str) -> Result<Vec<u8>, Problem> {
+pub(super) async fn read_large(
+    budget: &Budget,
+    request: Request,
+    max_bytes: usize,
+    too_large: &str,
+) -> Result<(Vec<u8>, CountedBytes), Problem> {
+    // The buffer takes memory only as it is filled.
+    let mut counted = budget.count(0);
     let mut parts = request.into_body().into_data_stream();
     let mut body = Vec::with_capacity(max_bytes);
     let reading = async {
@@ -65,12 +88,14 @@ pub(super) async fn read_large(request: Request, max_bytes: usize, too_large: &s
             if body.len() + part.len() > max_bytes {
                 return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large));
             }
+            drop(memory::admit(budget, Priority::Upload, part.len())?);
             body.extend_from_slice(&part);
+            counted.set(body.len());
         }
         Ok(())
     };
     timeout(BODY_TIMEOUT, reading).await.map_err(|_| late())??;
-    Ok(body)
+    Ok((body, counted))
 }
 
 fn late() -> Problem {

@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::Shared;
 use lru::LruCache;
 use overlay_client::{PublishError, Receipt, Topic};
+use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ const MIN_KEYS: usize = 4_096;
 /// With so many attempts, those that have ended are removed. The client lets half as many messages wait.
 const MAX_ATTEMPTS: usize = 512;
 /// The memory that a remembered key takes.
-const KEY_BYTES: usize = 128;
+pub(super) const KEY_BYTES: usize = 128;
 /// Room for 33,000 keys a second, which is more than one sidecar can publish.
 const MAX_DEFAULT_KEYS: usize = 10_000_000;
 
@@ -89,6 +90,7 @@ struct Keys {
     attempts: HashMap<Key, Arc<Attempt>>,
     /// Ordered by `used_at`.
     ended: LruCache<Key, Ended>,
+    memory: CountedBytes,
 }
 
 /// What remains of an attempt whose message the mesh has, or may have.
@@ -100,8 +102,8 @@ struct Ended {
 }
 
 impl Idempotency {
-    pub(super) fn new(max_keys: NonZeroUsize) -> Self {
-        let keys = Keys { attempts: HashMap::new(), ended: LruCache::unbounded() };
+    pub(super) fn new(max_keys: NonZeroUsize, counter: &ByteCounter) -> Self {
+        let keys = Keys { attempts: HashMap::new(), ended: LruCache::unbounded(), memory: counter.count(0) };
         Self { max_keys: max_keys.get(), keys: Mutex::new(keys) }
     }
 
@@ -118,6 +120,16 @@ impl Idempotency {
         keys.attempts.contains_key(&key) || keys.ended.peek(&key).is_some_and(|ended| ended.is_accepted)
     }
 
+    /// Whether the budget decides about a new key. The first keys always fit, and one beyond the maximum gets its 429.
+    pub(super) fn needs_admission(&self) -> bool {
+        (MIN_KEYS..self.max_keys).contains(&self.keys.lock().unwrap_or_else(PoisonError::into_inner).len())
+    }
+
+    /// Frees the keys whose time is over, as the next attempt would.
+    pub(super) fn forget_expired(&self, now: Instant) {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner).forget_old(MIN_KEYS, None, now);
+    }
+
     /// The attempt to publish a request: the last one with its key, unless nothing came of it.
     pub(super) fn attempt(&self, request: KeyedRequest, now: Instant) -> Result<Arc<Attempt>, Problem> {
         let KeyedRequest { key, fingerprint, .. } = request;
@@ -126,7 +138,7 @@ impl Idempotency {
         if is_crowded || keys.attempts.contains_key(&key) {
             keys.collect_ended(now);
         }
-        keys.forget_old(MIN_KEYS.min(self.max_keys - 1), &key, now);
+        keys.forget_old(MIN_KEYS.min(self.max_keys - 1), Some(&key), now);
         if let Some(attempt) = keys.attempts.get(&key) {
             return attempt.fingerprint.check(fingerprint).map(|()| Arc::clone(attempt));
         }
@@ -173,11 +185,12 @@ impl Keys {
     }
 
     /// Forgets the keys whose time is over, but for the newest `kept`, and stops at the key `in_use`.
-    fn forget_old(&mut self, kept: usize, in_use: &Key, now: Instant) {
-        let is_old = |(key, ended): (&Key, &Ended)| key != in_use && ended.used_at + RETENTION <= now;
+    fn forget_old(&mut self, kept: usize, in_use: Option<&Key>, now: Instant) {
+        let is_old = |(key, ended): (&Key, &Ended)| Some(key) != in_use && ended.used_at + RETENTION <= now;
         while self.len() > kept && self.ended.peek_lru().is_some_and(is_old) {
             self.ended.pop_lru();
         }
+        self.memory.set(self.len() * KEY_BYTES);
     }
 }
 

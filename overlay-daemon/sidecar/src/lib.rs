@@ -26,17 +26,21 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::future::{OptionFuture, join};
 use overlay_client::{Client, Endpoint, FixedToken, Token};
+use overlay_service::budget::Budget;
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
+use overlay_sync::ByteCounter;
 use overlay_transport::DescriptorLimit;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub mod format;
 
 mod problem;
+mod memory;
+mod outbox;
 mod authorization;
 mod bodies;
 mod digest;
@@ -111,11 +115,15 @@ pub struct Options {
 struct Sidecar {
     client: Client,
     octet_stream: OctetStream,
-    bodies: bodies::Budget,
-    /// The bodies with many values have their own budget, so that a single write never waits for one of them.
-    value_sets: bodies::Budget,
-    content_cache: values::ContentCache,
-    idempotency: Idempotency,
+    /// Everything that grows with clients or data takes from this: see [`memory`].
+    budget: Arc<Budget>,
+    requests: memory::Requests,
+    bodies: bodies::Quota,
+    /// The bodies with many values have their own quota, so that a single write never waits for one of them.
+    value_sets: bodies::Quota,
+    content_cache: Arc<values::ContentCache>,
+    pages: values::Pages,
+    idempotency: Arc<Idempotency>,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
     object_turns: Arc<object_turns::Turns>,
@@ -125,6 +133,26 @@ struct Sidecar {
     memory_limit: Option<usize>,
     metrics: Arc<Metrics>,
     readiness: Arc<Readiness>,
+}
+
+/// The budget in a container with `memory_limit`. When it is used up, it evicts what is cheapest to lose first.
+fn budget(
+    counter: ByteCounter,
+    memory_limit: Option<usize>,
+    client: &Client,
+    contents: Arc<values::ContentCache>,
+    idempotency: Arc<Idempotency>,
+) -> Budget {
+    let limit = memory_limit.map(memory_limit::budget_in);
+    let values = client.values();
+    values.count_in(&counter, limit.unwrap_or(u64::MAX));
+    Budget::new(counter.clone(), limit, move |bytes| {
+        let target = counter.total().saturating_sub(bytes);
+        let excess = || counter.total().saturating_sub(target);
+        idempotency.forget_expired(Instant::now());
+        contents.evict(excess());
+        values.evict_reads(excess());
+    })
 }
 
 /// Serves applications and Prometheus until SIGTERM or SIGINT, and then answers the requests that have begun.
@@ -149,25 +177,33 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     let drained = CancellationToken::new();
     let metrics = Arc::new(Metrics::new()?);
     let memory_limit = memory_limit::read();
+    let counter = ByteCounter::default();
+    let content_cache = Arc::new(values::ContentCache::new(&counter));
+    let max_keys = max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit));
+    let idempotency = Arc::new(Idempotency::new(max_keys, &counter));
+    let budget = Arc::new(budget(counter, memory_limit, &client, Arc::clone(&content_cache), Arc::clone(&idempotency)));
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,
-        bodies: bodies::Budget::default(),
-        value_sets: bodies::Budget::default(),
-        content_cache: values::ContentCache::new(),
-        idempotency: Idempotency::new(max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit))),
-        feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
-        subscriptions: Subscriptions::new(cancel.clone()),
-        object_turns: object_turns::Turns::new(),
+        requests: memory::Requests::new(Arc::clone(&budget)),
+        bodies: bodies::Quota::default(),
+        value_sets: bodies::Quota::default(),
+        content_cache,
+        pages: values::Pages::default(),
+        idempotency,
+        feeds: Arc::new(Feeds::new(client.clone(), octet_stream, Arc::clone(&budget))),
+        subscriptions: Subscriptions::new(Arc::clone(&budget), cancel.clone()),
+        object_turns: object_turns::Turns::new(Arc::clone(&budget)),
         sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
         memory_limit,
         readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),
         metrics,
+        budget,
     });
     let routes = routes::all(&sidecar, &drained);
     let serving = http::serve(listener, routes, LIMITS, |_| {}, cancel.clone());
     let metrics = metrics_listener.map(|listener| {
-        let router = sidecar.metrics.router(client.clone(), credentials);
+        let router = sidecar.metrics.router(client.clone(), Arc::clone(&sidecar.budget), credentials);
         http::serve(listener, router, Limits::default(), |_| {}, cancel.clone())
     });
     let serving = join(serving, OptionFuture::from(metrics));

@@ -11,6 +11,7 @@ use axum::response::Response;
 use axum::routing::get;
 use overlay_client::Client;
 use overlay_core::counts::Cause;
+use overlay_service::budget::Budget;
 use overlay_service::stderr;
 use prometheus::core::Collector;
 use prometheus::{
@@ -66,6 +67,28 @@ fn value_metrics(client: &Client) -> Result<Registry, Error> {
     Ok(registry)
 }
 
+/// The budget counts these itself.
+fn memory_metrics(budget: &Budget) -> Result<Registry, Error> {
+    let registry = Registry::new();
+    for (name, help, value) in [
+        ("overlay_sidecar_memory_bytes", "Bytes that count against the memory budget.", budget.counter().total()),
+        (
+            "overlay_sidecar_memory_budget_bytes",
+            "The memory budget. 0 if the container has no limit.",
+            budget.limit().unwrap_or(0),
+        ),
+    ] {
+        register(&registry, IntGauge::new(name, help)?)?.set(value.try_into().unwrap_or(i64::MAX));
+    }
+    for (name, help, value) in [
+        ("overlay_sidecar_memory_refusals_total", "Requests that got 503 for lack of memory.", budget.refusals()),
+        ("overlay_sidecar_memory_disconnects_total", "Responses that were ended to free memory.", budget.disconnects()),
+    ] {
+        register(&registry, IntCounter::new(name, help)?)?.inc_by(value);
+    }
+    Ok(registry)
+}
+
 /// A silent daemon causes no event, so these are computed for each scrape.
 fn session_metrics(sessions: &Monitor) -> Result<Registry, Error> {
     let registry = Registry::new();
@@ -94,14 +117,16 @@ fn credential_metrics(credentials: &CredentialFiles) -> Result<Registry, Error> 
 struct Sources {
     metrics: Arc<Metrics>,
     client: Client,
+    budget: Arc<Budget>,
     credentials: Option<CredentialFiles>,
 }
 
-fn render(Sources { metrics, client, credentials }: &Sources) -> Result<String, Error> {
+fn render(Sources { metrics, client, budget, credentials }: &Sources) -> Result<String, Error> {
     metrics.log_dropped.inc_by(stderr::take_dropped());
     let mut families = metrics.registry.gather();
     families.extend(session_metrics(&metrics.sessions)?.gather());
     families.extend(value_metrics(client)?.gather());
+    families.extend(memory_metrics(budget)?.gather());
     if let Some(credentials) = credentials {
         families.extend(credential_metrics(credentials)?.gather());
     }
@@ -180,12 +205,17 @@ impl Metrics {
     }
 
     /// Serves `/metrics`.
-    pub(super) fn router(self: &Arc<Self>, client: Client, credentials: Option<CredentialFiles>) -> Router {
+    pub(super) fn router(
+        self: &Arc<Self>,
+        client: Client,
+        budget: Arc<Budget>,
+        credentials: Option<CredentialFiles>,
+    ) -> Router {
         let answer = async |State(sources): State<Arc<Sources>>| match render(&sources) {
             Ok(text) => Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text)),
             Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
         };
-        let sources = Sources { metrics: Arc::clone(self), client, credentials };
+        let sources = Sources { metrics: Arc::clone(self), client, budget, credentials };
         Router::new().route("/metrics", get(answer)).with_state(Arc::new(sources))
     }
 }

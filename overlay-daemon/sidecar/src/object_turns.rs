@@ -8,8 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use overlay_client::{ObjectError, ObjectReader};
+use overlay_core::object::{PIECE_BYTES, WINDOW_PIECES};
+use overlay_service::budget::{Budget, Priority};
+use overlay_sync::CountedBytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
+
+use super::memory::{self, SESSION_BYTES};
+use super::outbox::Outbox;
+use super::problem::Problem;
 
 /// How many requests have their turn at the same time.
 pub(super) const MAX_TURNS: usize = 16;
@@ -18,7 +25,18 @@ const RESERVED_TURNS: usize = 2;
 /// A response that has not been read for so long may lose its turn.
 const UNREAD: Duration = Duration::from_secs(1);
 
-pub(super) type Turn = OwnedSemaphorePermit;
+/// A request's turn, and the memory of its session.
+#[derive(Debug)]
+pub(super) struct Turn {
+    _permit: OwnedSemaphorePermit,
+    memory: CountedBytes,
+}
+
+/// What is under way of an object with this size, in the sidecar or in the kernel.
+fn window_bytes(size: Option<u64>) -> usize {
+    let bytes = size.unwrap_or(u64::MAX).min(PIECE_BYTES * u64::from(WINDOW_PIECES));
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
 
 /// A response between two reads.
 #[derive(Debug)]
@@ -39,18 +57,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct Turns {
     free: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
+    budget: Arc<Budget>,
     /// One for each open response, so the limit on connections bounds them.
     downloads: Mutex<Vec<Weak<Slot>>>,
 }
 
 impl Turns {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(budget: Arc<Budget>) -> Arc<Self> {
         let [free, reserved] = [MAX_TURNS, RESERVED_TURNS].map(|turns| Arc::new(Semaphore::new(turns)));
-        Arc::new(Self { free, reserved, downloads: Mutex::default() })
+        Arc::new(Self { free, reserved, budget, downloads: Mutex::default() })
     }
 
     /// Waits for a turn, in the order of arrival.
-    pub(super) async fn take(&self) -> Option<Turn> {
+    pub(super) async fn take(&self) -> Option<OwnedSemaphorePermit> {
         let mut turn = pin!(Arc::clone(&self.free).acquire_owned());
         loop {
             if let Ok(turn) = timeout(UNREAD / 4, &mut turn).await {
@@ -67,28 +86,51 @@ impl Turns {
         }
     }
 
+    /// Gives a request the turn that it has waited for, if its session fits into the budget.
+    pub(super) fn admit(&self, permit: OwnedSemaphorePermit) -> Result<Turn, Problem> {
+        Ok(Turn { _permit: permit, memory: memory::admit(&self.budget, Priority::Upload, SESSION_BYTES)? })
+    }
+
+    /// Lets a request transfer an object of `size` bytes, if that fits into the budget.
+    pub(super) fn admit_transfer(&self, turn: &mut Turn, size: Option<u64>) -> Result<(), Problem> {
+        drop(memory::admit(&self.budget, Priority::Upload, window_bytes(size))?);
+        turn.memory.set(SESSION_BYTES + window_bytes(size));
+        Ok(())
+    }
+
+    /// Waits for another turn for a response that has lost its own. It has begun, so the budget can't refuse it.
+    async fn resume(&self, size: u64) -> Option<Turn> {
+        let permit = tokio::select! {
+            biased;
+            permit = self.take() => permit,
+            permit = Arc::clone(&self.reserved).acquire_owned() => permit.ok(),
+        };
+        Some(Turn { _permit: permit?, memory: self.budget.count(SESSION_BYTES + window_bytes(Some(size))) })
+    }
+
     /// The body of a response.
     pub(super) fn body(
         self: &Arc<Self>,
         reader: ObjectReader,
         turn: Turn,
     ) -> impl Stream<Item = Result<Bytes, ObjectError>> + use<> {
-        let slot = Arc::new(Mutex::new(Some(Download { reader, turn: Some(turn), read_at: Instant::now() })));
+        let download = Download { reader, turn: Some(turn), read_at: Instant::now() };
+        let slot = Arc::new(Mutex::new(Some(download)));
         let mut downloads = lock(&self.downloads);
         downloads.retain(|slot| slot.strong_count() > 0);
         downloads.push(Arc::downgrade(&slot));
-        stream::try_unfold((Arc::clone(self), slot), async |(turns, slot): (Arc<Self>, Arc<Slot>)| {
+        let state = (Arc::clone(self), slot, Outbox::new(&self.budget));
+        stream::try_unfold(state, async |(turns, slot, outbox): (Arc<Self>, Arc<Slot>, Outbox)| {
+            outbox.ready().await;
             let Some(mut download) = lock(&slot).take() else { return Ok(None) };
             if download.turn.is_none() {
-                download.turn = tokio::select! {
-                    biased;
-                    turn = turns.take() => turn,
-                    turn = Arc::clone(&turns.reserved).acquire_owned() => turn.ok(),
-                };
+                download.turn = turns.resume(download.reader.info().size).await;
             }
             let bytes = download.reader.next_bytes().await?;
             *lock(&slot) = Some(Download { read_at: Instant::now(), ..download });
-            Ok(bytes.map(|bytes| (bytes, (turns, slot))))
+            let Some(bytes) = bytes else { return Ok(None) };
+            let length = bytes.len();
+            Ok(Some((outbox.hold(bytes, length), (turns, slot, outbox))))
         })
     }
 }

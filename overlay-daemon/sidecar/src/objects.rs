@@ -32,11 +32,12 @@ use crate::format::time::parse_ttl;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, Turn), Problem> {
-    let Ok(Some(turn)) = timeout(TIMEOUT, sidecar.object_turns.take()).await else {
+    let Ok(Some(permit)) = timeout(TIMEOUT, sidecar.object_turns.take()).await else {
         let detail =
             format!("the sidecar handles {MAX_TURNS} requests for objects at a time, and none has ended in 10 s");
         return Err(Problem::unavailable(detail));
     };
+    let turn = sidecar.object_turns.admit(permit)?;
     Ok((sidecar.client.with_token(token.token()).objects().with_timeout(TIMEOUT), turn))
 }
 
@@ -100,8 +101,10 @@ pub(super) async fn put(
     let options = put_options(&query.unwrap_or_default(), request.headers())?;
     let warning = digest::warning(request.headers()).map(|warning| [("overlay-warning", warning)]);
     let body = digest::verified(request).into_body();
-    let options = options.with_size(HttpBody::size_hint(&body).exact());
-    let (objects, _turn) = admit(&sidecar, &token).await?;
+    let size = HttpBody::size_hint(&body).exact();
+    let options = options.with_size(size);
+    let (objects, mut turn) = admit(&sidecar, &token).await?;
+    sidecar.object_turns.admit_transfer(&mut turn, size)?;
     let source = StreamReader::new(body.into_data_stream().map_err(|error| io::Error::other(error.into_inner())));
     let info = objects.put(source, options).await.map_err(|error| match error {
         ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<Mismatch>()) => {
@@ -168,7 +171,7 @@ pub(super) async fn get(
     let conditions = Conditions::of(&headers, &etag(name))?;
     let (objects, turn) = admit(&sidecar, &token).await?;
     if !conditions.is_known && method != Method::HEAD {
-        return Ok(stream(&sidecar, objects.get(name).await?, turn, conditions.range(&headers)));
+        return stream(&sidecar, objects.get(name).await?, turn, conditions.range(&headers));
     }
     let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
     let status = if conditions.is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
@@ -176,11 +179,17 @@ pub(super) async fn get(
 }
 
 /// A response with an object, or with the range of it that is `asked` for.
-pub(super) fn stream(sidecar: &Sidecar, reader: ObjectReader, turn: Turn, asked: Option<&str>) -> Response {
-    respond_with_range(reader.info().size, asked, |part| {
+pub(super) fn stream(
+    sidecar: &Sidecar,
+    reader: ObjectReader,
+    mut turn: Turn,
+    asked: Option<&str>,
+) -> Result<Response, Problem> {
+    sidecar.object_turns.admit_transfer(&mut turn, Some(reader.info().size))?;
+    Ok(respond_with_range(reader.info().size, asked, |part| {
         let described = describe(reader.info(), part.end - part.start);
         (described, Body::from_stream(sidecar.object_turns.body(reader.with_range(part), turn)))
-    })
+    }))
 }
 
 /// Answers a request for the range `asked` of `size` bytes. `content` makes the response for these offsets.

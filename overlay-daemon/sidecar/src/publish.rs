@@ -8,15 +8,16 @@ use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use overlay_client::{Client, PublishError, Reservation};
 use overlay_core::identity::Topic;
+use overlay_service::budget::Priority;
 use overlay_service::excerpt::excerpt;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use super::authorization::{BearerToken, bearer};
 use super::event::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES, OctetStream, Publication};
-use super::idempotency::KeyedRequest;
+use super::idempotency::{KEY_BYTES, KeyedRequest};
 use super::problem::Problem;
-use super::{Sidecar, bodies, digest, warning};
+use super::{Sidecar, bodies, digest, memory, warning};
 
 /// How long a request waits for its message to be accepted: long enough to try another daemon if one has failed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,9 +60,12 @@ pub(super) async fn publish(sidecar: &Sidecar, topic: String, mut request: Reque
     let (reservation, _permit) = if key.is_some_and(|key| sidecar.idempotency.knows(key)) {
         (None, Some(sidecar.bodies.reserve(bytes).await?))
     } else {
+        if key.is_some() && sidecar.idempotency.needs_admission() {
+            drop(memory::admit(&sidecar.budget, Priority::Lasting, KEY_BYTES)?);
+        }
         (Some(client.reserve(topic.clone(), bytes).await?), None)
     };
-    let payload = bodies::read(request, TOO_LARGE).await?;
+    let payload = bodies::read(&sidecar.budget, request, TOO_LARGE).await?;
     let keyed = key.map(|key| KeyedRequest::new(key, &topic, &headers, &payload));
     let event_id = keyed.as_ref().map(KeyedRequest::event_id);
     let within = |bytes| Publication::of(topic.clone(), &headers, payload.clone(), event_id.as_deref(), bytes);

@@ -28,6 +28,7 @@ pub(super) fn all(sidecar: &Arc<Sidecar>, drained: &CancellationToken) -> Routes
     let reads = values::Shortcut::new(Arc::clone(sidecar));
     let shortcut = FrequentRequests { sidecar: Arc::clone(sidecar), drained: drained.clone(), reads };
     Routes::with_shortcut(router(Arc::clone(sidecar), drained.clone()), shortcut)
+        .with_budget(Arc::clone(&sidecar.budget))
 }
 
 /// Answers reads of values and publications as the router would.
@@ -35,6 +36,13 @@ struct FrequentRequests {
     sidecar: Arc<Sidecar>,
     drained: CancellationToken,
     reads: values::Shortcut,
+}
+
+impl FrequentRequests {
+    async fn publish(&self, topic: String, request: Request) -> Result<impl IntoResponse, Problem> {
+        let _memory = self.sidecar.requests.admit(&request)?;
+        publish::publish(&self.sidecar, topic, request).await
+    }
 }
 
 impl Shortcut for FrequentRequests {
@@ -46,7 +54,7 @@ impl Shortcut for FrequentRequests {
         let Some(topic) = published_topic(&request) else { return Routed::Router(request) };
         Routed::Shortcut(Box::pin(async move {
             let began = Instant::now();
-            let answer = until_drained(&self.drained, publish::publish(&self.sidecar, topic, request)).await;
+            let answer = until_drained(&self.drained, self.publish(topic, request)).await;
             let response = answer.unwrap_or_else(|| Err(Problem::stopping())).into_response();
             self.sidecar.metrics.count_request("publish", &response, began.elapsed());
             response
@@ -83,6 +91,12 @@ async fn until_drained<T>(drained: &CancellationToken, answer: impl Future<Outpu
     }
 }
 
+/// Refuses a request for which there is no memory.
+async fn admit(State(sidecar): State<Arc<Sidecar>>, request: Request, next: Next) -> Result<Response, Problem> {
+    let _memory = sidecar.requests.admit(&request)?;
+    Ok(next.run(request).await)
+}
+
 /// Gives every error the same form, and counts the request.
 async fn finish_answer(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
     let route = metrics::route(request.uri().path());
@@ -111,6 +125,8 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
         .route("/values", get(values::list_or_watch))
         .route("/session", get(session::open))
+        // Not for probes.
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&sidecar), admit))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(async |State(sidecar): State<Arc<Sidecar>>| sidecar.readiness.check()))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))

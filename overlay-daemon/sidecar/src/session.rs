@@ -9,15 +9,19 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use overlay_client::TUNNEL_PROTOCOL;
+use overlay_service::budget::Priority;
 use overlay_service::http::Tunnel;
 use tokio::time::timeout;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
+use super::memory::{self, SESSION_BYTES};
 use super::problem::Problem;
 
 /// How many may be open at a time.
 pub(super) const MAX_SESSIONS: usize = 64;
+/// An estimate of what the kernel holds of a session with a daemon. The server counts the tunnel's own buffers.
+const SOCKET_BYTES: usize = 128 << 10;
 /// The client waits a second longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -39,9 +43,10 @@ async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     let permit = Arc::clone(&sidecar.sessions).try_acquire_owned();
     let permit =
         permit.map_err(|_| Problem::unavailable(format!("the sidecar passes on at most {MAX_SESSIONS} sessions")))?;
+    let counted = memory::admit(&sidecar.budget, Priority::Lasting, SESSION_BYTES + SOCKET_BYTES)?;
     let connected = timeout(CONNECT_TIMEOUT, sidecar.client.open_connection()).await;
     let connected = connected.map_err(|_| Problem::unavailable("no daemon answers the sidecar"))?;
     let connection =
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
-    Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), permit))
+    Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), (permit, counted)))
 }

@@ -9,7 +9,6 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 
 use super::Sidecar;
@@ -20,10 +19,11 @@ use super::feed::{Interest, Next, Reader};
 use super::framing::Framing;
 use super::heartbeat::{Heartbeat, Waited};
 use super::metrics::OpenSubscription;
+use super::outbox::Outbox;
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::readiness::Member;
-use super::subscriptions::may_batch;
+use super::subscriptions::Permit;
 use super::warning;
 
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
@@ -37,12 +37,12 @@ pub(super) async fn subscribe(
     let mut form = Vec::from(request.uri().query().unwrap_or_default());
     if request.method() == Method::POST {
         let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request)).await?;
-        let body = bodies::read(request, FORM_TOO_LARGE).await?;
+        let body = bodies::read(&sidecar.budget, request, FORM_TOO_LARGE).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
     let Parameters { topics, start, positions, heartbeat, warnings } = Parameters::parse(&form, &headers)?;
     drop(form);
-    let permit = sidecar.subscriptions.admit(topics.len())?;
+    let permit = sidecar.subscriptions.admit(topics.iter())?;
     let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let mut framing = Framing::new(accept, positions);
@@ -62,7 +62,9 @@ pub(super) async fn subscribe(
     let heartbeat = Heartbeat::new(heartbeat, sidecar.subscriptions.stopping.clone());
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
-    let events = Box::new(Events { metrics, readiness, reader, framing, heartbeat, stage: Stage::Open, permit });
+    let outbox = Outbox::new(&sidecar.budget);
+    let events =
+        Box::new(Events { metrics, readiness, reader, framing, heartbeat, outbox, stage: Stage::Open, permit });
     let parts =
         first.chain(stream::unfold(events, Events::next)).map_ok(|parts| stream::iter(parts).map(Ok::<_, io::Error>));
     let mut response = (headers, Body::from_stream(parts.try_flatten())).into_response();
@@ -83,10 +85,11 @@ struct Events {
     reader: Reader,
     framing: Framing,
     heartbeat: Heartbeat,
+    outbox: Outbox,
     stage: Stage,
     metrics: OpenSubscription,
     readiness: Member,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
 }
 
 impl Events {
@@ -102,14 +105,15 @@ impl Events {
                 return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
             }
         }
+        self.outbox.ready().await;
         let next = self.heartbeat.wait(self.reader.next()).await;
-        let mut chunks = Chunks::default();
+        let mut chunks = Chunks::within(self.outbox.part_bytes());
         self.write(next, &mut chunks);
-        while matches!(self.stage, Stage::Open) && !chunks.is_full() && may_batch(&self.permit) {
+        while matches!(self.stage, Stage::Open) && !chunks.is_full() && self.permit.may_batch() {
             let Some(next) = self.reader.next().now_or_never() else { break };
             self.write(Waited::Ready(next), &mut chunks);
         }
-        Some((Ok(chunks.finish()), self))
+        Some((Ok(chunks.finish_in(&self.outbox)), self))
     }
 
     fn write(&mut self, next: Waited<Result<Next, Problem>>, chunks: &mut Chunks) {

@@ -6,9 +6,13 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use overlay_core::subscriber::{self, Cursor, Doubt, Position, Read, Reader};
+use overlay_sync::ByteCounter;
 
 use super::topics::Topics;
 use crate::problem::Problem;
+
+/// A buffer keeps so much however short memory is, so that readers can take their turns in a burst.
+pub(super) const MIN_BYTES: usize = 128 << 10;
 
 /// A gap, or a message as JSON. Clones share their memory.
 pub(crate) type Item = subscriber::Item<Bytes>;
@@ -36,6 +40,7 @@ struct Waiter {
 #[derive(Debug)]
 pub(super) struct Buffer {
     pub(super) events: subscriber::Buffer<Bytes>,
+    max_bytes: usize,
     /// At most one for each reader, by its id.
     waiters: BTreeMap<u64, Waiter>,
     /// The token has a newer live feed, to which the readers should move.
@@ -45,9 +50,15 @@ pub(super) struct Buffer {
 
 impl Buffer {
     /// The buffer of a feed that begins at `start`.
-    pub(super) fn new(start: Position, doubt: Doubt, max_bytes: usize) -> Self {
-        let events = subscriber::Buffer::new(start, doubt, max_bytes);
-        Self { events, waiters: BTreeMap::new(), is_superseded: false, end: None }
+    pub(super) fn new(start: Position, doubt: Doubt, max_bytes: usize, counter: &ByteCounter) -> Self {
+        let events = subscriber::Buffer::new(start, doubt, max_bytes).counted_in(counter);
+        Self { events, max_bytes, waiters: BTreeMap::new(), is_superseded: false, end: None }
+    }
+
+    /// Lets the next [`Self::advance`] grow the buffer by at most `spare` bytes, or shrink it if that is negative.
+    pub(super) fn limit_growth(&mut self, spare: isize) {
+        let allowed = self.events.bytes().saturating_add_signed(spare);
+        self.events.set_max_bytes(allowed.max(MIN_BYTES).min(self.max_bytes));
     }
 
     /// The feed has reached `position`, with an item or without. Returns the bytes added.
@@ -152,7 +163,7 @@ mod tests {
     }
 
     fn waiting_reader() -> (Buffer, Reader) {
-        let mut buffer = Buffer::new(after(0), DOUBT, 1_024);
+        let mut buffer = Buffer::new(after(0), DOUBT, 1_024, &ByteCounter::default());
         let mut reader = Reader::new(buffer.events.seek_head(), 1, 100);
         assert!(read(&mut buffer, &mut reader).is_pending());
         (buffer, reader)
@@ -168,6 +179,20 @@ mod tests {
         (10..13).for_each(|number| drop(push(&mut buffer, "a", number)));
         assert!(!buffer.has_demand());
         assert_eq!((read(&mut buffer, &mut reader), reader.position()), (Poll::Ready(Err(End::Evicted)), after(9)));
+    }
+
+    #[test]
+    fn a_buffer_gives_way_when_memory_is_short_but_keeps_a_minimum() {
+        let mut buffer = Buffer::new(after(0), DOUBT, 4 * MIN_BYTES, &ByteCounter::default());
+        for (spare, expected) in
+            [(isize::MAX, 4 * MIN_BYTES), (0, 4 * MIN_BYTES), (isize::MIN, MIN_BYTES), (0, MIN_BYTES)]
+        {
+            for _ in 0..2_000 {
+                buffer.limit_growth(spare);
+                drop(push(&mut buffer, "a", 1));
+            }
+            assert_eq!(buffer.events.bytes(), expected);
+        }
     }
 
     #[test]

@@ -6,17 +6,21 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use overlay_core::subscriber::{self, Doubt, Position, Start};
+use overlay_sync::CountedBytes;
 use tokio::time::{Instant, timeout};
 
 use super::buffer::{End, Item};
 use super::registry::{Feeds, Interest};
 use super::upstream::Feed;
+use crate::memory;
 use crate::problem::Problem;
 
 /// How long the answer to a request waits for a mesh that is away. httpx gives up after 5 s.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a reader tries to move to the newest live feed, until it is there.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
+/// A reader whose flows take less than this has hardly grown since its admission.
+const FEW_FLOWS_BYTES: usize = 1 << 10;
 
 /// What a reader has for its application.
 #[derive(Debug)]
@@ -37,6 +41,7 @@ pub(crate) struct Reader {
     /// The live feed that it reads, or keeps open in order to move there.
     live: Option<Arc<Feed>>,
     move_at: Instant,
+    flows_memory: CountedBytes,
 }
 
 impl Reader {
@@ -50,7 +55,8 @@ impl Reader {
         let cursor = subscriber::Reader::new(point, interest.topics.len(), now);
         let id = feeds.next_reader_id();
         let move_at = Instant::now() + MOVE_INTERVAL;
-        let mut reader = Self { id, feeds, interest, feed, cursor, live: None, move_at };
+        let flows_memory = feeds.budget().count(0);
+        let mut reader = Self { id, feeds, interest, feed, cursor, live: None, move_at, flows_memory };
         if !reader.feed.is_accepted(ADMISSION_TIMEOUT).await? && reader.feed.is_live() {
             // A live feed would begin whenever the mesh is back, and others may publish before that.
             reader.replay(true)?;
@@ -76,6 +82,7 @@ impl Reader {
 
     /// Waits for the next message, gap or change of its doubt. An error ends the subscription. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, Problem> {
+        self.count_flows()?;
         let mut is_quiet = false;
         loop {
             let read = if self.is_in_newest_feed() {
@@ -100,6 +107,18 @@ impl Reader {
                 None => {}
             }
         }
+    }
+
+    /// Ends a reader whose flows no longer fit. If it forgot them instead, it could repeat a message or hide a gap.
+    fn count_flows(&mut self) -> Result<(), Problem> {
+        let bytes = self.cursor.flow_bytes();
+        self.flows_memory.set(bytes);
+        let budget = self.feeds.budget();
+        if bytes > FEW_FLOWS_BYTES && memory::is_exhausted(budget) {
+            budget.count_disconnects(1);
+            return Err(memory::used_up(budget));
+        }
+        Ok(())
     }
 
     /// Whether it has nowhere to move, and so needs no timer.

@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use overlay_client::Client;
 use overlay_core::counts::Cause;
 use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_service::budget::Budget;
 
 use super::topics::Topics;
 use super::upstream::{Feed, Sessions};
@@ -84,13 +85,17 @@ pub(crate) struct Feeds {
 }
 
 impl Feeds {
-    pub(crate) fn new(client: Client, octet_stream: OctetStream) -> Self {
-        let sessions = Arc::new(Sessions::new(octet_stream));
+    pub(crate) fn new(client: Client, octet_stream: OctetStream, budget: Arc<Budget>) -> Self {
+        let sessions = Arc::new(Sessions::new(octet_stream, budget));
         Self { client, sessions, by_token: Mutex::default(), readers: AtomicU64::new(0) }
     }
 
     pub(super) fn unix_ms(&self) -> u64 {
         self.sessions.clock.unix_ms()
+    }
+
+    pub(super) fn budget(&self) -> &Budget {
+        &self.sessions.budget
     }
 
     pub(super) fn next_reader_id(&self) -> u64 {

@@ -48,7 +48,7 @@ impl Test {
         });
         let listener = UnixListener::bind(&socket).unwrap();
         Self {
-            feeds: Arc::new(Feeds::new(Client::local(socket), OctetStream::Base64)),
+            feeds: Arc::new(Feeds::new(Client::local(socket), OctetStream::Base64, Arc::default())),
             listener,
             tasks,
             _folder: folder,

@@ -38,7 +38,7 @@ impl FromIterator<TopicFilter> for Topics {
 }
 
 impl Topics {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &TopicFilter> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &TopicFilter> {
         self.exact.iter().chain(self.prefixes.values())
     }
 

@@ -8,15 +8,18 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update};
 use overlay_core::counts::Cause;
 use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_service::budget::{Budget, Priority};
 use overlay_service::restart::{self, Panicked, catch_panic};
+use overlay_sync::CountedBytes;
 use overlay_transport::clock::Clock;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::buffer::{Buffer, End, Item};
+use super::buffer::{self, Buffer, End, Item};
 use super::topics::Topics;
 use crate::event::{OctetStream, Renderer};
+use crate::memory::{self, SESSION_BYTES};
 use crate::problem::Problem;
 
 /// Sessions with the mesh for each kind of feed. One more live feed is refused; one more replay waits.
@@ -26,8 +29,18 @@ const REPLAY_BYTES: usize = 1 << 20;
 /// In a burst, readers take their turn after so many bytes: it evicts nothing that they had no chance to read, and each
 /// of them writes several small messages at once.
 const TURN_BYTES: usize = 64 << 10;
-/// A replay that nobody has read for this long gives up its session, if sessions are scarce.
+/// A replay that nobody has read for this long gives up its session, if sessions or memory are scarce.
 const STALLED: Duration = Duration::from_secs(5);
+/// What a feed and its task take, even while it waits for a session.
+const FEED_BYTES: usize = 8 << 10;
+/// So many replays run however short memory is, so that readers which are behind go on.
+const RESERVED_REPLAYS: usize = 2;
+/// What a replay takes with its session. The daemon fills the socket's receive buffer while the readers pause.
+const REPLAY_SESSION_BYTES: usize = SESSION_BYTES + (256 << 10);
+/// How often a replay that waits for memory looks whether there is some.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+/// A feed whose flows take more than this has grown far beyond what it was admitted with.
+const MANY_FLOWS_BYTES: usize = 256 << 10;
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL_MS: u64 = 30_000;
 
@@ -35,9 +48,11 @@ const LOG_INTERVAL_MS: u64 = 30_000;
 #[derive(Debug)]
 pub(super) struct Sessions {
     pub(super) clock: Clock,
+    pub(super) budget: Arc<Budget>,
     octet_stream: OctetStream,
     live: Arc<Semaphore>,
     replays: Arc<Semaphore>,
+    reserved_replays: Semaphore,
     /// When the log last said that the mesh is away.
     logged_at: AtomicU64,
     /// No replay begins before this time, so that a feed which always panics doesn't spin.
@@ -45,13 +60,15 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    pub(super) fn new(octet_stream: OctetStream) -> Self {
+    pub(super) fn new(octet_stream: OctetStream, budget: Arc<Budget>) -> Self {
         let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             clock: Clock::start(),
+            budget,
             octet_stream,
             live,
             replays,
+            reserved_replays: Semaphore::new(RESERVED_REPLAYS),
             logged_at: AtomicU64::new(0),
             restart_at: AtomicU64::new(0),
         }
@@ -66,6 +83,10 @@ impl Sessions {
         if wait_ms > 0 {
             sleep(Duration::from_millis(wait_ms)).await;
         }
+    }
+
+    fn has_memory_for_replay(&self) -> bool {
+        self.budget.has_room(Priority::Upload, REPLAY_SESSION_BYTES + buffer::MIN_BYTES)
     }
 
     fn log_delay(&self, error: &dyn std::fmt::Display) {
@@ -109,6 +130,7 @@ pub(super) struct Feed {
     pub(super) replay_from: Option<Position>,
     state: Arc<State>,
     _task: JoinSet<()>,
+    _memory: CountedBytes,
 }
 
 impl Feed {
@@ -129,7 +151,11 @@ impl Feed {
             );
             return Err(Problem::unavailable(detail));
         }
-        let mut buffer = Buffer::new(position.clone(), doubt, if is_live { LIVE_BYTES } else { REPLAY_BYTES });
+        if is_live {
+            drop(memory::admit(&sessions.budget, Priority::Brief, SESSION_BYTES)?);
+        }
+        let max_bytes = if is_live { LIVE_BYTES } else { REPLAY_BYTES };
+        let mut buffer = Buffer::new(position.clone(), doubt, max_bytes, sessions.budget.counter());
         if is_live {
             buffer.events.handle_start(u64::MAX); // not before the mesh accepts it
         }
@@ -143,7 +169,7 @@ impl Feed {
             Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position, in_doubt_since };
         let mut task = JoinSet::new();
         task.spawn(receiver.run(client, topics.iter().cloned().collect(), permit));
-        Ok((Self { topics, replay_from, state, _task: task }, point))
+        Ok((Self { topics, replay_from, state, _task: task, _memory: sessions.budget.count(FEED_BYTES) }, point))
     }
 
     pub(super) fn is_live(&self) -> bool {
@@ -204,6 +230,7 @@ impl Receiver {
             self.state.admission.send_replace(Admission::Delayed);
             permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
         }
+        let _session_memory = self.wait_for_memory().await;
         let end = match self.subscribe(&client, topics).await {
             Ok(subscription) => {
                 if self.start == Start::Now {
@@ -220,6 +247,22 @@ impl Receiver {
         };
         drop(permit);
         end
+    }
+
+    /// Counts the feed's session. A replay waits until that fits: its readers were admitted, and are only behind.
+    async fn wait_for_memory(&self) -> (CountedBytes, Option<SemaphorePermit<'_>>) {
+        if self.start == Start::Now {
+            return (self.sessions.budget.count(SESSION_BYTES), None);
+        }
+        loop {
+            let reserved = self.sessions.reserved_replays.try_acquire().ok();
+            if reserved.is_some() || self.sessions.has_memory_for_replay() {
+                return (self.sessions.budget.count(REPLAY_SESSION_BYTES), reserved);
+            }
+            self.sessions.log_delay(&"the sidecar's memory has no room for another session that reads the log");
+            self.state.admission.send_replace(Admission::Delayed);
+            sleep(MEMORY_INTERVAL).await;
+        }
     }
 
     /// Tries until a daemon accepts the subscription, or rejects it for good.
@@ -258,10 +301,13 @@ impl Receiver {
     async fn receive(&self, mut subscription: Subscription) -> End {
         let mut renderer = Renderer::new(self.sessions.octet_stream);
         let mut turn_bytes = 0;
+        let mut flows_memory = self.sessions.budget.count(0);
         loop {
             while self.start != Start::Now && !self.state.buffer().has_demand() {
                 let is_stalled = timeout(STALLED, self.state.demand.notified()).await.is_err();
-                if is_stalled && self.sessions.replays.available_permits() == 0 {
+                if is_stalled
+                    && (self.sessions.replays.available_permits() == 0 || !self.sessions.has_memory_for_replay())
+                {
                     return End::Evicted;
                 }
             }
@@ -272,6 +318,12 @@ impl Receiver {
                 None => return End::Failed(Problem::unavailable("the subscription has ended")),
             };
             turn_bytes += self.advance(item, &subscription);
+            let flow_bytes = subscription.state().flow_bytes;
+            flows_memory.set(flow_bytes);
+            // Its readers go on at their positions in a new feed, with their own flows.
+            if flow_bytes > MANY_FLOWS_BYTES && memory::is_exhausted(&self.sessions.budget) {
+                return End::Evicted;
+            }
             if turn_bytes >= TURN_BYTES {
                 turn_bytes = 0;
                 yield_now().await;
@@ -282,7 +334,9 @@ impl Receiver {
     /// Puts the subscription's state into the buffer, after an item or without. Returns the bytes added.
     fn advance(&self, item: Option<Item>, subscription: &Subscription) -> usize {
         let state = subscription.state();
-        self.state.buffer().advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
+        let mut buffer = self.state.buffer();
+        buffer.limit_growth(self.sessions.budget.spare());
+        buffer.advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
     }
 
     fn handle_event(&self, event: Event, subscription: &Subscription, renderer: &mut Renderer) -> Option<Item> {
@@ -292,12 +346,15 @@ impl Receiver {
                 let envelope = &message.envelope;
                 // The position names this message, unless the daemon has not said which process it is.
                 let id = state.position.last.map_or_else(|| envelope.id(TenantId(0)), |(_, id)| id);
+                // A response may hold the body for longer than the buffer does, so it counts itself.
+                let body = renderer.message(&message, id);
+                let counted = self.sessions.budget.count(body.len());
                 Some(Item::Message {
                     publisher: envelope.publisher,
                     topic: envelope.topic.clone(),
                     number: envelope.number,
                     serial: state.serial,
-                    body: renderer.message(&message, id),
+                    body: memory::guarded(body, counted),
                 })
             }
             Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),

@@ -8,6 +8,8 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use overlay_client::{TopicFilter, ValueSet, Values};
+use overlay_service::budget::Priority;
+use overlay_sync::CountedBytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::SemaphorePermit;
@@ -18,10 +20,10 @@ use crate::authorization::BearerToken;
 use crate::format::content_type::{JSON_LINES, essence};
 use crate::format::value_input::{Input, Layout, Loaded};
 use crate::problem::Problem;
-use crate::{Sidecar, bodies, digest};
+use crate::{Sidecar, bodies, digest, memory};
 
-/// The most bytes of a body. One of that size has the whole budget.
-const MAX_BYTES: usize = bodies::BUDGET_BYTES;
+/// The most bytes of a body. One of that size has the whole quota.
+const MAX_BYTES: usize = bodies::QUOTA_BYTES;
 /// A smaller body counts as much, since its request may upload large values. So at most 16 do that at a time.
 const MIN_RESERVED_BYTES: usize = MAX_BYTES / 16;
 const TOO_LARGE: &str = "one request sets at most 16 MiB of values";
@@ -46,9 +48,15 @@ struct Body {
     unchecked_digest: Option<&'static str>,
 }
 
+/// What a request takes from the quota of bodies, and from the budget.
+struct Room<'a> {
+    _permit: SemaphorePermit<'a>,
+    memory: CountedBytes,
+}
+
 impl Body {
-    /// Waits for room in the sidecar's memory. Hold the permit for as long as the values.
-    async fn read(sidecar: &Sidecar, request: Request) -> Result<(Self, SemaphorePermit<'_>), Problem> {
+    /// Waits for room in the sidecar's memory. Hold that for as long as the values.
+    async fn read(sidecar: &Sidecar, request: Request) -> Result<(Self, Room<'_>), Problem> {
         let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(MAX_BYTES);
         if size > MAX_BYTES {
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE));
@@ -59,13 +67,18 @@ impl Body {
         let is_encoded = bodies::is_encoded(headers);
         let unchecked_digest = digest::warning(headers);
         let permit = sidecar.value_sets.reserve(size.max(MIN_RESERVED_BYTES)).await?;
-        let bytes = bodies::read_large(digest::verified(request), size, TOO_LARGE).await?;
+        let (bytes, mut counted) =
+            bodies::read_large(&sidecar.budget, digest::verified(request), size, TOO_LARGE).await?;
+        // The values take about as much as their text, and the hashes of their keys up to half as much.
+        let loaded_bytes = bytes.len() / 2 * 3;
+        drop(memory::admit(&sidecar.budget, Priority::Upload, loaded_bytes)?);
+        counted.set(bytes.len() + loaded_bytes);
         let input = match Input::decode(bytes, layout) {
             Ok(input) => input,
             Err(_) if is_encoded => return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ENCODED)),
             Err(error) => return Err(error.into()),
         };
-        Ok((Self { input, is_encoded, unchecked_digest }, permit))
+        Ok((Self { input, is_encoded, unchecked_digest }, Room { _permit: permit, memory: counted }))
     }
 
     /// Returns the values, and the answer for when they are written.
@@ -88,9 +101,10 @@ pub(crate) async fn fill(
 ) -> Result<Json<Written>, Problem> {
     let Parameters { options, complete, .. } = Parameters::of(&request, &["ttl", "complete"])?;
     let values = values(&sidecar, &token);
-    let (body, _permit) = Body::read(&sidecar, request).await?;
+    let (body, mut room) = Body::read(&sidecar, request).await?;
     let body = Body { input: body.input.or_object(), ..body };
     let (set, written) = body.load(&values, complete.as_ref()).await?;
+    room.memory.set(set.bytes());
     values.set_all(&set, complete, options).await?;
     Ok(Json(written))
 }
@@ -117,8 +131,9 @@ pub(crate) async fn replace(
     let prefix = parameters.prefix_to_clear()?;
     let version = parameters.version.ok_or_else(|| Problem::bad_request(NO_VERSION))?;
     let values = values(&sidecar, &token);
-    let (body, _permit) = Body::read(&sidecar, request).await?;
+    let (body, mut room) = Body::read(&sidecar, request).await?;
     let (set, written) = body.load(&values, Some(prefix)).await?;
+    room.memory.set(set.bytes());
     values.replace(prefix, version, &set, parameters.options.clone()).await?;
     Ok(Json(written))
 }

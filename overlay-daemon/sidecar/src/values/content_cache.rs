@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use lru::LruCache;
 use overlay_client::{ObjectError, ObjectName, ObjectReader};
+use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A larger content streams through.
@@ -20,6 +21,7 @@ pub(crate) struct ContentCache {
     /// `capacity` bounds it.
     contents: Mutex<LruCache<ObjectName, Arc<Content>>>,
     capacity: Arc<Semaphore>,
+    counter: ByteCounter,
 }
 
 /// A content, which takes its share of the capacity until nobody uses it any more.
@@ -27,6 +29,7 @@ pub(crate) struct ContentCache {
 pub(super) struct Content {
     bytes: Vec<u8>,
     _capacity: OwnedSemaphorePermit,
+    _memory: CountedBytes,
 }
 
 /// A response's use of a content.
@@ -39,8 +42,12 @@ impl AsRef<[u8]> for Borrowed {
 }
 
 impl ContentCache {
-    pub(crate) fn new() -> Self {
-        Self { contents: Mutex::new(LruCache::unbounded()), capacity: Arc::new(Semaphore::new(CAPACITY_BYTES)) }
+    pub(crate) fn new(counter: &ByteCounter) -> Self {
+        Self {
+            contents: Mutex::new(LruCache::unbounded()),
+            capacity: Arc::new(Semaphore::new(CAPACITY_BYTES)),
+            counter: counter.clone(),
+        }
     }
 
     pub(super) fn get(&self, name: ObjectName) -> Option<Bytes> {
@@ -54,10 +61,20 @@ impl ContentCache {
         let mut contents = self.contents();
         loop {
             if let Ok(capacity) = Arc::clone(&self.capacity).try_acquire_many_owned(bytes) {
-                return Some(Content { bytes: Vec::with_capacity(bytes as usize), _capacity: capacity });
+                let _memory = self.counter.count(bytes as usize);
+                return Some(Content { bytes: Vec::with_capacity(bytes as usize), _capacity: capacity, _memory });
             }
-            let (&unused, _) = contents.iter().rev().find(|(_, content)| Arc::strong_count(content) == 1)?;
-            contents.pop(&unused);
+            evict_one(&mut contents)?;
+        }
+    }
+
+    /// Evicts the least recently used contents until `bytes` are free, or the others are in use.
+    pub(crate) fn evict(&self, mut bytes: u64) {
+        let mut contents = self.contents();
+        while bytes > 0
+            && let Some(freed) = evict_one(&mut contents)
+        {
+            bytes = bytes.saturating_sub(freed as u64);
         }
     }
 
@@ -79,13 +96,20 @@ impl ContentCache {
     }
 }
 
+/// Evicts the least recently used content that no response holds, and returns its size.
+fn evict_one(contents: &mut LruCache<ObjectName, Arc<Content>>) -> Option<usize> {
+    let (&unused, _) = contents.iter().rev().find(|(_, content)| Arc::strong_count(content) == 1)?;
+    Some(contents.pop(&unused)?.bytes.capacity())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn only_contents_that_no_response_holds_are_evicted() {
-        let cache = ContentCache::new();
+        let counter = ByteCounter::default();
+        let cache = ContentCache::new(&counter);
         let name = |number: u8| ObjectName::of(&[number]);
         let keep = |number| Some(cache.keep(name(number), cache.reserve(MAX_CONTENT_BYTES)?));
         assert!(cache.reserve(MAX_CONTENT_BYTES + 1).is_none());
@@ -98,6 +122,10 @@ mod tests {
         let responses = [0, 2, 3, 4].map(|number| cache.get(name(number)).unwrap());
         assert!(keep(5).is_none() && cache.get(name(0)).is_some());
         drop(responses);
-        assert!(keep(5).is_some());
+        let _response = keep(5).unwrap();
+        cache.evict(1);
+        assert_eq!(counter.total(), 3 * MAX_CONTENT_BYTES);
+        cache.evict(u64::MAX);
+        assert_eq!(counter.total(), MAX_CONTENT_BYTES);
     }
 }

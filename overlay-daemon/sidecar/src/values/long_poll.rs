@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderMap, header};
 use headers::{ETag, HeaderMapExt, IfNoneMatch};
-use overlay_client::{Topic, Value, ValueError, ValueState, Values};
+use overlay_client::{Topic, TopicFilter, Value, ValueError, ValueState, Values};
 use tokio::time::{sleep, timeout};
 
 use super::etag;
@@ -87,7 +87,7 @@ pub(super) async fn await_news(
     first: &Lookup,
     wait: Duration,
 ) -> Result<Lookup, Problem> {
-    let _permit = sidecar.subscriptions.admit(1)?;
+    let _permit = sidecar.subscriptions.admit([&TopicFilter::from(key)])?;
     let news = timeout(wait, next_answer(values, key, first));
     match sidecar.subscriptions.stopping.run_until_cancelled(news).await {
         Some(Ok(news)) => Ok(news),

@@ -5,7 +5,7 @@
 //! | `GET` and `HEAD /values/KEY` | `read`, and `long_poll` with `Prefer: wait`. `shortcut` answers most before the router, and `content_cache` keeps large ones |
 //! | `PUT` and `DELETE /values/KEY` | `write` |
 //! | `POST`, `PUT` and `DELETE /values`, `POST /versions` | `bulk` |
-//! | `GET /values?key=KEYS`, with `watch` or without | `watch` |
+//! | `GET /values?key=KEYS`, with `watch` or without | `watch`. `list` writes a list, which shares its `pages` with others |
 
 mod long_poll;
 mod content_cache;
@@ -14,6 +14,8 @@ mod shortcut;
 mod parameters;
 mod write;
 mod bulk;
+mod pages;
+mod list;
 mod watch;
 
 use std::time::Duration;
@@ -30,6 +32,7 @@ use crate::format::time::rfc3339;
 
 pub(super) use bulk::{begin_replace, delete_prefix, fill, replace};
 pub(super) use content_cache::ContentCache;
+pub(super) use pages::Pages;
 pub(super) use read::get;
 pub(super) use shortcut::Shortcut;
 pub(super) use watch::list_or_watch;

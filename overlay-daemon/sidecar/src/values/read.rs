@@ -9,6 +9,7 @@ use axum::response::Response;
 use overlay_client::{ObjectName, Topic, Value, ValueError, ValueState};
 use overlay_core::counts::Cause;
 use overlay_core::values::NEVER;
+use overlay_service::budget::Priority;
 use tokio::time::timeout;
 
 use super::{READ_TIMEOUT, REMEMBERS_SINCE, etag, insert, long_poll, state_headers, values};
@@ -17,7 +18,7 @@ use crate::format::time::rfc3339;
 use crate::format::value_json;
 use crate::objects::{self, Conditions};
 use crate::problem::Problem;
-use crate::{Sidecar, warning};
+use crate::{Sidecar, memory, warning};
 
 const VERSION: HeaderName = HeaderName::from_static("overlay-version");
 const EXPIRES: HeaderName = HeaderName::from_static("overlay-expires");
@@ -127,20 +128,22 @@ async fn content(
     name: ObjectName,
     asked: Option<&str>,
 ) -> Result<Response, Problem> {
+    // The content may be in memory, but its client need not read it. Its connection then holds more than others do.
+    drop(memory::admit(&sidecar.budget, Priority::Upload, 0)?);
     let cache = &sidecar.content_cache;
     if let Some(bytes) = cache.get(name) {
         return Ok(from_memory(&bytes, asked));
     }
-    let (objects, turn) = objects::admit(sidecar, token).await?;
+    let (objects, mut turn) = objects::admit(sidecar, token).await?;
     // Many requests miss together when a value has changed.
     if let Some(bytes) = cache.get(name) {
         return Ok(from_memory(&bytes, asked));
     }
     let reader = objects.get(name).await?;
-    match cache.reserve(reader.info().size) {
-        Some(content) => Ok(from_memory(&cache.load(content, reader).await?, asked)),
-        None => Ok(objects::stream(sidecar, reader, turn, asked)),
-    }
+    let size = reader.info().size;
+    let Some(content) = cache.reserve(size) else { return objects::stream(sidecar, reader, turn, asked) };
+    sidecar.object_turns.admit_transfer(&mut turn, Some(size))?;
+    Ok(from_memory(&cache.load(content, reader).await?, asked))
 }
 
 fn from_memory(bytes: &Bytes, asked: Option<&str>) -> Response {

@@ -1,6 +1,5 @@
 //! `GET /values?key=KEYS`: all their values at once, or with `watch` as events, which their changes follow.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,27 +9,26 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
-use overlay_client::{TopicFilter, Value, ValueState, Watch};
+use overlay_client::{TopicFilter, Watch};
 use overlay_core::values::Change;
 use overlay_service::excerpt::excerpt;
+use overlay_sync::CountedBytes;
 use serde_json::json;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
-use super::{READ_TIMEOUT, state_headers, values};
+use super::{READ_TIMEOUT, list, values};
 use crate::authorization::BearerToken;
 use crate::format::json_line;
 use crate::format::value_json::{self, Encoder};
 use crate::framing::{self, wants_lines};
 use crate::heartbeat::{Heartbeat, Waited, parse_interval};
+use crate::outbox::Outbox;
 use crate::parameters::IGNORED;
 use crate::problem::Problem;
 use crate::readiness::Member;
+use crate::subscriptions::Permit;
 use crate::{Sidecar, warning};
-
-/// About so many bytes of a response are made at a time.
-const PART_BYTES: usize = 64 << 10;
 
 /// The state at which a watch ends by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,11 +85,11 @@ pub(crate) async fn list_or_watch(
 ) -> Result<Response, Problem> {
     let Query { keys, until, heartbeat } = parse(&query.unwrap_or_default())?;
     let hint = keys.iter().find_map(|key| value_json::folder_hint(key.as_str()));
-    let permit = sidecar.subscriptions.admit(keys.len())?;
+    let permit = sidecar.subscriptions.admit(&keys)?;
     let values = values(&sidecar, &token).with_timeout(READ_TIMEOUT);
     let Some(until) = until else {
         let (values, state) = values.list(keys).await?;
-        let mut response = list(values, &state, hint, permit);
+        let mut response = list::respond(&sidecar, &values, &state, hint, permit)?;
         warning::add(&mut response, hint);
         return Ok(response);
     };
@@ -104,6 +102,8 @@ pub(crate) async fn list_or_watch(
         watch,
         encoder: Encoder::default(),
         changes: Vec::new().into_iter(),
+        changes_memory: sidecar.budget.count(0),
+        outbox: Outbox::new(&sidecar.budget),
         heartbeat: Heartbeat::new(heartbeat, CancellationToken::clone(&sidecar.subscriptions.stopping)),
         has_heartbeat_events: heartbeat.is_some(),
         readiness: Member::new(Arc::clone(&sidecar.readiness), None),
@@ -122,33 +122,6 @@ pub(crate) async fn list_or_watch(
     Ok(response)
 }
 
-fn list(values: Vec<Value>, state: &ValueState, warning: Option<&str>, permit: OwnedSemaphorePermit) -> Response {
-    let mut members = value_json::state(state.state());
-    if let Some(warning) = warning {
-        members["warnings"] = json!([warning]);
-    }
-    let members = json_line::to_string(&members);
-    let mut head = Some(format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes());
-    let mut values = values.into_iter().peekable();
-    let mut encoder = Encoder::default();
-    let mut permit = Some(permit);
-    let parts = std::iter::from_fn(move || {
-        permit.as_ref()?;
-        let mut part = head.take().unwrap_or_default();
-        while let Some(value) = values.next_if(|_| part.len() < PART_BYTES) {
-            encoder.value(value.entry(), true, &mut part);
-            part.extend(values.peek().map(|_| b','));
-        }
-        if values.peek().is_none() {
-            part.extend(b"]}\n");
-            permit = None;
-        }
-        Some(Ok::<_, Infallible>(part))
-    });
-    (state_headers(state), [(header::CONTENT_TYPE, "application/json")], Body::from_stream(stream::iter(parts)))
-        .into_response()
-}
-
 enum Stage {
     Open,
     /// The state that the client has waited for is reached.
@@ -162,6 +135,8 @@ struct Events {
     encoder: Encoder,
     /// What was taken from the watch, and is not sent yet.
     changes: std::vec::IntoIter<Change>,
+    changes_memory: CountedBytes,
+    outbox: Outbox,
     heartbeat: Heartbeat,
     /// Only a client that has asked for heartbeats knows their type of event.
     has_heartbeat_events: bool,
@@ -169,7 +144,7 @@ struct Events {
     stage: Stage,
     is_lines: bool,
     until: Until,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl Events {
@@ -184,10 +159,12 @@ impl Events {
                 return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
             }
         }
+        self.outbox.ready().await;
         let mut part = Vec::with_capacity(512);
         if self.changes.as_slice().is_empty() {
+            self.set_changes(Vec::new());
             match self.heartbeat.wait(self.watch.next_batch()).await {
-                Waited::Ready(Ok(changes)) => self.changes = changes.into_iter(),
+                Waited::Ready(Ok(changes)) => self.set_changes(changes),
                 Waited::Ready(Err(error)) => self.fail(&error.into(), &mut part),
                 Waited::Stopping => self.fail(&Problem::unavailable("the sidecar is stopping: watch again"), &mut part),
                 Waited::Quiet if self.has_heartbeat_events => {
@@ -197,7 +174,8 @@ impl Events {
                 Waited::Quiet => part.extend(if self.is_lines { &b" "[..] } else { b":\n" }),
             }
         }
-        while part.len() < PART_BYTES
+        let part_bytes = self.outbox.part_bytes();
+        while part.len() < part_bytes
             && let Some(change) = self.changes.next()
         {
             let encoder = &mut self.encoder;
@@ -211,7 +189,12 @@ impl Events {
                 }
             }
         }
-        Some((Ok(part.into()), self))
+        Some((Ok(self.outbox.push(part)), self))
+    }
+
+    fn set_changes(&mut self, changes: Vec<Change>) {
+        self.changes_memory.set(changes.capacity() * size_of::<Change>());
+        self.changes = changes.into_iter();
     }
 
     fn fail(&mut self, problem: &Problem, part: &mut Vec<u8>) {

@@ -38,11 +38,14 @@ pub(crate) async fn set(
         (Some(_), _) => return Err(Problem::bad_request("a request with object= has no body")),
         (None, Some(size)) if size <= MAX_CONTENT_BYTES as u64 => {
             let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request)).await?;
-            let content = bodies::read(digest::verified(request), "the body is longer than its Content-Length").await?;
+            let content =
+                bodies::read(&sidecar.budget, digest::verified(request), "the body is longer than its Content-Length")
+                    .await?;
             values.set(&key, &content, options).await?
         }
         (None, size) => {
-            let _turn = objects::admit(&sidecar, &token).await?;
+            let (_, mut turn) = objects::admit(&sidecar, &token).await?;
+            sidecar.object_turns.admit_transfer(&mut turn, size)?;
             let body = digest::verified(request).into_body().into_data_stream();
             let source = StreamReader::new(body.map_err(|error| io::Error::other(error.into_inner())));
             values.set_from(&key, source, options.with_size(size)).await?

@@ -1,0 +1,133 @@
+//! Admits work to the sidecar's [`Budget`].
+//!
+//! | What takes from it | Counted by |
+//! | --- | --- |
+//! | connections, with what the kernel holds for their responses | the HTTP server |
+//! | requests that have no answer yet, with what the kernel holds of their bodies | [`Requests`] |
+//! | bodies that have been read | `bodies`, `values::bulk` |
+//! | parts of responses that wait to be written | `outbox` |
+//! | subscriptions and their flows, watches, long polls | `subscriptions`, `feed::reader` |
+//! | feeds, their messages and their flows | `feed::upstream` |
+//! | copies of values, contents of large values, lists | the client, `values::content_cache`, `values::pages` |
+//! | transfers of objects, sessions of `GET /session` | `object_turns`, `session` |
+//! | idempotency keys | `idempotency` |
+
+use std::sync::Arc;
+
+use axum::body::{Bytes, HttpBody};
+use axum::extract::Request;
+use overlay_service::budget::{Budget, Priority};
+use overlay_service::http::RECEIVE_BUFFER_BYTES;
+use overlay_sync::CountedBytes;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::problem::Problem;
+
+/// What a session with a daemon takes, with its task and its buffers for TLS.
+pub(super) const SESSION_BYTES: usize = 64 << 10;
+/// What the handler of a request takes.
+const REQUEST_BYTES: usize = 4 << 10;
+/// So many small requests at a time are admitted however short memory is.
+const RESERVED_REQUESTS: usize = 32;
+/// A request with a larger body is an upload.
+pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
+/// Stalled connections are closed as soon as the budget is overdrawn. Only if the overdraft exceeds this do others give way.
+const TOLERATED_OVERDRAFT: u64 = 1 << 20;
+
+/// Counts the memory of new work, or refuses it with 503.
+pub(super) fn admit(budget: &Budget, priority: Priority, bytes: usize) -> Result<CountedBytes, Problem> {
+    budget.admit(priority, bytes).ok_or_else(|| used_up(budget))
+}
+
+/// Admits requests. A few small ones always pass, or work that has outgrown its admission would stop all publishing.
+#[derive(Debug)]
+pub(super) struct Requests {
+    budget: Arc<Budget>,
+    reserved: Semaphore,
+}
+
+/// Counts a request until it has its answer.
+#[derive(Debug)]
+pub(super) struct AdmittedRequest<'a> {
+    _memory: CountedBytes,
+    _reserved: Option<SemaphorePermit<'a>>,
+}
+
+impl Requests {
+    pub(super) fn new(budget: Arc<Budget>) -> Self {
+        Self { budget, reserved: Semaphore::new(RESERVED_REQUESTS) }
+    }
+
+    /// The body of a request may have to wait, and meanwhile fills the socket's receive buffer.
+    pub(super) fn admit(&self, request: &Request) -> Result<AdmittedRequest<'_>, Problem> {
+        let budget = &self.budget;
+        let body_bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+        let body_bytes = body_bytes.unwrap_or(usize::MAX);
+        if body_bytes > SMALL_BODY_BYTES {
+            // The kernel may exceed the buffer by a packet, and can't reuse the memory that the process has freed.
+            let waiting_bytes = body_bytes.min(RECEIVE_BUFFER_BYTES) / 2 * 3;
+            let counted = admit(budget, Priority::Upload, REQUEST_BYTES + waiting_bytes)?;
+            return Ok(AdmittedRequest { _memory: counted, _reserved: None });
+        }
+        let bytes = REQUEST_BYTES + body_bytes;
+        let mut reserved = None;
+        if !budget.has_room(Priority::Brief, bytes) {
+            let Ok(permit) = self.reserved.try_acquire() else {
+                budget.count_refusal();
+                return Err(used_up(budget));
+            };
+            reserved = Some(permit);
+        }
+        Ok(AdmittedRequest { _memory: budget.count(bytes), _reserved: reserved })
+    }
+}
+
+/// Whether work that has grown since its admission has to end, although its client reads.
+pub(super) fn is_exhausted(budget: &Budget) -> bool {
+    budget.overdraft() > TOLERATED_OVERDRAFT
+}
+
+/// The answer to work for which there is no memory.
+pub(super) fn used_up(budget: &Budget) -> Problem {
+    Problem::unavailable(format!(
+        "the sidecar's memory budget of {} MiB is used up: try again, or raise its memory limit \
+         (spec.sidecar.resources.limits.memory)",
+        budget.limit().unwrap_or_default() >> 20
+    ))
+}
+
+/// Returns the same bytes, which hold `guard` until their last clone or slice is dropped.
+pub(super) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
+}
+
+struct Guarded<G> {
+    bytes: Bytes,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for Guarded<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_sync::ByteCounter;
+
+    use super::*;
+
+    #[test]
+    fn an_overdrawn_budget_takes_a_few_small_requests_and_no_upload() {
+        let budget = Arc::new(Budget::new(ByteCounter::default(), Some(1 << 20), |_| {}));
+        let _overdraft = budget.count(2 << 20);
+        let requests = Requests::new(Arc::clone(&budget));
+        let admit = |bytes| requests.admit(&Request::new(vec![0_u8; bytes].into()));
+        assert_eq!(admit(SMALL_BODY_BYTES + 1).unwrap_err().status(), 503);
+        let admitted: Vec<_> = (0..100).filter_map(|_| admit(SMALL_BODY_BYTES).ok()).collect();
+        assert_eq!((admitted.len(), budget.refusals()), (32, 1 + 68));
+        drop(admitted);
+        assert!(admit(0).is_ok());
+    }
+}

@@ -17,8 +17,11 @@ use crate::message::PublisherId;
 
 /// What a record takes besides the text of its topic.
 const RECORD_BYTES: usize = 144;
-/// The table grows and evicts by at least so many flows at a time.
-const MIN_STEP: usize = 4;
+/// The table evicts at least so many flows at a time.
+const MIN_EVICTED: usize = 4;
+/// The table grows by this factor. Thousands of readers outgrow theirs at the same message, and the allocator keeps the
+/// old tables for seconds: with small steps, those would take several times as much as the new ones.
+const GROWTH: usize = 8;
 /// The [`Slot::complete_for`] of a flow that is complete from its beginning.
 const ALL: u16 = u16::MAX;
 
@@ -109,9 +112,9 @@ impl ReaderFlows {
         Self { slots: Vec::new(), capacity, uses: 0, known_since: now, was_current: false }
     }
 
-    /// The memory that it shares with no other reader.
+    /// The memory that it shares with no other reader, with an eighth for the allocator's rounding.
     pub(super) fn bytes(&self) -> usize {
-        self.slots.capacity() * size_of::<Slot>()
+        self.slots.capacity() * size_of::<Slot>() / 8 * 9
     }
 
     /// Every message that was received after this time is recognised if it comes again.
@@ -161,10 +164,12 @@ impl ReaderFlows {
 
     fn add(&mut self, index: usize, slot: Slot) {
         // Finding the oldest flows takes a pass over all, so they are evicted in batches.
-        let max_len = self.capacity + MIN_STEP.max(self.capacity / 16);
+        let max_len = self.capacity + MIN_EVICTED.max(self.capacity / 16);
         let len = self.slots.len();
         if len == self.slots.capacity() {
-            self.slots.reserve_exact(MIN_STEP.max(len / 4).min(max_len - len));
+            let grown = GROWTH * len.max(1);
+            let new_len = if 2 * grown > max_len { max_len } else { grown };
+            self.slots.reserve_exact(new_len - len);
         }
         self.slots.insert(index, slot);
         if self.slots.len() == max_len {

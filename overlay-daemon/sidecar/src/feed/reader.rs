@@ -20,7 +20,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a reader tries to move to the newest live feed, until it is there.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A reader whose flows take less than this has hardly grown since its admission.
-const FEW_FLOWS_BYTES: usize = 1 << 10;
+const FEW_FLOWS_BYTES: usize = 2 << 10;
 
 /// What a reader has for its application.
 #[derive(Debug)]

@@ -83,7 +83,7 @@ fn readers_share_the_records_of_their_flows_which_count_until_the_last_one_ends(
             assert!(matches!(reader.read(&buffer, |_| true, EPOCH), Read::Item(_)));
         }
     }
-    assert!(readers.iter().all(|reader| reader.flow_bytes() < 9 << 10));
+    assert!(readers.iter().all(|reader| reader.flow_bytes() < 10 << 10));
     drop(buffer);
     let shared = counter.total();
     assert!((64 << 10..96 << 10).contains(&shared), "{shared}");

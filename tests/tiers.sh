@@ -81,9 +81,7 @@ tier_swapped_profiles() {
 
 tier ten-thousand-sessions on-demand,release "an optimised daemon holds 10,000 TLS sessions that subscribe and publish"
 tier_ten_thousand_sessions() {
-    need_rust && need strip:binutils readelf:binutils || return
-    # The tier static needs the same build. The clients need no optimisation.
-    deploy/static lto "$work/optimised/overlay-daemon" || { fail "$tier: the daemon cannot be built"; return; }
+    need_daemon_of_image || return
     OVERLAY_PROGRAMS=$work/optimised tests_in processes "$scaling_test" --ignored --nocapture
 }
 
@@ -94,6 +92,20 @@ tier_partitions() {
     # The cases mostly wait, so they run at the same time on any machine.
     tests_in namespaces partitions:: --test-threads=4
 }
+
+## memory/
+
+small_memory_test=a_few_slow_subscribers_fit_a_small_container
+
+tier memory on-demand,release "the image's daemon and sidecar stay within real memory cgroups under load; needs root"
+tier_memory() {
+    need_cgroups && need_daemon_of_image || return
+    # Each case has a cgroup of its own, and many wait for slow clients. So two run at a time.
+    OVERLAY_PROGRAMS=$work/optimised tests_in memory --skip="$small_memory_test" --test-threads=2 --nocapture
+}
+
+tier memory-small ci "one quick case of the tier memory, without optimisation: slow subscribers of a sidecar; needs root"
+tier_memory_small() { tests_in memory "$small_memory_test" cgroup:: --nocapture; }
 
 ## api_server/
 

@@ -158,6 +158,15 @@ need_optimised_programs() {
     return 1
 }
 
+# Builds the daemon as deploy/Dockerfile does, into $work/optimised. The tier static needs the same build. The clients of a
+# test need no optimisation.
+need_daemon_of_image() {
+    need_rust && need strip:binutils readelf:binutils || return
+    deploy/static lto "$work/optimised/overlay-daemon" && return 0
+    fail "$tier: the daemon cannot be built"
+    return 1
+}
+
 # Newer distributions have moved promtool from the package prometheus into its own.
 need_promtool() { is_installed promtool || { need prometheus && need promtool; }; }
 
@@ -173,6 +182,8 @@ need_root() { # REASON
 need_namespaces() {
     need_root "for network namespaces" && need ip:iproute2 unshare:util-linux nsenter:util-linux python3-httpx
 }
+
+need_cgroups() { need_root "for memory cgroups" && need unshare:util-linux setsid:util-linux mount; }
 
 need_node() {
     need_root "for namespaces and cgroups" || return
@@ -190,6 +201,7 @@ need_for() {
     core) need_rust ;;
     processes | programs) need_programs ;;
     namespaces) need_namespaces && need_programs ;;
+    memory) need_cgroups && need_programs ;;
     api_server) need git openssl nginx:nginx-light && need_programs ;;
     nodes) need_node ;;
     esac

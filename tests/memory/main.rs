@@ -1,0 +1,20 @@
+//! Tests that load a daemon or a sidecar in a real memory cgroup, and so need root.
+//!
+//! A case passes if the program stays within its limit by the kernel's account, if each client is served or is told
+//! why not, and if a bystander gets all its messages. No case asks a program how much memory it uses.
+
+mod cgroup;
+mod container;
+mod pace;
+mod exchange;
+mod bodies;
+mod sessions;
+mod publisher;
+mod programs;
+mod stored;
+mod bystander;
+mod daemon;
+mod sidecar;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;

@@ -1,0 +1,142 @@
+//! Starts daemons and sidecars, in a container or beside it.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use overlay_core::config::{DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_core::transport::Transport;
+use overlay_tests::daemon::Daemon;
+use overlay_tests::files::replace;
+use overlay_tests::process::Process;
+use overlay_tests::programs::{built, repository};
+use overlay_tests::trust::NODE;
+use overlay_tests::wait::{self, Poll};
+use tempfile::TempDir;
+
+use crate::MIB;
+use crate::bodies::Events;
+use crate::container::Container;
+use crate::exchange::{Body, Exchange};
+use crate::pace;
+use crate::sessions::CLIENT;
+
+const PRODUCTION_PAGE: &str = "charts/overlay-operator/docs/production.md";
+
+/// The bytes of the container that the manual recommends for a profile with its default budget.
+pub(crate) fn recommended_container(profile: Profile) -> Result<usize> {
+    let page = fs::read_to_string(repository().join(PRODUCTION_PAGE))?;
+    let row = page.lines().find_map(|line| line.strip_prefix(&format!("| {profile:?} |")));
+    let size = row.and_then(|cells| cells.split('|').nth(1)).map(str::trim);
+    let mebibytes = size.and_then(|size| size.strip_suffix("Mi")?.parse::<usize>().ok());
+    Ok(mebibytes.with_context(|| format!("{PRODUCTION_PAGE} names no container in Mi for a {profile:?}"))? * MIB)
+}
+
+/// Starts a daemon in a container.
+pub(crate) fn confined_daemon(container: &Container, profile: Profile) -> Result<Daemon> {
+    let daemon = Daemon::start_through(profile, &container.cgroup.launcher(), remove_time_from_limits)?;
+    container.cgroup.ensure_confines(daemon.process.id())?;
+    Ok(daemon)
+}
+
+/// Starts a second daemon outside the container, and waits until the two are a mesh.
+pub(crate) fn peer_of(daemon: &Daemon, profile: Profile) -> Result<Daemon> {
+    let peers = |own_name: &str, name: &str, other: &Daemon| {
+        let address = other.address.to_string();
+        let peer = Peer { name: name.to_owned(), address, identity: NODE.parse()?, transport: Transport::Tcp };
+        anyhow::Ok(PeersConfig::new(own_name, vec![peer]))
+    };
+    let authority = Arc::clone(&daemon.authority);
+    let peer = Daemon::start_in_mesh(profile, authority, peers("peer", "target", daemon)?, remove_time_from_limits)?;
+    replace(&daemon.folder().join("peers.toml"), peers("target", "peer", &peer)?.to_toml()?)?;
+    for member in [daemon, &peer] {
+        wait::until_true("the daemons to connect", || Ok(member.metric("overlay_peers_connected")? == 1.0))?;
+    }
+    Ok(peer)
+}
+
+/// Starts a daemon that has capacity for all that a sidecar asks of it.
+pub(crate) fn large_daemon() -> Result<Daemon> {
+    Daemon::start(Profile::Macronode, remove_time_from_limits)
+}
+
+/// Lets a daemon fill at the machine's speed, and stay full however long a case takes. All sizes keep their defaults.
+fn remove_time_from_limits(config: &mut DaemonConfig) {
+    config.overlay.rps = 1_000_000;
+    config.overlay.per_peer_rps = 1_000_000;
+    config.gossip.burst_frames = 65_536;
+    config.gossip.dedupe_window_ms = 3_600_000;
+}
+
+/// A sidecar that reaches its daemon over TLS, as in a pod.
+pub(crate) struct Sidecar {
+    // Fields drop in this order: the process ends before its files are removed.
+    process: Process,
+    _folder: TempDir,
+    pub(crate) address: SocketAddr,
+    token: String,
+}
+
+impl Sidecar {
+    pub(crate) fn confined(container: &Container, daemon: &Daemon) -> Result<Self> {
+        let sidecar = Self::start(&container.cgroup.launcher(), daemon)?;
+        container.cgroup.ensure_confines(sidecar.process.id())?;
+        Ok(sidecar)
+    }
+
+    pub(crate) fn unconfined(daemon: &Daemon) -> Result<Self> {
+        Self::start(&[], daemon)
+    }
+
+    fn start(launcher: &[&str], daemon: &Daemon) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let (certificate, key) = daemon.authority.leaf_pem(CLIENT)?;
+        fs::write(folder.path().join("tls.crt"), certificate)?;
+        fs::write(folder.path().join("tls.key"), key)?;
+        fs::write(folder.path().join("ca.crt"), daemon.authority.ca_pem())?;
+        let program = std::path::absolute(built("overlay-daemon")?)?;
+        let mut process = Process::start("the sidecar", Path::new("env"), &folder.path().join("log"), |command| {
+            command.current_dir(folder.path()).args(launcher).arg(program);
+            command.args(["sidecar", "--listen", "127.0.0.1:0", "--connect", &daemon.address.to_string()]);
+            command.args(["--identity", NODE, "--certificate", "tls.crt", "--key", "tls.key", "--ca", "ca.crt"]);
+        })?;
+        let address = wait::until("the sidecar to listen", || {
+            process.check()?;
+            let log = process.log();
+            let address = log.lines().find_map(|line| line.strip_prefix("listening on http://"));
+            Ok(address.map_or_else(|| Poll::Pending(log.clone()), |address| Poll::Ready(address.parse())))
+        })??;
+        let token = String::from_utf8(daemon.token(CLIENT)?.to_vec())?;
+        Ok(Self { process, _folder: folder, address, token })
+    }
+
+    /// Begins a request such as `GET /values/a`. `body` takes the response.
+    pub(crate) fn begin<B: Body>(&self, request: &str, content: Bytes, body: B) -> Result<Exchange<B>> {
+        let headers = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, content.len());
+        let head = format!("{request} HTTP/1.0\r\nHost: {}\r\n{headers}\r\n\r\n", self.address);
+        Exchange::begin(self.address, &head, content, body)
+    }
+
+    /// Begins a subscription with server-sent events.
+    pub(crate) fn subscribe(&self, topic: &str) -> Result<Exchange<Events>> {
+        self.begin(&format!("GET /messages?topic={topic}&positions=false"), Bytes::new(), Events::default())
+    }
+
+    /// Sends a request, and reads its whole response.
+    pub(crate) fn call(&self, request: &str, content: Bytes) -> Result<Exchange<Vec<u8>>> {
+        let mut exchange = self.begin(request, content, Vec::new())?;
+        pace::promptly_until(request, std::slice::from_mut(&mut exchange), Exchange::has_ended)?;
+        Ok(exchange)
+    }
+
+    /// Repeats a request until it succeeds, and returns the body of the response.
+    pub(crate) fn insist(&self, request: &str, content: &Bytes) -> Result<Vec<u8>> {
+        wait::until(request, || {
+            let exchange = self.call(request, content.clone())?;
+            Ok(exchange.cause().map_or(Poll::Ready(exchange.body), Poll::Pending))
+        })
+    }
+}

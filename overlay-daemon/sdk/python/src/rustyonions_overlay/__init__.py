@@ -1,0 +1,29 @@
+"""Messages, values and caches of an overlay mesh, through its sidecar. Begin with `Client` or `AsyncClient`.
+
+The manual is overlay-daemon/docs/libraries.md.
+"""
+
+from ._cache import AsyncCache, Cache
+from ._client import AsyncClient, Client
+from ._publisher import AsyncPublisher, Publisher
+from ._sidecar import OverlayError
+from ._subscription import AsyncSubscription, Gap, Message, Subscription
+from ._values import Answer, Listing, Value, Watch
+
+__all__ = [
+    "Answer",
+    "AsyncCache",
+    "AsyncClient",
+    "AsyncPublisher",
+    "AsyncSubscription",
+    "Cache",
+    "Client",
+    "Gap",
+    "Listing",
+    "Message",
+    "OverlayError",
+    "Publisher",
+    "Subscription",
+    "Value",
+    "Watch",
+]

@@ -1,0 +1,190 @@
+"""The clients for threads and for asyncio. All times are in seconds."""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, ExitStack
+from typing import TypeVar
+
+from . import _values
+from ._cache import AsyncCache, Cache
+from ._encoding import encode, message_headers
+from ._publisher import AsyncPublisher, Publisher, publish_request
+from ._sidecar import READ_TIMEOUT, TIMEOUT, Sidecar
+from ._subscription import AsyncSubscription, Subscription
+from ._values import Answer, Listing, OnChange, Value, Watch
+
+V = TypeVar("V")
+
+
+class _BaseClient:
+    def __init__(
+        self, url: str | None = None, *, token: str | None = None, token_file: str | os.PathLike[str] | None = None
+    ) -> None:
+        """The defaults are `OVERLAY_URL` and `OVERLAY_TOKEN_FILE`. Nothing is sent yet."""
+        self._sidecar = Sidecar(url, token, token_file)
+
+
+class Client(_BaseClient):
+    """A client of the sidecar. Threads may share it, and it goes on working after a fork."""
+
+    def publish(
+        self,
+        topic: str,
+        data: object,
+        *,
+        sender: str | None = None,
+        traceparent: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> str:
+        """Publishes bytes, text or JSON. Returns the message's id once the mesh has accepted it."""
+        request = publish_request(topic, *encode(data), message_headers(sender, traceparent), timeout)
+        return str(self._sidecar.read_json(self._sidecar.send(request))["id"])
+
+    def publisher(self, topic: str, *, sender: str | None = None, timeout: float = TIMEOUT) -> Publisher:
+        """Returns a publisher that keeps the order of its calls. `timeout` applies to each of its requests."""
+        return Publisher(self._sidecar, topic, sender, timeout)
+
+    def subscribe(
+        self, *topics: str, since: float | None = None, after: str | None = None, timeout: float = TIMEOUT
+    ) -> Subscription:
+        """Subscribes to topics and prefixes: from now, from `since` seconds ago, or `after` a position."""
+        subscription = Subscription(self._sidecar, topics, since, after)
+        subscription._connect(timeout)
+        return subscription
+
+    def get(self, key: str, *, timeout: float = READ_TIMEOUT) -> Answer:
+        """Reads a key. Raises OverlayError if the mesh can't tell whether it has a value."""
+        return _values.read_answer(self._sidecar.send(_values.get_request(key, timeout)))
+
+    def set(self, key: str, data: object, *, ttl: float | None = None, timeout: float = TIMEOUT) -> str:
+        """Sets a key to bytes, text or JSON, for `ttl` seconds or as long as the mesh allows. Returns the version."""
+        response = self._sidecar.send(_values.set_request(key, data, ttl, timeout))
+        return str(self._sidecar.read_json(response)["version"])
+
+    def delete(self, key: str, *, timeout: float = TIMEOUT) -> None:
+        """Deletes a key, whether it has a value or not."""
+        self._sidecar.send(_values.delete_request(key, timeout))
+
+    def list(self, *keys: str, timeout: float = READ_TIMEOUT) -> Listing:
+        """Reads keys and prefixes. Raises OverlayError if any of them are unknown."""
+        members = self._sidecar.read_json(self._sidecar.send(_values.list_request(keys, timeout)))
+        large = {key: self.get(key, timeout=timeout) for key in _values.large_keys(members)}
+        return _values.read_listing(members, large)
+
+    def watch(self, *keys: str, on_change: OnChange | None = None, timeout: float = TIMEOUT) -> Watch:
+        """Returns a map that follows keys and prefixes. Its thread calls `on_change` with each key and new value."""
+        watch = Watch(self._sidecar, keys, on_change)
+        watch._open(timeout)
+        return watch
+
+    def cache(
+        self, topic: str, load: Callable[[str], V], *, max_entries: int = 10_000, ttl: float | None = None
+    ) -> Cache[V]:
+        """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys."""
+        return Cache(self._sidecar, topic, load, max_entries, ttl)
+
+    def close(self) -> None:
+        """Flushes the client's publishers, and closes everything that it has opened."""
+        with ExitStack() as stack:
+            stack.callback(self._sidecar.close)
+            for part in self._sidecar.parts():
+                stack.callback(part.close)
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncClient(_BaseClient):
+    """A client of the sidecar for asyncio. You may create it before the event loop runs."""
+
+    async def publish(
+        self,
+        topic: str,
+        data: object,
+        *,
+        sender: str | None = None,
+        traceparent: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> str:
+        """Publishes bytes, text or JSON. Returns the message's id once the mesh has accepted it."""
+        request = publish_request(topic, *encode(data), message_headers(sender, traceparent), timeout)
+        return str(self._sidecar.read_json(await self._sidecar.send_async(request))["id"])
+
+    def publisher(self, topic: str, *, sender: str | None = None, timeout: float = TIMEOUT) -> AsyncPublisher:
+        """Returns a publisher that keeps the order of its calls. `timeout` applies to each of its requests."""
+        return AsyncPublisher(self._sidecar, topic, sender, timeout)
+
+    async def subscribe(
+        self, *topics: str, since: float | None = None, after: str | None = None, timeout: float = TIMEOUT
+    ) -> AsyncSubscription:
+        """Subscribes to topics and prefixes: from now, from `since` seconds ago, or `after` a position."""
+        subscription = AsyncSubscription(self._sidecar, topics, since, after)
+        await subscription._connect(timeout)
+        return subscription
+
+    async def get(self, key: str, *, timeout: float = READ_TIMEOUT) -> Answer:
+        """Reads a key. Raises OverlayError if the mesh can't tell whether it has a value."""
+        return _values.read_answer(await self._sidecar.send_async(_values.get_request(key, timeout)))
+
+    async def set(self, key: str, data: object, *, ttl: float | None = None, timeout: float = TIMEOUT) -> str:
+        """Sets a key to bytes, text or JSON, for `ttl` seconds or as long as the mesh allows. Returns the version."""
+        response = await self._sidecar.send_async(_values.set_request(key, data, ttl, timeout))
+        return str(self._sidecar.read_json(response)["version"])
+
+    async def delete(self, key: str, *, timeout: float = TIMEOUT) -> None:
+        """Deletes a key, whether it has a value or not."""
+        await self._sidecar.send_async(_values.delete_request(key, timeout))
+
+    async def list(self, *keys: str, timeout: float = READ_TIMEOUT) -> Listing:
+        """Reads keys and prefixes. Raises OverlayError if any of them are unknown."""
+        members = self._sidecar.read_json(await self._sidecar.send_async(_values.list_request(keys, timeout)))
+        large = {key: await self.get(key, timeout=timeout) for key in _values.large_keys(members)}
+        return _values.read_listing(members, large)
+
+    async def watch(self, *keys: str, on_change: OnChange | None = None, timeout: float = TIMEOUT) -> Watch:
+        """Returns a map that follows keys and prefixes. The event loop calls `on_change` with each key and value."""
+        watch = Watch(self._sidecar, keys, on_change and _in_running_loop(on_change))
+        try:
+            await asyncio.to_thread(watch._open, timeout)
+        except asyncio.CancelledError:
+            watch.close()
+            raise
+        return watch
+
+    def cache(
+        self, topic: str, load: Callable[[str], Awaitable[V]], *, max_entries: int = 10_000, ttl: float | None = None
+    ) -> AsyncCache[V]:
+        """Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys."""
+        return AsyncCache(self._sidecar, topic, load, max_entries, ttl)
+
+    async def close(self) -> None:
+        """Flushes the client's publishers, and closes everything that it has opened."""
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._sidecar.close_async)
+            for part in self._sidecar.parts():
+                if isinstance(part, AsyncSubscription):
+                    stack.push_async_callback(part.close)
+                else:
+                    stack.push_async_callback(asyncio.to_thread, part.close)
+
+    async def __aenter__(self) -> "AsyncClient":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+def _in_running_loop(on_change: OnChange) -> OnChange:
+    """The watch's thread waits for each call, so that changes don't pile up while the loop is busy."""
+    loop = asyncio.get_running_loop()
+
+    async def call(key: str, value: Value | None) -> None:
+        result = on_change(key, value)
+        if isinstance(result, Awaitable):
+            await result
+
+    return lambda key, value: asyncio.run_coroutine_threadsafe(call(key, value), loop).result()

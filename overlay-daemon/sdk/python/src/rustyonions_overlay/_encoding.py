@@ -1,0 +1,62 @@
+"""Turns data and names into parts of a request."""
+
+import json
+import math
+import re
+from urllib.parse import quote
+
+JSON = "application/json"
+# The content type of a JSON array whose items are separate events.
+PACK = "application/vnd.rustyonions.overlay.pack+json"
+
+# The sidecar delivers JSON as Base64 if it has more than 63 levels, and a pack is one of them.
+_MAX_DEPTH = 62
+_STRING = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
+_BEYOND_DOUBLE = re.compile(rb"\d{309}")
+
+
+def encode(data: object) -> tuple[bytes, str]:
+    """Returns the body and its content type."""
+    if isinstance(data, bytes | bytearray | memoryview):
+        return bytes(data), "application/octet-stream"
+    if isinstance(data, str):
+        return data.encode(), "text/plain; charset=utf-8"
+    return encode_json(data), JSON
+
+
+def encode_json(data: object) -> bytes:
+    """Raises ValueError for JSON that not every subscriber could read."""
+    try:
+        body = json.dumps(data, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+    except RecursionError:
+        raise ValueError(f"JSON may have at most {_MAX_DEPTH} levels") from None
+    if len(body) <= 2 * _MAX_DEPTH:
+        return body
+    structure = _STRING.sub(b"", body)
+    if _BEYOND_DOUBLE.search(structure):
+        raise ValueError("a number in JSON may have at most 308 digits")
+    depth = 0
+    for bracket in re.findall(rb"[][{}]", structure):
+        depth += 1 if bracket in b"[{" else -1
+        if depth > _MAX_DEPTH:
+            raise ValueError(f"JSON may have at most {_MAX_DEPTH} levels")
+    return body
+
+
+def segment(name: str) -> str:
+    """A topic or key as one segment of a path. httpx would resolve the segments `.` and `..`."""
+    return quote(name, safe="").replace(".", "%2E")
+
+
+def duration(seconds: float) -> str:
+    return f"{math.ceil(seconds * 1000)}ms"
+
+
+def message_headers(sender: str | None, traceparent: str | None) -> dict[str, str]:
+    headers = {}
+    for name, value in (("Overlay-Sender", sender), ("traceparent", traceparent)):
+        if value and not value.isprintable():
+            raise ValueError(f"{name} must not have control characters")
+        if value:
+            headers[name] = value.strip()
+    return headers

@@ -1,0 +1,176 @@
+"""Publishes on one topic in the order of the calls, and packs what has queued up."""
+
+import asyncio
+import threading
+from collections import deque
+from concurrent.futures import Future
+from dataclasses import dataclass
+
+from ._encoding import PACK, encode, encode_json, message_headers, segment
+from ._process import PerProcess
+from ._sidecar import OverlayError, Request, Sidecar
+
+_MAX_QUEUED_EVENTS = 10_000
+_MAX_QUEUED_BYTES = 16 << 20
+# A pack grows only to this size. A single event may be larger, up to what fits into a message with its brackets.
+_PACK_BYTES = 256 << 10
+_MAX_EVENT_BYTES = (1 << 20) - 3
+
+
+def publish_request(topic: str, body: bytes, content_type: str, headers: dict[str, str], timeout: float) -> Request:
+    return Request("POST", f"/topics/{segment(topic)}", timeout, headers | {"Content-Type": content_type}, body)
+
+
+@dataclass(slots=True)
+class _Event:
+    body: bytes
+    content_type: str
+    result: "Future[str]"
+
+
+class _Queue:
+    """The events of one process. Its thread runs only while there are any, and keeps the process from ending."""
+
+    def __init__(self, sidecar: Sidecar, topic: str, headers: dict[str, str], timeout: float) -> None:
+        self._sidecar = sidecar
+        self._topic = topic
+        self._headers = headers
+        self._timeout = timeout
+        self._changed = threading.Condition()
+        self._events: deque[_Event] = deque()
+        self._bytes = 0
+        self._is_sending = False
+        # Why no more events are taken.
+        self._refusal: OverlayError | None = None
+        self._unreported: OverlayError | None = None
+        sidecar.adopt(self)
+
+    def add(self, data: object, *, may_wait: bool) -> "Future[str]":
+        is_binary = isinstance(data, bytes | bytearray | memoryview)
+        body, content_type = encode(data) if is_binary else (encode_json(data), PACK)
+        if len(body) > _MAX_EVENT_BYTES:
+            raise ValueError("an event must be smaller than 1 MiB")
+        event = _Event(body, content_type, Future())
+        # A running future can't be cancelled, and a queued event can't be taken back.
+        event.result.set_running_or_notify_cancel()
+        with self._changed:
+            while not self._refusal and self._is_full(len(body)):
+                if not may_wait:
+                    raise OverlayError("the publisher's queue is full: wait for earlier events first")
+                self._changed.wait()
+            if self._refusal:
+                raise OverlayError(self._refusal.detail, self._refusal.status)
+            if not self._is_sending:
+                threading.Thread(target=self._run, name="overlay-publisher", daemon=False).start()
+                self._is_sending = True
+            self._events.append(event)
+            self._bytes += len(body)
+        return event.result
+
+    def _is_full(self, size: int) -> bool:
+        return len(self._events) >= _MAX_QUEUED_EVENTS or self._bytes + size > _MAX_QUEUED_BYTES
+
+    def close(self) -> None:
+        with self._changed:
+            self._refusal = self._refusal or OverlayError("the publisher is closed")
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: not self._is_sending)
+            error = self._unreported
+            self._unreported = None
+        if error:
+            raise error
+
+    def _run(self) -> None:
+        while batch := self._next_batch():
+            try:
+                self._send(batch)
+            except OverlayError as error:
+                self._fail(batch, error)
+            except Exception as error:
+                self._fail(batch, OverlayError(f"the answer is not a sidecar's: {error}", None, True))
+
+    def _next_batch(self) -> list[_Event]:
+        batch: list[_Event] = []
+        size = 0
+        with self._changed:
+            while self._events:
+                event = self._events[0]
+                size += len(event.body) + 1
+                if batch and (size > _PACK_BYTES or not batch[0].content_type == event.content_type == PACK):
+                    break
+                batch.append(self._events.popleft())
+                self._bytes -= len(event.body)
+            self._is_sending = bool(batch)
+            self._changed.notify_all()
+        return batch
+
+    def _send(self, batch: list[_Event]) -> None:
+        content_type = batch[0].content_type
+        is_pack = content_type == PACK
+        body = b"[%b]" % b",".join(event.body for event in batch) if is_pack else batch[0].body
+        response = self._sidecar.send(publish_request(self._topic, body, content_type, self._headers, self._timeout))
+        id = self._sidecar.read_json(response)["id"]
+        for index, event in enumerate(batch):
+            event.result.set_result(f"{id}.{index}" if is_pack else id)
+
+    def _fail(self, batch: list[_Event], error: OverlayError) -> None:
+        unsent = OverlayError(f"an earlier event has failed: {error.detail}", error.status)
+        with self._changed:
+            queued = self._events
+            self._events = deque()
+            self._bytes = 0
+            self._unreported = self._unreported or error
+            # The sidecar may go on trying, so a later event could overtake these.
+            if error.maybe_accepted:
+                self._refusal = unsent
+        self._sidecar.warn(f"publishing on {self._topic} has failed: {error}")
+        for event in batch:
+            event.result.set_exception(error)
+        for event in queued:
+            event.result.set_exception(unsent)
+
+
+class _BasePublisher:
+    def __init__(self, sidecar: Sidecar, topic: str, sender: str | None, timeout: float) -> None:
+        headers = message_headers(sender, None)
+        self._queue = PerProcess(lambda: _Queue(sidecar, topic, headers, timeout))
+
+
+class Publisher(_BasePublisher):
+    """Publishes on one topic, in the order of the calls. Any thread may use it."""
+
+    def publish(self, data: object) -> "Future[str]":
+        """Queues bytes or JSON, and blocks only while the queue is full. The future has the event's id or error."""
+        return self._queue.get().add(data, may_wait=True)
+
+    def close(self) -> None:
+        """Waits for all queued events, and raises the first error that any event has had."""
+        self._queue.get().close()
+
+    def __enter__(self) -> "Publisher":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncPublisher(_BasePublisher):
+    """Publishes on one topic, in the order of the calls."""
+
+    def publish(self, data: object) -> "asyncio.Future[str]":
+        """Queues bytes or JSON, or raises if the queue is full. You may await the event's id, but need not."""
+        loop = asyncio.get_running_loop()
+        result = asyncio.wrap_future(self._queue.get().add(data, may_wait=False), loop=loop)
+        # The publisher logs a failure once. asyncio would do it again for each event that nobody awaits.
+        result.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return result
+
+    async def close(self) -> None:
+        """Waits for all queued events, and raises the first error that any event has had."""
+        await asyncio.to_thread(self._queue.get().close)
+
+    async def __aenter__(self) -> "AsyncPublisher":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,252 @@
+"""Subscriptions, which resume, skip repeats and unpack."""
+
+import asyncio
+import base64
+import hashlib
+import math
+import threading
+from abc import ABC, abstractmethod
+from collections import OrderedDict, deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from ._encoding import PACK, duration
+from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
+from ._stream import BROKEN, Connection, Event, stream_request
+
+GAP = "io.rustyonions.overlay.gap"
+# Repeats are recognised among so many messages.
+_MAX_SEEN = 10_000
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Message:
+    """A message, or one event of a pack. `data` is parsed JSON, `str` for text, or else `bytes`."""
+
+    topic: str
+    data: Any
+    id: str
+    sender: str | None
+    traceparent: str | None
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Gap:
+    """Messages are lost, or may be. `topic` is None if it is unknown, and `missed` is a lower bound."""
+
+    topic: str | None
+    missed: int
+
+
+def is_pack(event: Event) -> bool:
+    return event.get("datacontenttype") == PACK and isinstance(event.get("data"), list)
+
+
+def handle_notice(event: Event, connection: Connection) -> None:
+    """Handles an event that is neither a message nor a gap. Later sidecars may send other types."""
+    if event["type"] == "io.rustyonions.overlay.position":
+        connection.says_current = event["data"]["current"]
+    elif event["type"] == "io.rustyonions.overlay.error":
+        raise ConnectionError(event["data"]["detail"])
+
+
+def _unpack(event: Event) -> list[Message]:
+    if is_pack(event):
+        items = [(f"{event['id']}.{index}", data) for index, data in enumerate(event["data"])]
+    elif "data_base64" in event and "data" not in event:
+        items = [(event["id"], base64.b64decode(event["data_base64"]))]
+    else:
+        items = [(event["id"], event.get("data"))]
+    topic = event["overlaytopic"]
+    sender = event.get("overlaysender")
+    traceparent = event.get("traceparent")
+    return [Message(topic=topic, data=data, id=id, sender=sender, traceparent=traceparent) for id, data in items]
+
+
+class _BaseSubscription(ABC):
+    """Everything but I/O."""
+
+    def __init__(self, sidecar: Sidecar, topics: Sequence[str], since: float | None, after: str | None) -> None:
+        self._sidecar = sidecar
+        self._query = [("topic", topic) for topic in topics]
+        if since is not None:
+            self._query.append(("since", duration(since)))
+        self._position = after or ""
+        self._gap_position: str | None = None
+        self._connection: Connection | None = None
+        self._closed = threading.Event()
+        self._seen: OrderedDict[bytes, None] = OrderedDict()
+        # What is left of the last event, and the position after it.
+        self._pending: deque[Message | Gap] = deque()
+        self._pending_position = ""
+        sidecar.adopt(self)
+
+    @abstractmethod
+    def close(self) -> object: ...
+
+    @property
+    def current(self) -> bool:
+        """Whether the subscription is current, and your loop has asked for an event within the last 5 s."""
+        connection = self._connection
+        return connection is not None and connection.current and not self._closed.is_set()
+
+    @property
+    def position(self) -> str:
+        """Pass it as `after` to resume behind the events that you have had. Within a pack, it is before that pack."""
+        return self._position
+
+    def _request(self, timeout: float) -> Request:
+        return stream_request("/messages", [*self._query, ("after", self._position)], timeout, self._closed)
+
+    def _handle_connected(self, connection: Connection) -> None:
+        self._position = connection.response.headers["Overlay-Position"]
+        self._connection = connection
+
+    def _usable_connection(self) -> Connection | None:
+        connection = self._connection
+        if connection is None or connection.is_inherited:
+            return None
+        # Resuming at a gap repeats it, so a reader that takes long for each gap would never get any further.
+        return connection if connection.is_alive or self._position == self._gap_position else None
+
+    def _handle(self, event: Event, connection: Connection) -> None:
+        if "overlaytopic" in event:
+            if self._remember(event):
+                self._pending.extend(_unpack(event))
+        elif event["type"] == GAP:
+            self._gap_position = event["overlayposition"]
+            self._pending.append(Gap(topic=event.get("subject"), missed=event["data"]["missed"]))
+        else:
+            handle_notice(event, connection)
+        self._pending_position = event["overlayposition"]
+        if not self._pending:
+            self._position = self._pending_position
+
+    def _remember(self, event: Event) -> bool:
+        """Returns whether the message is new."""
+        key = hashlib.sha256(repr((event["overlaytopic"], event["source"], event["id"])).encode()).digest()
+        if key in self._seen:
+            return False
+        self._seen[key] = None
+        if len(self._seen) > _MAX_SEEN:
+            self._seen.popitem(last=False)
+        return True
+
+    def _take(self) -> Message | Gap:
+        item = self._pending.popleft()
+        if not self._pending:
+            self._position = self._pending_position
+        return item
+
+    def _handle_error(self, error: Exception) -> float:
+        """Returns the pause before the next connection, or raises the error if none can succeed."""
+        self._gap_position = None
+        if self._connection:
+            self._connection.expire()
+        if self._closed.is_set():
+            return 0
+        # The token's file may be renewed late.
+        if isinstance(error, OverlayError) and not (error.status == 401 and self._sidecar.is_token_renewable):
+            raise error
+        self._sidecar.warn(f"connecting again: {str(error) or type(error).__name__}")
+        return REFUSAL_PAUSE if isinstance(error, OverlayError) else RETRY_PAUSE
+
+
+class Subscription(_BaseSubscription):
+    """An iterator of messages and gaps, for one thread at a time. Any thread may close it."""
+
+    _is_reading = False
+
+    def _connect(self, timeout: float) -> None:
+        if self._connection:
+            self._connection.close()
+        self._handle_connected(Connection(self._sidecar.send(self._request(timeout))))
+
+    def __iter__(self) -> "Subscription":
+        return self
+
+    def __next__(self) -> Message | Gap:
+        self._is_reading = True
+        try:
+            while not self._pending and not self._closed.is_set():
+                self._advance()
+        finally:
+            self._is_reading = False
+        if self._closed.is_set():
+            self.close()
+            raise StopIteration
+        return self._take()
+
+    def _advance(self) -> None:
+        try:
+            if connection := self._usable_connection():
+                self._handle(connection.read(), connection)
+            else:
+                self._connect(math.inf)
+        except (*BROKEN, OverlayError) as error:
+            self._closed.wait(self._handle_error(error))
+
+    def close(self) -> None:
+        """Ends the iteration."""
+        self._closed.set()
+        if connection := self._connection:
+            connection.interrupt()
+            if not self._is_reading:
+                connection.close()
+
+    def __enter__(self) -> "Subscription":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncSubscription(_BaseSubscription):
+    """An asynchronous iterator of messages and gaps, for one task at a time. A cancelled wait loses nothing."""
+
+    _reader: "asyncio.Task[None] | None" = None
+
+    async def _connect(self, timeout: float) -> None:
+        if self._connection:
+            await self._connection.close_async()
+        self._handle_connected(Connection(await self._sidecar.send_async(self._request(timeout))))
+
+    def __aiter__(self) -> "AsyncSubscription":
+        return self
+
+    async def __anext__(self) -> Message | Gap:
+        while not self._closed.is_set():
+            if self._pending:
+                return self._take()
+            # The reader outlasts a cancelled wait, because httpx would close the connection.
+            if self._reader is None or self._reader.done():
+                self._reader = asyncio.create_task(self._read())
+            await asyncio.wait([self._reader])
+            if not self._reader.cancelled():
+                self._reader.result()
+        raise StopAsyncIteration
+
+    async def _read(self) -> None:
+        while not self._pending and not self._closed.is_set():
+            try:
+                if connection := self._usable_connection():
+                    self._handle(await connection.read_async(), connection)
+                else:
+                    await self._connect(math.inf)
+            except (*BROKEN, OverlayError) as error:
+                await asyncio.sleep(self._handle_error(error))
+
+    async def close(self) -> None:
+        """Ends the iteration."""
+        self._closed.set()
+        if self._reader and self._reader.cancel():
+            await asyncio.wait([self._reader])
+        if self._connection:
+            await self._connection.close_async()
+
+    async def __aenter__(self) -> "AsyncSubscription":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

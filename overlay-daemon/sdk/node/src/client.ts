@@ -1,0 +1,84 @@
+// The client, through which everything else is opened.
+
+import { Cache, type CacheOptions } from "./cache.js";
+import { duration, encode, messageHeaders } from "./encoding.js";
+import { publish, Publisher, type PublisherOptions } from "./publisher.js";
+import { type CallOptions, type ClientOptions, Sidecar } from "./sidecar.js";
+import { type SubscribeOptions, Subscription } from "./subscription.js";
+import { type Answer, get, list, type Listing, valuePath, Watch, type WatchOptions } from "./values.js";
+
+export interface PublishOptions extends CallOptions {
+  /** Any name, by which subscribers can recognise the message. */
+  sender?: string;
+  /** The W3C trace context that subscribers get. */
+  traceparent?: string;
+}
+
+export interface SetOptions extends CallOptions {
+  /** The lifetime in milliseconds. The default is the longest that the mesh allows. */
+  ttl?: number;
+}
+
+/** A client of the sidecar. Open subscriptions, watches and caches keep the process running. */
+export class Client {
+  readonly #sidecar: Sidecar;
+
+  /** Sends nothing yet. */
+  constructor(options: ClientOptions = {}) {
+    this.#sidecar = new Sidecar(options);
+  }
+
+  /** Publishes bytes, text or JSON. Resolves with the message's id once the mesh has accepted it. */
+  async publish(topic: string, data: unknown, options: PublishOptions = {}): Promise<string> {
+    return publish(this.#sidecar, topic, { ...options, headers: messageHeaders(options), content: encode(data) });
+  }
+
+  /** Returns a publisher that keeps the order of its calls. */
+  publisher(topic: string, options: PublisherOptions = {}): Publisher {
+    return new Publisher(this.#sidecar, topic, options);
+  }
+
+  /** Subscribes to topics and prefixes. Resolves once the sidecar has accepted that. */
+  async subscribe(topics: string | readonly string[], options: SubscribeOptions = {}): Promise<Subscription> {
+    return Subscription.open(this.#sidecar, topics, options);
+  }
+
+  /** Reads a key. Rejects if the mesh can't tell whether it has a value. */
+  async get(key: string, options: CallOptions = {}): Promise<Answer> {
+    return get(this.#sidecar, key, options);
+  }
+
+  /** Sets a key to bytes, text or JSON. Resolves with the version. */
+  async set(key: string, data: unknown, options: SetOptions = {}): Promise<string> {
+    const path = valuePath(key) + (options.ttl === undefined ? "" : `?ttl=${duration(options.ttl)}`);
+    const request = { ...options, method: "PUT", path, content: encode(data) } as const;
+    return (await this.#sidecar.sendForJson<{ version: string }>(request)).version;
+  }
+
+  /** Deletes a key, whether it has a value or not. */
+  async delete(key: string, options: CallOptions = {}): Promise<void> {
+    await this.#sidecar.send({ ...options, method: "DELETE", path: valuePath(key) });
+  }
+
+  /** Reads keys and prefixes. Rejects if any of them are unknown. */
+  async list(keys: string | readonly string[], options: CallOptions = {}): Promise<Listing> {
+    return list(this.#sidecar, keys, options);
+  }
+
+  /** Resolves with a map that follows keys and prefixes, once it has the values that the sidecar can get. */
+  async watch(keys: string | readonly string[], options: WatchOptions = {}): Promise<Watch> {
+    return Watch.open(this.#sidecar, keys, options);
+  }
+
+  /** Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys. */
+  cache<V>(topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions = {}): Cache<V> {
+    return new Cache(this.#sidecar, topic, load, options);
+  }
+
+  /** Flushes the client's publishers, and closes everything that it has opened. */
+  async close(): Promise<void> {
+    const results = await Promise.allSettled([...this.#sidecar.parts].map((part) => part.close()));
+    this.#sidecar.close();
+    for (const result of results) if (result.status === "rejected") throw result.reason;
+  }
+}

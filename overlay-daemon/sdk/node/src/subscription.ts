@@ -1,0 +1,194 @@
+// Subscriptions, which resume, skip repeats and unpack.
+
+import { createHash } from "node:crypto";
+import { duration, PACK, repeated } from "./encoding.js";
+import { type CallOptions, OverlayError, type Sidecar } from "./sidecar.js";
+import { type Connection, Stream } from "./stream.js";
+
+export const GAP = "io.rustyonions.overlay.gap";
+/** Repeats are recognised among so many messages. */
+const MAX_SEEN = 10_000;
+
+/** A message, or one event of a pack. */
+export interface Message {
+  type: "message";
+  topic: string;
+  /** Parsed JSON, a string for text, or else a `Buffer`. */
+  data: unknown;
+  id: string;
+  sender?: string;
+  traceparent?: string;
+}
+
+/** Messages are lost, or may be. */
+export interface Gap {
+  type: "gap";
+  /** The topic, if it is known. */
+  topic?: string;
+  /** A lower bound. */
+  missed: number;
+}
+
+export interface SubscribeOptions extends CallOptions {
+  /** Begin with the messages of the last so many milliseconds. */
+  since?: number;
+  /** Resume at this `position` of an earlier subscription. */
+  after?: string;
+  /** Ends the call, and later closes the subscription. */
+  signal?: AbortSignal;
+}
+
+/** A line of the sidecar's response. @internal */
+export interface CloudEvent {
+  type: string;
+  source: string;
+  id: string;
+  subject?: string;
+  datacontenttype?: string;
+  data?: unknown;
+  data_base64?: string;
+  traceparent?: string;
+  overlaysender?: string;
+  overlaytopic?: string;
+  overlayposition: string;
+}
+
+/** The events of a pack, or undefined for any other message. @internal */
+export function packed(event: CloudEvent): unknown[] | undefined {
+  return event.datacontenttype === PACK && Array.isArray(event.data) ? event.data : undefined;
+}
+
+/** Handles an event that is neither a message nor a gap. Later sidecars may send other types. @internal */
+export function handleNotice(event: CloudEvent, connection: Connection<CloudEvent>): void {
+  if (event.type === "io.rustyonions.overlay.position") {
+    connection.saysCurrent = (event.data as { current: boolean }).current;
+  } else if (event.type === "io.rustyonions.overlay.error") {
+    throw new Error((event.data as { detail: string }).detail);
+  }
+}
+
+function unpack(event: CloudEvent, topic: string): Message[] {
+  const { id, overlaysender: sender, traceparent } = event;
+  const message = (id: string, data: unknown): Message => ({ type: "message", topic, data, id, sender, traceparent });
+  const isBinary = event.data_base64 !== undefined && !("data" in event);
+  const events = packed(event)?.map((data, index) => message(`${id}.${index}`, data));
+  return events ?? [message(id, isBinary ? Buffer.from(event.data_base64 ?? "", "base64") : event.data)];
+}
+
+/** Messages and gaps, for one `for await` loop. Leaving that loop closes the subscription. */
+export class Subscription implements AsyncIterable<Message | Gap> {
+  readonly #sidecar: Sidecar;
+  readonly #stream: Stream<CloudEvent>;
+  readonly #query: URLSearchParams;
+  /** The oldest comes first. */
+  readonly #seen = new Set<string>();
+  readonly #events = this.#read();
+  #position: string;
+  #gapPosition?: string;
+
+  private constructor(sidecar: Sidecar, topics: string | readonly string[], options: SubscribeOptions) {
+    this.#sidecar = sidecar;
+    this.#query = repeated("topic", topics);
+    if (options.since !== undefined) this.#query.set("since", duration(options.since));
+    this.#position = options.after ?? "";
+    this.#stream = new Stream(sidecar, options.signal);
+  }
+
+  /** @internal */
+  static async open(
+    sidecar: Sidecar,
+    topics: string | readonly string[],
+    options: SubscribeOptions,
+  ): Promise<Subscription> {
+    const subscription = new Subscription(sidecar, topics, options);
+    await subscription.#connect(options.timeout).catch((error: unknown) => {
+      subscription.close();
+      throw error;
+    });
+    return subscription;
+  }
+
+  /** Whether the subscription is current, and your loop has asked for an event within the last 5 s. */
+  get current(): boolean {
+    return this.#stream.current;
+  }
+
+  /** Pass it as `after` to resume behind the events that you have had. Within a pack, it is before that pack. */
+  get position(): string {
+    return this.#position;
+  }
+
+  [Symbol.asyncIterator](): AsyncIterator<Message | Gap, void> {
+    return this.#events;
+  }
+
+  /** Ends the iteration. */
+  close(): void {
+    this.#stream.close();
+  }
+
+  async #connect(timeout?: number): Promise<void> {
+    this.#query.set("after", this.#position);
+    const connection = await this.#stream.connect("/messages", this.#query, timeout);
+    this.#position = String(connection.response.headers["overlay-position"]);
+  }
+
+  async *#read(): AsyncGenerator<Message | Gap, void> {
+    try {
+      while (!this.#stream.isClosed) {
+        const { items, position } = await this.#advance();
+        const last = items.pop();
+        for (const item of items) {
+          if (this.#stream.isClosed) return;
+          yield item;
+        }
+        if (this.#stream.isClosed) return;
+        this.#position = position;
+        if (last) yield last;
+      }
+    } finally {
+      this.close();
+    }
+  }
+
+  /** Returns what the next line has for the application, and the position after it. */
+  async #advance(): Promise<{ items: (Message | Gap)[]; position: string }> {
+    const connection = this.#stream.connection;
+    try {
+      // Resuming at a gap repeats it, so a reader that takes long for each gap would never get any further.
+      if (connection && (connection.isAlive || this.#position === this.#gapPosition)) {
+        const event = await connection.read();
+        return { items: this.#handle(event, connection), position: event.overlayposition };
+      }
+      await this.#connect(Infinity);
+    } catch (error) {
+      this.#gapPosition = undefined;
+      // The token's file may be renewed late.
+      const isFinal = error instanceof OverlayError && !(error.status === 401 && this.#sidecar.isTokenRenewable);
+      if (isFinal && !this.#stream.isClosed) throw error;
+      await this.#stream.recover(error);
+    }
+    return { items: [], position: this.#position };
+  }
+
+  #handle(event: CloudEvent, connection: Connection<CloudEvent>): (Message | Gap)[] {
+    if (event.overlaytopic !== undefined) return this.#remember(event) ? unpack(event, event.overlaytopic) : [];
+    if (event.type === GAP) {
+      this.#gapPosition = event.overlayposition;
+      return [{ type: "gap", topic: event.subject, missed: (event.data as { missed: number }).missed }];
+    }
+    handleNotice(event, connection);
+    return [];
+  }
+
+  /** Returns whether the message is new. */
+  #remember({ overlaytopic, source, id }: CloudEvent): boolean {
+    const key = createHash("sha256")
+      .update(JSON.stringify([overlaytopic, source, id]))
+      .digest("base64");
+    if (this.#seen.has(key)) return false;
+    this.#seen.add(key);
+    if (this.#seen.size > MAX_SEEN) this.#seen.delete(this.#seen.values().next().value ?? "");
+    return true;
+  }
+}

@@ -1,0 +1,3 @@
+module overlay.rustyonions.io/overlay
+
+go 1.23

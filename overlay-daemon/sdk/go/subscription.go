@@ -1,0 +1,266 @@
+package overlay
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	gapType = "io.rustyonions.overlay.gap"
+	// Repeats are recognised among so many messages.
+	maxSeen = 10_000
+)
+
+// An Event is a [Message] or a [Gap].
+type Event interface{ isEvent() }
+
+// A Message is a message, or one event of a pack.
+type Message struct {
+	Topic string
+	// Data is JSON, text or bytes, as ContentType says. An event of a pack is always JSON.
+	Data        []byte
+	ContentType string
+	ID          string
+	Sender      string
+	Traceparent string
+}
+
+// A Gap says that messages are lost, or may be.
+type Gap struct {
+	// Topic is empty if it is unknown.
+	Topic string
+	// Missed is a lower bound.
+	Missed uint64
+}
+
+func (Message) isEvent() {}
+func (Gap) isEvent()     {}
+
+// A cloudEvent is a line of the sidecar's response.
+type cloudEvent struct {
+	payload
+	Type, Source, ID, Subject, DataContentType string
+	OverlayTopic, OverlayPosition              string
+	// A publisher's own CloudEvent may have any type of value in these.
+	OverlaySender, Traceparent any
+}
+
+// packed returns the events of a pack, or false for any other message.
+func (e *cloudEvent) packed() (items []json.RawMessage, isPack bool) {
+	isPack = e.DataContentType == packType && json.Unmarshal(e.Data, &items) == nil && items != nil
+	return items, isPack
+}
+
+func (e *cloudEvent) unpack() []Event {
+	message := Message{Topic: e.OverlayTopic, ID: e.ID, ContentType: e.DataContentType}
+	message.Sender, _ = e.OverlaySender.(string)
+	message.Traceparent, _ = e.Traceparent.(string)
+	items, isPack := e.packed()
+	if isPack || (message.ContentType == "" && e.Data != nil) {
+		message.ContentType = jsonType
+	}
+	if !isPack {
+		message.Data = e.bytes(message.ContentType)
+		return []Event{message}
+	}
+	events := make([]Event, len(items))
+	for index, item := range items {
+		message.ID = e.ID + "." + strconv.Itoa(index)
+		message.Data = item
+		events[index] = message
+	}
+	return events
+}
+
+// handleNotice handles an event that is neither a message nor a gap. Later sidecars may send other types.
+func (e *cloudEvent) handleNotice(c *connection) error {
+	var data struct {
+		Current bool
+		Detail  string
+	}
+	err := json.Unmarshal(e.Data, &data)
+	switch e.Type {
+	case "io.rustyonions.overlay.position":
+		c.saysCurrent.Store(data.Current)
+		return err
+	case "io.rustyonions.overlay.error":
+		return errors.New(data.Detail)
+	}
+	return nil
+}
+
+// A SubscribeOption says where a subscription begins. Without one, it begins now.
+type SubscribeOption func(*subscribeOptions)
+
+type subscribeOptions struct{ since, after string }
+
+// Since begins with the messages of this last span of time.
+func Since(span time.Duration) SubscribeOption {
+	return func(o *subscribeOptions) { o.since = milliseconds(span) }
+}
+
+// After resumes at the [Subscription.Position] of an earlier subscription.
+func After(position string) SubscribeOption { return func(o *subscribeOptions) { o.after = position } }
+
+// A Subscription resumes, skips repeats and unpacks. One goroutine at a time may read its events, and any may call its
+// other methods.
+type Subscription struct {
+	stream      *stream
+	query       url.Values
+	position    atomic.Pointer[string]
+	gapPosition string
+	seen        map[[sha256.Size]byte]bool
+	// The keys of seen, oldest first.
+	seenOrder [][sha256.Size]byte
+	// What is left of the last line, and the position after it.
+	pending         []Event
+	pendingPosition string
+}
+
+// Subscribe subscribes to topics and prefixes, and returns once the sidecar has accepted that. The subscription outlasts ctx.
+func (c *Client) Subscribe(ctx context.Context, topics []string, options ...SubscribeOption) (*Subscription, error) {
+	o := apply(subscribeOptions{}, options)
+	s := &Subscription{stream: newStream(c), query: url.Values{"topic": slices.Clone(topics)}, seen: map[[sha256.Size]byte]bool{}}
+	if o.since != "" {
+		s.query.Set("since", o.since)
+	}
+	s.setPosition(o.after)
+	ctx, cancel := c.bound(ctx, defaultTimeout)
+	defer cancel()
+	if err := s.connect(ctx); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// Current reports whether the subscription is current, and your loop has asked for an event within the last 5 s.
+func (s *Subscription) Current() bool { return s.stream.current() }
+
+// Position is where [After] resumes behind the events that you have had. Within a pack, it is before that pack.
+func (s *Subscription) Position() string { return *s.position.Load() }
+
+// Close ends the subscription, and any loop over its events.
+func (s *Subscription) Close() { s.stream.close() }
+
+// Events yields messages and gaps until the subscription is closed. It ends with an error if ctx ends, or if the sidecar
+// refuses to resume. A later loop goes on where an earlier one has stopped.
+func (s *Subscription) Events(ctx context.Context) iter.Seq2[Event, error] {
+	return func(yield func(Event, error) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(s.stream.ctx, cancel)()
+		defer context.AfterFunc(ctx, s.stream.disconnect)()
+		for {
+			err := ctx.Err()
+			if err == nil && len(s.pending) == 0 {
+				err = s.advance(ctx)
+			}
+			switch {
+			case s.stream.ctx.Err() != nil:
+				return
+			case err != nil:
+				yield(nil, err)
+				return
+			case len(s.pending) > 0 && !yield(s.take(), nil):
+				return
+			}
+		}
+	}
+}
+
+func (s *Subscription) setPosition(position string) { s.position.Store(&position) }
+
+func (s *Subscription) connect(ctx context.Context) error {
+	s.query.Set("after", s.Position())
+	if err := s.stream.connect(ctx, "/messages", s.query); err != nil {
+		return err
+	}
+	s.setPosition(s.stream.connection.Load().header.Get("Overlay-Position"))
+	return nil
+}
+
+// advance reads one line, or reconnects. It returns an error only if no further attempt can succeed.
+func (s *Subscription) advance(ctx context.Context) error {
+	var err error
+	// Resuming at a gap repeats it, so a reader that takes long for each gap would never get any further.
+	if c := s.stream.connection.Load(); c.isAlive() || s.Position() == s.gapPosition {
+		err = s.handleNext(c)
+	} else {
+		err = s.connect(ctx)
+	}
+	if err == nil {
+		return nil
+	}
+	s.gapPosition = ""
+	// The token's file may be renewed late.
+	status := statusOf(err)
+	if status != 0 && !(status == http.StatusUnauthorized && s.stream.client.isTokenRenewable) {
+		return err
+	}
+	s.stream.handleError(ctx, err)
+	return nil
+}
+
+func (s *Subscription) handleNext(c *connection) error {
+	var event cloudEvent
+	if err := c.read(&event); err != nil {
+		return err
+	}
+	switch {
+	case event.OverlayTopic != "":
+		if s.remember(&event) {
+			s.pending = event.unpack()
+		}
+	case event.Type == gapType:
+		gap := Gap{Topic: event.Subject}
+		if err := json.Unmarshal(event.Data, &gap); err != nil {
+			return err
+		}
+		s.gapPosition = event.OverlayPosition
+		s.pending = []Event{gap}
+	default:
+		if err := event.handleNotice(c); err != nil {
+			return err
+		}
+	}
+	s.pendingPosition = event.OverlayPosition
+	if len(s.pending) == 0 {
+		s.setPosition(s.pendingPosition)
+	}
+	return nil
+}
+
+// remember reports whether the message is new.
+func (s *Subscription) remember(event *cloudEvent) bool {
+	key := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", event.OverlayTopic, event.Source, event.ID))
+	if s.seen[key] {
+		return false
+	}
+	s.seen[key] = true
+	s.seenOrder = append(s.seenOrder, key)
+	if len(s.seenOrder) > maxSeen {
+		delete(s.seen, s.seenOrder[0])
+		s.seenOrder = s.seenOrder[1:]
+	}
+	return true
+}
+
+func (s *Subscription) take() Event {
+	event := s.pending[0]
+	s.pending = s.pending[1:]
+	if len(s.pending) == 0 {
+		s.setPosition(s.pendingPosition)
+	}
+	return event
+}

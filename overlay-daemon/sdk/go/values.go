@@ -1,0 +1,119 @@
+package overlay
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"net/url"
+	"time"
+)
+
+// A Value is the content of a key. Don't modify the Data of one that a [Watch] has.
+type Value struct {
+	// Data is JSON, text or bytes, as ContentType says.
+	Data        []byte
+	ContentType string
+	// Later versions sort higher.
+	Version string
+}
+
+// An Answer is the answer for one key.
+type Answer struct {
+	// Value is nil if the key is absent.
+	Value *Value
+	// Unless Current is true, the value or its absence may be stale.
+	Current bool
+}
+
+// A Listing has the values of several keys.
+type Listing struct {
+	Values  map[string]Value
+	Current bool
+	// Writes from before RemembersSince may be missing even if the listing is current.
+	RemembersSince time.Time
+}
+
+// An entry is a value in a list or watch.
+type entry struct {
+	payload
+	Key, Version, Object string
+	ContentType          string `json:"content_type"`
+}
+
+// resolve returns the value, and reads its content if that is too large for the entry.
+func (c *Client) resolve(ctx context.Context, e *entry) (Answer, error) {
+	if e.Object != "" {
+		return c.Get(ctx, e.Key)
+	}
+	value := Value{e.bytes(e.ContentType), cmp.Or(e.ContentType, "application/octet-stream"), e.Version}
+	return Answer{&value, true}, nil
+}
+
+func valuePath(key string) string { return "/values/" + url.PathEscape(key) }
+
+// Get reads a key. It returns an error if the mesh can't tell whether the key has a value.
+func (c *Client) Get(ctx context.Context, key string) (Answer, error) {
+	ctx, cancel := c.bound(ctx, readTimeout)
+	defer cancel()
+	found, failure := c.send(ctx, ctx, request{method: http.MethodGet, path: valuePath(key)})
+	if failure != nil {
+		return Answer{}, failure
+	}
+	answer := Answer{Current: found.Header.Get("Overlay-Current") == "true"}
+	if found.StatusCode != http.StatusNotFound {
+		answer.Value = &Value{found.content, found.Header.Get("Content-Type"), found.Header.Get("Overlay-Version")}
+	}
+	return answer, nil
+}
+
+// Set sets a key to bytes, text or JSON, and returns the version. With a ttl of 0, it lasts as long as the mesh allows.
+func (c *Client) Set(ctx context.Context, key string, data any, ttl time.Duration) (string, error) {
+	body, err := encode(data)
+	if err != nil {
+		return "", err
+	}
+	path := valuePath(key)
+	if ttl != 0 {
+		path += "?ttl=" + milliseconds(ttl)
+	}
+	ctx, cancel := c.bound(ctx, defaultTimeout)
+	defer cancel()
+	var written entry
+	failure := c.sendForJSON(ctx, request{method: http.MethodPut, path: path, content: body}, &written)
+	return written.Version, failure.orNil()
+}
+
+// Delete deletes a key, whether it has a value or not.
+func (c *Client) Delete(ctx context.Context, key string) error {
+	ctx, cancel := c.bound(ctx, defaultTimeout)
+	defer cancel()
+	_, failure := c.send(ctx, ctx, request{method: http.MethodDelete, path: valuePath(key)})
+	return failure.orNil()
+}
+
+// List reads keys and prefixes. It returns an error if any of them are unknown.
+func (c *Client) List(ctx context.Context, keys []string) (Listing, error) {
+	listCtx, cancel := c.bound(ctx, readTimeout)
+	defer cancel()
+	var members struct {
+		Values         []entry
+		Current        bool
+		RemembersSince time.Time `json:"remembers_since"`
+	}
+	path := "/values?" + url.Values{"key": keys}.Encode()
+	if failure := c.sendForJSON(listCtx, request{method: http.MethodGet, path: path}, &members); failure != nil {
+		return Listing{}, failure
+	}
+	listing := Listing{map[string]Value{}, members.Current, members.RemembersSince}
+	for _, e := range members.Values {
+		answer, err := c.resolve(ctx, &e)
+		if err != nil {
+			return Listing{}, err
+		}
+		if answer.Value != nil {
+			listing.Values[e.Key] = *answer.Value
+		}
+		listing.Current = listing.Current && answer.Current
+	}
+	return listing, nil
+}

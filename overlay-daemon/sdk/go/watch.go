@@ -1,0 +1,171 @@
+package overlay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// A WatchOption configures [Client.Watch].
+type WatchOption func(*watchOptions)
+
+type watchOptions struct{ onChange func(string, *Value) }
+
+// OnChange makes the watch's goroutine call a function with each key that changes. The value is nil if the key is gone.
+func OnChange(handle func(key string, value *Value)) WatchOption {
+	return func(o *watchOptions) { o.onChange = handle }
+}
+
+// A Watch is a map in memory that follows keys and prefixes. The mesh's capacity bounds it. It is safe for concurrent use.
+type Watch struct {
+	stream   *stream
+	keys     []string
+	onChange func(string, *Value)
+	// It is called at each synced or unsynced.
+	onState func()
+	// Keys that this connection has not mentioned. A lost value causes no delete, so synced removes them.
+	unconfirmed map[string]Value
+
+	// Only the watch's goroutine writes these.
+	mu             sync.RWMutex
+	values         map[string]Value
+	remembersSince time.Time
+}
+
+// Watch returns a map of keys and prefixes, once it has the values that the sidecar can get. The watch outlasts ctx.
+func (c *Client) Watch(ctx context.Context, keys []string, options ...WatchOption) (*Watch, error) {
+	o := apply(watchOptions{onChange: func(string, *Value) {}}, options)
+	hasState := make(chan struct{})
+	w := &Watch{stream: newStream(c), keys: slices.Clone(keys), onChange: o.onChange, values: map[string]Value{}}
+	w.onState = sync.OnceFunc(func() { close(hasState) })
+	ctx, cancel := c.bound(ctx, defaultTimeout)
+	defer cancel()
+	if err := w.connect(ctx); err != nil {
+		w.Close()
+		return nil, err
+	}
+	go w.stream.follow(w.connect, w.handleNext)
+	select {
+	case <-hasState:
+		return w, nil
+	case <-ctx.Done():
+		w.Close()
+		return nil, &Error{Detail: "the sidecar has not sent the values in time", cause: ctx.Err()}
+	}
+}
+
+// Current reports whether the map has all keys, and is current.
+func (w *Watch) Current() bool { return w.stream.current() }
+
+// RemembersSince returns the time since which the mesh has lost no write.
+func (w *Watch) RemembersSince() time.Time {
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	return w.remembersSince
+}
+
+// Get looks a key up. The answer for a key that is not watched is never current.
+func (w *Watch) Get(key string) Answer {
+	isWatched := slices.ContainsFunc(w.keys, func(name string) bool {
+		prefix, isPrefix := strings.CutSuffix(name, "*")
+		return key == name || (isPrefix && strings.HasPrefix(key, prefix))
+	})
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	answer := Answer{Current: isWatched && w.Current()}
+	if value, exists := w.values[key]; exists {
+		answer.Value = &value
+	}
+	return answer
+}
+
+// List returns a copy of the map.
+func (w *Watch) List() Listing {
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	return Listing{maps.Clone(w.values), w.Current(), w.remembersSince}
+}
+
+// Close stops following. The map keeps its values, and is no longer current.
+func (w *Watch) Close() { w.stream.close() }
+
+func (w *Watch) connect(ctx context.Context) error {
+	w.unconfirmed = maps.Clone(w.values)
+	return w.stream.connect(ctx, "/values", url.Values{"key": w.keys, "watch": {"true"}})
+}
+
+func (w *Watch) handleNext(c *connection) error {
+	var change struct {
+		entry
+		Type, Detail   string
+		RemembersSince time.Time `json:"remembers_since"`
+	}
+	if err := c.read(&change); err != nil {
+		return err
+	}
+	switch change.Type {
+	case "set":
+		return w.handleSet(&change.entry)
+	case "delete", "expire":
+		w.put(change.Key, nil)
+	case "synced", "unsynced":
+		isSynced := change.Type == "synced"
+		if isSynced {
+			for key := range w.unconfirmed {
+				w.put(key, nil)
+			}
+		}
+		w.mu.Lock()
+		w.remembersSince = change.RemembersSince
+		c.saysCurrent.Store(isSynced)
+		w.mu.Unlock()
+		w.onState()
+	case "error":
+		return errors.New(change.Detail)
+	}
+	return nil
+}
+
+func (w *Watch) handleSet(e *entry) error {
+	if w.values[e.Key].Version == e.Version {
+		delete(w.unconfirmed, e.Key)
+		return nil
+	}
+	ctx := w.stream.ctx
+	if e.Object != "" {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, defaultTimeout)
+		defer cancel()
+	}
+	answer, err := w.stream.client.resolve(ctx, e)
+	if err != nil {
+		return err
+	}
+	if answer.Value == nil && !answer.Current {
+		return fmt.Errorf("the content of %s is unknown", e.Key)
+	}
+	w.put(e.Key, answer.Value)
+	return nil
+}
+
+func (w *Watch) put(key string, value *Value) {
+	delete(w.unconfirmed, key)
+	known, exists := w.values[key]
+	if (value == nil && !exists) || (value != nil && value.Version == known.Version) {
+		return
+	}
+	w.mu.Lock()
+	if value != nil {
+		w.values[key] = *value
+	} else {
+		delete(w.values, key)
+	}
+	w.mu.Unlock()
+	w.onChange(key, value)
+}

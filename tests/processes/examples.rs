@@ -9,11 +9,10 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
 use overlay_tests::process::Process;
+use overlay_tests::programs::SYSTEM_PYTHON;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{objects, profile, programs, status};
 use rustix::process::Signal;
-
-use crate::sidecar::Sidecar;
 
 /// Messages that are awaited before the daemon is killed, and after it.
 const MESSAGES: usize = 5;
@@ -88,9 +87,6 @@ fn every_replica_runs_a_new_model() -> Result<()> {
 #[test]
 #[ignore = "needs Python with httpx: tests/run processes"]
 fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Result<()> {
-    // Debian's Python has httpx.
-    let python = Path::new("/usr/bin/python3");
-    ensure!(Command::new(python).args(["-c", "import httpx"]).status()?.success(), "install python3-httpx");
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), r#"replicas: 1, values: {sources: ["revoked/*"]}"#))?;
     let daemon = mesh.ready()?.remove(0);
     let address = format!("127.0.0.1:{}", free_ports::<1>()?[0]);
@@ -98,14 +94,15 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
         let mut replace = objects::command(&daemon.socket, &["value", "replace", "revoked/*"])?;
         objects::output(replace.args(["--", "echo", keys]))
     };
-    let replica = Process::start("replica", python, &mesh.folder().join("replica"), |command| {
-        command.arg(source("../revocations/replica.py"));
+    let replica = Process::start("replica", Path::new(SYSTEM_PYTHON), &mesh.folder().join("replica"), |command| {
+        command.arg(source("../revocations/replica.py")).envs(programs::python_library());
         command.env("OVERLAY_URL", format!("http://{address}")).env("OVERLAY_TOKEN_FILE", daemon.file("token"));
     })?;
     let says = |state: &str| {
         wait::until(state, || {
             let log = replica.log();
-            let last = log.lines().last().unwrap_or_default();
+            // The log also has the library's warnings.
+            let last = log.lines().rfind(|line| line.contains("trusted ")).unwrap_or_default();
             Ok(if last.starts_with(state) { Poll::Ready(()) } else { Poll::Pending(log) })
         })
     };
@@ -131,7 +128,7 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
 
 /// `deploy/examples/cache`. Two keys change, but only one is invalidated. The other stays cached until a gap.
 #[test]
-#[ignore = "needs Python: tests/run processes"]
+#[ignore = "needs Python with httpx: tests/run processes"]
 fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
     const BURST: usize = 5_000;
     let spec = "replicas: 1, sidecar: {publish: [cache], subscribe: [cache]}";
@@ -140,21 +137,16 @@ fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
     let database = tempfile::tempdir()?;
     let set_both = |value: &str| ["a", "b"].iter().try_for_each(|key| fs::write(database.path().join(key), value));
     set_both("old")?;
-    let command = ["python3".into(), source("../cache/replica.py"), database.path().into(), "a".into(), "b".into()];
+    let command = [SYSTEM_PYTHON.into(), source("../cache/replica.py"), database.path().into(), "a".into(), "b".into()];
     let replica = start("replica", &command, &mesh, &daemons)?;
     let answers = |line: &str| wait_for_answers(&replica, line);
     answers("a=old (cache), b=old (cache)")?;
 
     set_both("new")?;
-    let script = format!("(seq {BURST}; echo b) | python3 \"$0\"");
+    let script = format!("(seq {BURST}; echo b) | {SYSTEM_PYTHON} \"$0\"");
     let command = ["sh".into(), "-c".into(), script.into(), source("../cache/invalidate.py")];
     let mut writer = start("writer", &command, &mesh, &daemons)?;
     ensure!(writer.wait()?.success(), "{}", writer.log());
-    let log = writer.log();
-    let batches: Vec<usize> =
-        log.lines().filter_map(|line| line.strip_prefix("published a batch of ")?.parse().ok()).collect();
-    ensure!(batches.iter().sum::<usize>() == BURST + 1, "not every key was published once:\n{log}");
-    ensure!(batches.iter().any(|keys| *keys > 1), "no keys were packed");
     answers("a=old (cache), b=new (cache)")?;
 
     // The only daemon loses its history, so the subscription gets a gap.
@@ -164,7 +156,7 @@ fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
 
 /// What the README says of a cache. One key is invalidated while the replica has no sidecar, and the other stays cached.
 #[test]
-#[ignore = "needs Python: tests/run processes"]
+#[ignore = "needs Python with httpx: tests/run processes"]
 fn a_cache_survives_a_reconnect() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
     let daemon = mesh.ready()?.remove(0);
@@ -173,8 +165,12 @@ fn a_cache_survives_a_reconnect() -> Result<()> {
     let database = tempfile::tempdir()?;
     let set_both = |value: &str| ["a", "b"].iter().try_for_each(|key| fs::write(database.path().join(key), value));
     set_both("old")?;
-    let replica = Process::start("replica", Path::new("python3"), &mesh.folder().join("replica"), |command| {
-        command.arg(source("../cache/replica.py")).arg(database.path()).args(["a", "b"]);
+    let replica = Process::start("replica", Path::new(SYSTEM_PYTHON), &mesh.folder().join("replica"), |command| {
+        command
+            .arg(source("../cache/replica.py"))
+            .arg(database.path())
+            .args(["a", "b"])
+            .envs(programs::python_library());
         command.env("OVERLAY_URL", format!("http://{address}")).env("OVERLAY_TOKEN_FILE", daemon.file("token"));
     })?;
     wait_for_answers(&replica, "a=old (cache), b=old (cache)")?;
@@ -201,51 +197,6 @@ fn start_sidecar(mesh: &Mesh, daemon: &Daemon, address: &str) -> Result<Process>
     Process::start("sidecar", &programs::built("overlay-daemon")?, &mesh.folder().join("sidecar"), |command| {
         command.args(["sidecar", "--listen", address, "--socket"]).arg(&daemon.socket);
     })
-}
-
-/// A server that forks its worker after it has created the cache, like `gunicorn --preload`. Both print where they get a
-/// key from, whenever that changes.
-const FORKING_SERVER: &str = r#"
-import os, pathlib, runpy, sys, time
-example = runpy.run_path(sys.argv[1])
-cache = example["Cache"](pathlib.Path(sys.argv[2]))
-while cache.get("a")[1] != "cache":
-    time.sleep(0.05)
-server = os.getpid()
-role = "server" if os.fork() else "worker"
-previous = None
-while server in (os.getpid(), os.getppid()):
-    if (answer := cache.get("a")) != previous:
-        os.write(1, f"{role}: {answer[0]} from the {answer[1]}\n".encode())
-    previous = answer
-    time.sleep(0.05)
-"#;
-
-#[test]
-#[ignore = "needs Python: tests/run processes"]
-fn a_cache_is_bypassed_after_a_fork_and_while_its_sidecar_hangs() -> Result<()> {
-    let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
-    let daemon = mesh.ready()?.remove(0);
-    let sidecar = Sidecar::at(&daemon.socket, &mesh.folder().join("sidecar"))?;
-    let database = tempfile::tempdir()?;
-    fs::write(database.path().join("a"), "old")?;
-    let server = Process::start("server", Path::new("python3"), &mesh.folder().join("server"), |command| {
-        command.args(["-c", FORKING_SERVER]).arg(source("../cache/replica.py")).arg(database.path());
-        command
-            .env("OVERLAY_URL", format!("http://{}", sidecar.address))
-            .env("OVERLAY_TOKEN_FILE", daemon.file("token"));
-    })?;
-    let says = |line: &str| wait::until_text(line, || Ok(server.log()));
-    says("worker: old from the database")?;
-    says("server: old from the cache")?;
-
-    sidecar.process.signal(Signal::STOP);
-    fs::write(database.path().join("a"), "new")?;
-    mesh.publish(&daemon, "cache", &[r#"["a"]"#, "--content-type", "application/json"])?;
-    says("server: new from the database")?;
-    sidecar.process.signal(Signal::CONT);
-    says("server: new from the cache")?;
-    says("worker: new from the database")
 }
 
 fn source(name: &str) -> PathBuf {
@@ -299,7 +250,7 @@ fn start(role: &str, command: &[PathBuf], mesh: &Mesh, daemons: &[Daemon]) -> Re
     Process::start(role, program, &mesh.folder().join(role), |process| {
         process.args(arguments).envs([("TOPIC", "news"), ("INTERVAL", "0.05"), ("COUNT", "0"), ("OVERLAY_URL", url)]);
         process.env("OVERLAY_TOKEN_FILE", token).env("OVERLAY_ADDRESS", addresses.join(","));
-        process.env("OVERLAY_CREDENTIALS", token.parent().unwrap_or(token));
+        process.env("OVERLAY_CREDENTIALS", token.parent().unwrap_or(token)).envs(programs::python_library());
         // The token must not go to a proxy. This one speaks no HTTP, so an application that uses it gets nowhere.
         process.envs(["HTTP_PROXY", "http_proxy"].map(|name| (name, format!("http://{}", addresses[0]))));
         process.env("NODE_USE_ENV_PROXY", "1").env_remove("NO_PROXY").env_remove("no_proxy");

@@ -28,7 +28,7 @@ fn the_tutorial_works_on_a_laptop() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs curl and Python: tests/run processes"]
+#[ignore = "needs curl, and Python with httpx: tests/run processes"]
 fn the_guide_to_messages_works() -> Result<()> {
     follow_guide("overlay-daemon/docs/messages.md", &["## Subscribe", "## Publish", "## Invalidate a cache"])
 }
@@ -83,6 +83,11 @@ fn follow_guide(page: &str, headings: &[&str]) -> Result<()> {
     steps.retain(|step| step.command.contains("overlay-operator local"));
     let tutorial = manual::steps("operator/docs/tutorial.md", "## Start a mesh")?;
     steps.extend(tutorial.into_iter().filter(|step| step.command.starts_with("api()")));
+    let mut with_library = format!("python3() {{ exec {} \"$@\"; }}", programs::SYSTEM_PYTHON);
+    for (name, value) in programs::python_library() {
+        with_library = format!("export {name}='{}'; {with_library}", value.display());
+    }
+    steps.push(Step { command: with_library, shown: Vec::new() });
     for heading in headings {
         steps.extend(manual::steps(page, heading)?);
     }

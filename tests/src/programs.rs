@@ -13,6 +13,14 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
+/// Debian's Python, which has the httpx that the library for Python needs.
+pub const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+
+/// The variables with which Python imports the library from the repository, and writes nothing there.
+pub fn python_library() -> [(&'static str, PathBuf); 2] {
+    [("PYTHONPATH", repository().join("overlay-daemon/sdk/python/src")), ("PYTHONDONTWRITEBYTECODE", "1".into())]
+}
+
 /// The folder of each release in `tests/fixtures/releases`, oldest first.
 pub fn releases() -> Result<Vec<PathBuf>> {
     let folders = std::fs::read_dir(repository().join("tests/fixtures/releases"))?;

@@ -34,8 +34,11 @@ struct Revocations {
 /// Whether a replica trusts its list, and the keys that it has reported.
 fn state(replica: &Process) -> (bool, BTreeSet<usize>) {
     let log = replica.log();
-    let lines: Vec<&str> = log[..log.rfind('\n').unwrap_or(0)].lines().collect();
-    let keys: BTreeSet<_> = lines.iter().filter_map(|line| line.split_once(" revoked/")?.1.parse().ok()).collect();
+    // The log also has the library's warnings.
+    let is_report = |line: &&str| line.starts_with("trusted ") || line.starts_with("untrusted ");
+    let lines: Vec<&str> = log[..log.rfind('\n').unwrap_or(0)].lines().filter(is_report).collect();
+    let words = lines.iter().flat_map(|line| line.split(' '));
+    let keys: BTreeSet<_> = words.filter_map(|word| word.strip_prefix("revoked/")?.parse().ok()).collect();
     // Its own count shows that it has dropped none of them.
     (lines.last().is_some_and(|line| line.starts_with(&format!("trusted {} ", keys.len()))), keys)
 }
@@ -44,9 +47,10 @@ impl Revocations {
     fn add_replica(&mut self, world: &mut World, daemons: &[Host]) -> Result<()> {
         let sidecar = world.mesh.add_sidecar(daemons)?;
         let log = self.folder.path().join(self.replicas.len().to_string());
-        // Debian's Python has httpx.
-        let replica = world.mesh.network.start(sidecar, "replica", Path::new("/usr/bin/python3"), &log, |command| {
+        let python = Path::new(programs::SYSTEM_PYTHON);
+        let replica = world.mesh.network.start(sidecar, "replica", python, &log, |command| {
             command.arg(programs::repository().join("deploy/examples/revocations/replica.py"));
+            command.envs(programs::python_library());
             command.env("OVERLAY_URL", format!("http://{}", service(sidecar)));
             command.env("OVERLAY_TOKEN_FILE", self.folder.path().join("token"));
         })?;

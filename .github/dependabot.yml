@@ -1,6 +1,6 @@
 # Each month, one pull request for each group. CONTRIBUTING.md says what such a pull request still needs.
-# The Go modules of the tests are left out: their versions follow that of Kubernetes. So is Rust in the Dockerfiles, which
-# follows .rust-version.
+# The Go modules of the tests are left out: their versions follow those of Kubernetes and nats-server. So is Rust in the
+# Dockerfiles, which follows .rust-version.
 version: 2
 updates:
   - package-ecosystem: cargo
@@ -25,6 +25,30 @@ updates:
       # Cargo.toml says why it stays at version 2.
       - dependency-name: walkdir
         update-types: ["version-update:semver-major"]
+
+  - package-ecosystem: npm
+    directories: [/overlay-daemon/sdk/node, /tests/libraries]
+    schedule: { interval: monthly }
+    commit-message: { prefix: deps }
+    groups:
+      node:
+        patterns: ["*"]
+    ignore:
+      # The types are those of the oldest Node.js that the library supports, and typescript-eslint limits the compiler.
+      - dependency-name: "@types/node"
+        update-types: ["version-update:semver-major"]
+      - dependency-name: typescript
+        update-types: ["version-update:semver-major"]
+
+  - package-ecosystem: pip
+    directories: [/overlay-daemon/sdk/python, /tests/libraries, /tests/libraries/frameworks]
+    schedule: { interval: monthly }
+    commit-message: { prefix: deps }
+    # The library goes on accepting old versions of httpx.
+    versioning-strategy: increase-if-necessary
+    groups:
+      python:
+        patterns: ["*"]
 
   - package-ecosystem: github-actions
     directories: [/, /.github/actions/tests]

@@ -115,9 +115,10 @@ jobs:
           pattern: programs-*
           path: target/dist
           merge-multiple: true
-      - name: Package the chart, and write the checksums
+      - name: Package the chart and the libraries, and write the checksums
         run: |
           deploy/package chart target/dist "$REGISTRY"
+          deploy/package libraries target/dist
           deploy/package checksums target/dist
       - uses: actions/upload-artifact@v6
         with:

@@ -197,6 +197,29 @@ tier_openapi() {
     done
 }
 
+## libraries/
+
+# libraries COMMAND...: runs tests/libraries/run, on the programs that cargo has built.
+libraries() { OVERLAY_PROGRAMS=$builds/debug tests/libraries/run "$@"; }
+
+tier sdk ci,release "the libraries for Python, Node.js and Go: linters, types, and each package with its first example"
+tier_sdk() {
+    need_languages || return
+    check "linters and types" libraries lint
+    need_programs && check "first examples" libraries suite -k the_built_package_runs_the_first_example
+}
+
+tier sdk-suite on-demand,release "one suite judges those libraries while sidecars, tokens and the mesh fail"
+tier_sdk_suite() {
+    need_languages && need git python3-httpx && need_programs || return
+    # The cases mostly wait.
+    check "the suite" libraries suite --numprocesses 4
+    OVERLAY_PYTHON=$system_python check "with Debian's httpx" libraries suite --numprocesses 4 -k "threads or asyncio or forked"
+}
+
+tier sdk-frameworks on-demand "gunicorn with --preload, FastAPI and Socket.IO on those libraries"
+tier_sdk_frameworks() { need_languages && need_programs && check "frameworks" libraries frameworks; }
+
 ## The source, and other builds of it
 
 tier checks default,release "formatting, lints, documentation, links, generated files, alerts, the library's interface"

@@ -44,15 +44,13 @@ check_sources() {
     need python3 && check "the library's interface" env ${lint_toolchain:+"RUSTUP_TOOLCHAIN=$lint_toolchain"} tests/tools/releases/library --check
     need shellcheck && check "shell scripts" shellcheck --severity=warning --external-sources .ci/run \
         deploy/{up,compile,rootfs,static,licences/collect,package,registry,examples/{unpack-secret,revocations/source.sh,requirement/send-compressed}} \
-        tests/{run,tiers.sh,bench,cluster,programs/openapi/run,api_server/control_plane/deploy/{docker,kind}} \
+        tests/{run,tiers.sh,bench,cluster,programs/openapi/run,libraries/run,api_server/control_plane/deploy/{docker,kind}} \
         tests/tools/{*.sh,base-image,corpus,kubernetes/{archive,build},releases/build}
     local scripts=(deploy/generate tests/tools/links tests/tools/releases/{record,record-cluster,library})
     need pyflakes3 && check "Python" pyflakes3 deploy tests/processes tests/programs/openapi "${scripts[@]}"
     local mypy=(mypy --cache-dir="$work/mypy" --python-executable="$system_python")
     need mypy python3-httpx && check "Python's types" "${mypy[@]}" --scripts-are-modules --disallow-untyped-defs \
-        deploy/examples/apps/python deploy/examples/model "${scripts[@]}" &&
-        check "Python's types" "${mypy[@]}" --disallow-untyped-defs deploy/examples/revocations &&
-        check "Python's types" "${mypy[@]}" --disallow-untyped-defs deploy/examples/cache
+        deploy/examples/apps/python deploy/examples/model "${scripts[@]}"
     need go:golang-go && check "Go" lint_go
     check "one crypto provider" one_crypto_provider
     need python3 && check "generated files" deploy/generate --check

@@ -173,6 +173,20 @@ need_promtool() { is_installed promtool || { need prometheus && need promtool; }
 # Other people's programs, which the ignored tests of processes/ use as clients.
 need_clients() { need_promtool && need python3 python3-httpx nginx:nginx-light haproxy curl openssl node:nodejs go:golang-go; }
 
+has_node_20() { node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null; }
+
+# What tests/libraries/run needs. The Node.js of Debian 12 is too old, so a newer one may come from conda-forge.
+need_languages() {
+    need python3 python3-ensurepip:python3-venv go:golang-go node:nodejs || return
+    has_node_20 && { need npm; return; }
+    local folder=$cache/nodejs-22
+    [ -x "$folder/bin/node" ] || install_from_conda "$folder" nodejs=22
+    PATH=$folder/bin:$PATH
+    has_node_20 && return 0
+    fail "$tier: Node.js 20 or newer is missing: install it, or micromamba, which gets it from conda-forge"
+    return 1
+}
+
 need_root() { # REASON
     [ "$(id -u)" != 0 ] || return 0
     fail "$tier: needs root, $1"

@@ -1,0 +1,118 @@
+"""Drives an application of apps/, which passes each command to its library and reports what it saw.
+
+A command is a line of JSON with `id`, `op` and arguments, and runs beside all others. Its answer has that `id`, and
+`result` or `error`. Times are in seconds. {"$bytes": HEX} stands for bytes, and {"$invalid": KIND} for data that no
+library may send. The application also reports each `change` of its watch, and each `load` of its cache, which this side
+answers with the command `loaded`.
+"""
+
+import itertools
+import json
+import os
+import sys
+import threading
+from concurrent.futures import Future
+from pathlib import Path
+from subprocess import PIPE
+
+from mesh import DEADLINE, Process, until
+
+HERE = Path(__file__).parent
+# tests/libraries/run has installed the built packages there.
+INSTALLED = Path(os.environ["OVERLAY_INSTALLED"])
+PYTHON = os.environ.get("OVERLAY_PYTHON", sys.executable)
+COMMANDS = {
+    "threads": [PYTHON, HERE / "apps/threads.py"],
+    "asyncio": [PYTHON, HERE / "apps/tasks.py"],
+    "node": ["node", INSTALLED / "app.mjs"],
+    "go": [INSTALLED / "app"],
+}
+
+
+class Failure(Exception):
+    """An error that the application has got from its library."""
+
+    def __init__(self, members):
+        super().__init__(members["text"])
+        self.status = members.get("status")
+        self.detail = members.get("detail")
+        self.maybe = members.get("maybe")
+        self.is_invalid = members.get("invalid", False)
+
+
+class App:
+    def __init__(self, language, log, environment):
+        self.language = language
+        self.process = Process(COMMANDS[language], log, environment, stdin=PIPE, stdout=PIPE)
+        # What the cache's loader reads. The loads of keys in `held` end only with `release`.
+        self.database = {}
+        self.loads = []
+        self.held = {}
+        self.changes = []
+        self.output = []
+        self._calls = {}
+        self._ids = itertools.count()
+        self._input = threading.Lock()
+        threading.Thread(target=self._read, daemon=True).start()
+
+    def start(self, op, **arguments):
+        id = next(self._ids)
+        future = self._calls[id] = Future()
+        with self._input:
+            self.process.stdin.write(json.dumps({"id": id, "op": op, **arguments}).encode() + b"\n")
+            self.process.stdin.flush()
+        return future
+
+    def call(self, op, **arguments):
+        return self.start(op, **arguments).result(2 * DEADLINE)
+
+    def failure(self, op, **arguments):
+        error = self.start(op, **arguments).exception(2 * DEADLINE)
+        assert isinstance(error, Failure), f"{op} has succeeded"
+        return error
+
+    def data(self, count):
+        """The data of the subscription's next events."""
+        return [event.get("data", "a gap") for event in self.call("next", count=count)]
+
+    def results(self):
+        """The id or the failure of each event of the publisher."""
+        return [Failure(each["error"]) if "error" in each else each["result"] for each in self.call("results")]
+
+    def until_current(self, what, is_current=True):
+        until(lambda: self.call("is_current", what=what) == is_current)
+
+    def lookup(self, key):
+        """Asks the cache, and returns the value and where it came from."""
+        before = self.loads.count(key)
+        value = self.call("cached", key=key)
+        return value, "cache" if self.loads.count(key) == before else "database"
+
+    def until_cached(self, key, value):
+        until(lambda: self.lookup(key) == (value, "cache"))
+
+    def release(self, key):
+        self.call("loaded", **self.held.pop(key))
+
+    def _read(self):
+        for line in self.process.stdout:
+            self.output.append(line.decode())
+            members = json.loads(line)
+            if "change" in members:
+                self.changes.append((members["change"], members["exists"]))
+            elif "load" in members:
+                self._handle_load(members["load"], members["key"])
+            elif "error" in members:
+                self._calls.pop(members["id"]).set_exception(Failure(members["error"]))
+            else:
+                self._calls.pop(members["id"]).set_result(members["result"])
+        for future in list(self._calls.values()):
+            future.set_exception(RuntimeError(f"the application has ended: {self.process.log()[-2000:]}"))
+
+    def _handle_load(self, number, key):
+        self.loads.append(key)
+        row = {"load": number, "value": self.database.get(key)}
+        if key in self.held and self.held[key] is None:
+            self.held[key] = row
+        else:
+            self.start("loaded", **row)

@@ -1,0 +1,268 @@
+// The application of the suite, with the library for Go. tests/libraries/app.py describes its commands.
+package main
+
+import (
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"overlay.rustyonions.io/overlay"
+)
+
+type object = map[string]any
+
+type command struct {
+	ID, Count                                                    int
+	Op, What, URL, Token, Topic, Key, Sender, Traceparent, After string
+	Topics, Keys                                                 []string
+	Data                                                         json.RawMessage
+	Events                                                       []json.RawMessage
+	Timeout, Since, TTL                                          float64
+	MaxEntries                                                   int `json:"max_entries"`
+	Load                                                         int64
+	Value                                                        *string
+}
+
+var (
+	root, cancelRoot = context.WithCancel(context.Background())
+
+	client       *overlay.Client
+	publisher    *overlay.Publisher
+	subscription *overlay.Subscription
+	watch        *overlay.Watch
+	cache        *overlay.Cache[string]
+
+	receipts  []func() (string, error)
+	queued    atomic.Int64
+	loads     sync.Map
+	loadCount atomic.Int64
+	output    sync.Mutex
+)
+
+func send(members object) {
+	output.Lock()
+	defer output.Unlock()
+	if err := json.NewEncoder(os.Stdout).Encode(members); err != nil {
+		panic(err)
+	}
+}
+
+func seconds(count float64) time.Duration { return time.Duration(count * float64(time.Second)) }
+
+func orNil[T comparable](value T) any {
+	var zero T
+	if value == zero {
+		return nil
+	}
+	return value
+}
+
+func decode(data json.RawMessage) any {
+	var text string
+	if data[0] == '"' && json.Unmarshal(data, &text) == nil {
+		return text
+	}
+	var special map[string]string
+	_ = json.Unmarshal(data, &special)
+	if digits, isBinary := special["$bytes"]; isBinary {
+		bytes, _ := hex.DecodeString(digits)
+		return bytes
+	}
+	invalid := object{"nan": math.NaN(), "surrogate": json.RawMessage(`"\ud800"`), "huge": json.RawMessage("1e400")}
+	if item, isInvalid := invalid[special["$invalid"]]; isInvalid {
+		return []any{item}
+	}
+	return data
+}
+
+func encode(data []byte, contentType string) any {
+	switch {
+	case strings.HasSuffix(contentType, "json"):
+		return json.RawMessage(data)
+	case strings.HasPrefix(contentType, "text/"):
+		return string(data)
+	}
+	return object{"$bytes": hex.EncodeToString(data)}
+}
+
+func outcome(result any, err error) object {
+	var failure *overlay.Error
+	text := fmt.Sprintf("%+v %#v", err, err)
+	switch {
+	case err == nil:
+		return object{"result": result}
+	case errors.As(err, &failure):
+		return object{"error": object{"status": orNil(failure.Status), "detail": failure.Detail, "maybe": failure.MaybeAccepted, "text": text}}
+	}
+	return object{"error": object{"invalid": strings.HasPrefix(err.Error(), "overlay: "), "text": text}}
+}
+
+func value(v *overlay.Value) any {
+	if v == nil {
+		return nil
+	}
+	return object{"data": encode(v.Data, v.ContentType), "version": v.Version}
+}
+
+func answer(a overlay.Answer) object { return object{"value": value(a.Value), "current": a.Current} }
+
+func listing(l overlay.Listing) object {
+	values := object{}
+	for key, each := range l.Values {
+		values[key] = value(&each)
+	}
+	return object{"values": values, "current": l.Current, "remembers_since": l.RemembersSince.UnixMilli()}
+}
+
+func load(_ context.Context, key string) (string, error) {
+	number := loadCount.Add(1)
+	row := make(chan *string, 1)
+	loads.Store(number, row)
+	send(object{"load": number, "key": key})
+	if value := <-row; value != nil {
+		return *value, nil
+	}
+	return "", errors.New("no such row")
+}
+
+func next(ctx context.Context, count int) (any, error) {
+	events := []object{}
+	for event, err := range subscription.Events(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		members := object{"gap": true}
+		if m, isMessage := event.(overlay.Message); isMessage {
+			members = object{"topic": m.Topic, "data": encode(m.Data, m.ContentType), "id": m.ID, "sender": orNil(m.Sender), "traceparent": orNil(m.Traceparent)}
+		}
+		members["current"] = subscription.Current()
+		members["position"] = subscription.Position()
+		if events = append(events, members); len(events) == count {
+			break
+		}
+	}
+	return events, nil
+}
+
+func enqueue(ctx context.Context, events []json.RawMessage) {
+	for _, data := range events {
+		receipt, err := publisher.Publish(ctx, decode(data))
+		receipts = append(receipts, func() (string, error) {
+			if err != nil {
+				return "", err
+			}
+			return receipt.Wait(context.Background())
+		})
+		queued.Add(1)
+	}
+}
+
+func closePart(what string) error {
+	switch what {
+	case "client":
+		return client.Close()
+	case "publisher":
+		return publisher.Close()
+	}
+	map[string]interface{ Close() }{"subscription": subscription, "watch": watch, "cache": cache}[what].Close()
+	return nil
+}
+
+func run(ctx context.Context, c command) (result any, err error) {
+	switch c.Op {
+	case "connect":
+		client, err = overlay.NewClient(overlay.WithURL(c.URL), overlay.WithToken(c.Token))
+		result = fmt.Sprintf("%+v", client)
+	case "close":
+		err = closePart(c.What)
+	case "cancel":
+		cancelRoot()
+	case "publish":
+		return client.Publish(ctx, c.Topic, decode(c.Data), overlay.WithSender(c.Sender), overlay.WithTraceparent(c.Traceparent))
+	case "open_publisher":
+		publisher = client.Publisher(c.Topic, overlay.WithSender(c.Sender), overlay.WithTimeout(seconds(c.Timeout)))
+		receipts = nil
+	case "enqueue":
+		enqueue(ctx, c.Events)
+	case "queued":
+		result = queued.Load()
+	case "results":
+		var results []object
+		for _, wait := range receipts {
+			results = append(results, outcome(wait()))
+		}
+		result = results
+	case "subscribe":
+		options := []overlay.SubscribeOption{overlay.After(c.After)}
+		if c.Since != 0 {
+			options = append(options, overlay.Since(seconds(c.Since)))
+		}
+		subscription, err = client.Subscribe(ctx, c.Topics, options...)
+	case "next":
+		return next(ctx, c.Count)
+	case "is_current":
+		result = map[string]interface{ Current() bool }{"subscription": subscription, "watch": watch, "cache": cache}[c.What].Current()
+	case "get":
+		found, err := client.Get(ctx, c.Key)
+		return answer(found), err
+	case "set":
+		return client.Set(ctx, c.Key, decode(c.Data), seconds(c.TTL))
+	case "delete":
+		err = client.Delete(ctx, c.Key)
+	case "list":
+		found, err := client.List(ctx, c.Keys)
+		return listing(found), err
+	case "open_watch":
+		watch, err = client.Watch(ctx, c.Keys, overlay.OnChange(func(key string, v *overlay.Value) {
+			send(object{"change": key, "exists": v != nil})
+		}))
+	case "watched":
+		result = listing(watch.List())
+	case "watched_key":
+		result = answer(watch.Get(c.Key))
+	case "open_cache":
+		options := []overlay.CacheOption{overlay.WithTTL(seconds(c.TTL))}
+		if c.MaxEntries != 0 {
+			options = append(options, overlay.WithMaxEntries(c.MaxEntries))
+		}
+		cache = overlay.NewCache(client, c.Topic, load, options...)
+	case "cached":
+		return cache.Get(ctx, c.Key)
+	case "invalidate":
+		err = cache.Invalidate(ctx, c.Key)
+	case "loaded":
+		row, _ := loads.LoadAndDelete(c.Load)
+		row.(chan *string) <- c.Value
+	default:
+		panic(c.Op)
+	}
+	return result, err
+}
+
+func main() {
+	for input := json.NewDecoder(os.Stdin); ; {
+		var c command
+		if input.Decode(&c) != nil {
+			return
+		}
+		go func() {
+			ctx := root
+			if c.Timeout != 0 {
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(root, seconds(c.Timeout))
+				defer cancel()
+			}
+			members := outcome(run(ctx, c))
+			members["id"] = c.ID
+			send(members)
+		}()
+	}
+}

@@ -1,0 +1,83 @@
+"""Converts between the suite's JSON and the types of the Python library."""
+
+import itertools
+import json
+import logging
+import threading
+import traceback
+from concurrent.futures import Future
+
+from rustyonions_overlay import Gap, OverlayError
+
+# No level may show a token.
+logging.basicConfig(level=logging.DEBUG)
+output = threading.Lock()
+
+
+def send(**members):
+    with output:
+        print(json.dumps(members, default=lambda data: {"$bytes": data.hex()}), flush=True)
+
+
+def options(command):
+    return {name: value for name, value in command.items() if name not in ("id", "op")}
+
+
+def decode(data):
+    match data:
+        case {"$bytes": digits}:
+            return bytes.fromhex(digits)
+        case {"$invalid": kind}:
+            return [{"nan": float("nan"), "surrogate": "\ud800", "huge": 10**400}[kind]]
+    return data
+
+
+def failure(error):
+    text = "".join(traceback.format_exception(error)) + repr(error)
+    if isinstance(error, OverlayError):
+        return {"error": {"status": error.status, "detail": error.detail, "maybe": error.maybe_accepted, "text": text}}
+    return {"error": {"invalid": isinstance(error, ValueError), "text": text}}
+
+
+def event(event, subscription):
+    state = {"current": subscription.current, "position": subscription.position}
+    if isinstance(event, Gap):
+        return {"gap": True, **state}
+    return {name: getattr(event, name) for name in ("topic", "data", "id", "sender", "traceparent")} | state
+
+
+def value(value):
+    return value and {"data": value.data, "version": value.version}
+
+
+def answer(answer):
+    return {"value": value(answer.value), "current": answer.current}
+
+
+def listing(listing):
+    since = listing.remembers_since and round(listing.remembers_since.timestamp() * 1000)
+    values = {key: value(each) for key, each in listing.values.items()}
+    return {"values": values, "current": listing.current, "remembers_since": since}
+
+
+class Database:
+    """Asks the suite for each value."""
+
+    def __init__(self):
+        self.loads = {}
+        self.numbers = itertools.count()
+
+    def load(self, key):
+        number = next(self.numbers)
+        future = self.loads[number] = Future()
+        send(load=number, key=key)
+        return future
+
+    def finish(self, number, value):
+        if value is None:
+            self.loads.pop(number).set_exception(LookupError("no such row"))
+        else:
+            self.loads.pop(number).set_result(value)
+
+
+database = Database()

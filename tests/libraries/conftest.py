@@ -1,0 +1,129 @@
+"""The fixtures. A test with `app` or `language` runs once for each library, and twice for Python's."""
+
+import itertools
+import shutil
+import tempfile
+import uuid
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+from app import COMMANDS, INSTALLED, App
+from mesh import Mesh, Process, Sidecar
+from relay import Relay
+
+
+@contextmanager
+def running_mesh(spec):
+    folder = Path(tempfile.mkdtemp(prefix="overlay-test-", dir="/dev/shm"))
+    with ExitStack() as stack:
+        stack.callback(shutil.rmtree, folder, ignore_errors=True)
+        mesh = Mesh(folder, spec)
+        stack.callback(mesh.operator.end)
+        yield mesh
+
+
+class World:
+    """Starts the programs of one test, and ends them with it."""
+
+    def __init__(self, folder, stack):
+        self.folder = folder
+        self.stack = stack
+        self.apps = []
+        self.tokens = set()
+        self._numbers = itertools.count()
+
+    def log(self, name):
+        return self.folder / f"{name}-{next(self._numbers)}.log"
+
+    def mesh(self, **spec):
+        """A mesh for this test alone."""
+        return self.stack.enter_context(running_mesh({"replicas": 1} | spec))
+
+    def sidecar(self, mesh, daemon=0):
+        sidecar = Sidecar(mesh.sockets[daemon], self.log("sidecar"))
+        self.stack.callback(lambda: sidecar.process.end())
+        self.tokens.add(sidecar.token_file.read_text().strip())
+        return sidecar
+
+    def relay(self, sidecar):
+        relay = self.stack.enter_context(Relay(sidecar.port))
+        self.stack.callback(relay.shutdown)
+        relay.token_file = sidecar.token_file
+        return relay
+
+    def environment(self, sidecar):
+        """What a pod has. `sidecar` may be a relay."""
+        return {
+            "OVERLAY_URL": sidecar.url,
+            "OVERLAY_TOKEN_FILE": str(sidecar.token_file),
+            "PYTHONPATH": str(INSTALLED / "python"),
+        }
+
+    def process(self, command, sidecar, **options):
+        process = Process(command, self.log("program"), self.environment(sidecar), **options)
+        self.stack.callback(process.end)
+        return process
+
+    def app(self, language, sidecar, **environment):
+        app = App(language, self.log(language), self.environment(sidecar) | environment)
+        self.stack.callback(app.process.end)
+        self.apps.append(app)
+        app.call("connect")
+        return app
+
+
+@pytest.fixture(scope="session")
+def mesh():
+    """Three daemons with the default limits, which the tests share."""
+    with running_mesh({"readiness": {"minPeers": 1}}) as mesh:
+        yield mesh
+
+
+@pytest.fixture
+def world(tmp_path):
+    with ExitStack() as stack:
+        world = World(tmp_path, stack)
+        yield world
+    for app in world.apps:
+        everything = app.process.log() + "".join(app.output)
+        shows_token = any(token in everything for token in world.tokens)
+        assert not shows_token, f"{app.language} shows a token"
+
+
+@pytest.fixture(params=COMMANDS)
+def language(request):
+    return request.param
+
+
+@pytest.fixture
+def sidecar(world, mesh):
+    return world.sidecar(mesh)
+
+
+@pytest.fixture
+def bystander(world, mesh):
+    """A sidecar at another daemon, which no fault hits."""
+    return world.sidecar(mesh, 1)
+
+
+@pytest.fixture
+def relay(world, sidecar):
+    return world.relay(sidecar)
+
+
+@pytest.fixture
+def app(world, language, sidecar):
+    return world.app(language, sidecar)
+
+
+@pytest.fixture
+def relayed(world, language, relay):
+    """An application behind the relay."""
+    return world.app(language, relay)
+
+
+@pytest.fixture
+def name():
+    """A topic, or a prefix of keys, that no other test has."""
+    return uuid.uuid4().hex

@@ -1,0 +1,88 @@
+"""Stands between an application and its sidecar. It notes each request, and injects what no sidecar does on demand."""
+
+import contextlib
+import http.client
+import json
+import socket
+import socketserver
+import threading
+import time
+from collections import deque
+from dataclasses import dataclass, field
+
+
+@dataclass
+class Exchange:
+    line: str
+    key: str | None
+    body: bytes
+    began: float = field(default_factory=time.monotonic)
+    status: int | None = None
+    retry_after: int = 0
+
+
+BUSY = "busy"
+
+
+@dataclass
+class Loss:
+    """The sidecar answers, but the application's connection breaks instead, once `may_break` is set."""
+
+    has_answered: threading.Event = field(default_factory=threading.Event)
+    may_break: threading.Event = field(default_factory=threading.Event)
+
+
+class Relay(socketserver.ThreadingTCPServer):
+    daemon_threads = True
+    request_queue_size = 256
+
+    def __init__(self, port):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.sidecar_port = port
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.exchanges = []
+        # The next requests get these: BUSY, as from a sidecar that is short of memory, or a Loss.
+        self.faults = deque()
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+
+    def requests(self, start):
+        return [exchange for exchange in self.exchanges if exchange.line.startswith(start)]
+
+    def lose_next_answer(self):
+        loss = Loss()
+        self.faults.append(loss)
+        return loss
+
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        with contextlib.suppress(OSError):
+            if line := self.rfile.readline():
+                self.relay(line, http.client.parse_headers(self.rfile))
+
+    def relay(self, line, headers):
+        exchange = Exchange(
+            line.decode(), headers["Idempotency-Key"], self.rfile.read(int(headers["Content-Length"] or 0))
+        )
+        self.server.exchanges.append(exchange)
+        fault = self.server.faults.popleft() if self.server.faults else None
+        if fault == BUSY:
+            exchange.status = 503
+            body = json.dumps({"status": 503, "detail": "the sidecar is short of memory"})
+            head = f"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: {len(body)}\r\n"
+            self.wfile.write(f"{head}Connection: close\r\n\r\n{body}".encode())
+            return
+        del headers["Connection"]
+        head = "".join(f"{name}: {value}\r\n" for name, value in headers.items()) + "Connection: close\r\n\r\n"
+        with socket.create_connection(("127.0.0.1", self.server.sidecar_port)) as sidecar:
+            sidecar.sendall(line + head.encode("latin-1") + exchange.body)
+            chunk = sidecar.recv(1 << 16)
+            exchange.status = int(chunk[9:12] or 0)
+            exchange.retry_after = int(chunk.partition(b"\r\nretry-after: ")[2].partition(b"\r")[0] or 0)
+            if fault:
+                fault.has_answered.set()
+                fault.may_break.wait()
+                return
+            while chunk:
+                self.wfile.write(chunk)
+                chunk = sidecar.recv(1 << 16)

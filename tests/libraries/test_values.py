@@ -1,0 +1,124 @@
+"""Values, and the watched map."""
+
+import signal
+
+import pytest
+from app import COMMANDS
+from mesh import DEADLINE, until
+
+SAMPLES = {
+    "text": "é 🧅",
+    "empty": "",
+    "null": None,
+    "json": {"on": [True]},
+    "bytes": {"$bytes": "6162"},
+    "no bytes": {"$bytes": ""},
+    "../odd ?#%+é": 1,
+    "large": "x" * 70_000,
+    "large json": ["y" * 70_000],
+}
+
+
+def data(listing):
+    return {key: value["data"] for key, value in listing["values"].items()}
+
+
+def until_watched(app, values, is_current=True):
+    return until(lambda: (seen := app.call("watched"))["current"] == is_current and data(seen) == values and seen)
+
+
+def test_each_language_reads_what_the_others_set(world, sidecar, name):
+    apps = [world.app(language, sidecar) for language in COMMANDS]
+    for app in apps:
+        app.call("open_watch", keys=[f"{name}/*"])
+    expected = {}
+    for writer in apps:
+        for key, sample in SAMPLES.items():
+            key = f"{name}/{writer.language}/{key}"
+            expected[key] = {"data": sample, "version": writer.call("set", key=key, data=sample)}
+    for reader in apps:
+        assert {key: reader.call("get", key=key, timeout=DEADLINE)["value"] for key in expected} == expected
+        listing = reader.call("list", keys=[f"{name}/*"], timeout=DEADLINE)
+        assert listing["values"] == expected
+        watched = until_watched(reader, data(listing))
+        assert (watched["values"], watched["remembers_since"]) == (expected, listing["remembers_since"])
+
+
+def test_a_watch_follows_sets_deletes_and_lifetimes(app, sidecar, name):
+    kept, deleted, brief = (f"{name}/{key}" for key in ["kept", "deleted", "brief"])
+    for key in [kept, deleted]:
+        app.call("set", key=key, data=1)
+    with sidecar.open("PUT", f"/values/{name}", "no type") as response:
+        assert response.status == 200
+    app.call("open_watch", keys=[f"{name}/*", name])
+    untyped = app.call("get", key=name, timeout=DEADLINE)["value"]["data"]
+    assert data(app.call("watched")) == {kept: 1, deleted: 1, name: untyped}
+    app.call("delete", key=deleted)
+    app.call("set", key=brief, data=2, ttl=3)
+    until(lambda: (brief, False) in app.changes)
+    until_watched(app, {kept: 1, name: untyped})
+    assert sorted(app.changes[3:]) == [(brief, False), (brief, True), (deleted, False)]
+    assert app.call("watched_key", key=deleted) == {"value": None, "current": True}
+    assert app.call("watched_key", key=f"{name}-unwatched") == {"value": None, "current": False}
+
+
+def test_absent_unknown_and_stale_differ(world, language):
+    mesh = world.mesh(values={"sources": ["revoked/*"]})
+    app = world.app(language, world.sidecar(mesh))
+    app.call("set", key="flag", data=True)
+    until(lambda: app.call("get", key="absent", timeout=DEADLINE) == {"value": None, "current": True})
+    assert app.call("get", key="flag", timeout=DEADLINE)["current"]
+    assert app.failure("get", key="revoked/1").status == 503
+    assert app.failure("list", keys=["revoked/*"]).status == 503
+    assert app.failure("get", key="").status == 404
+    app.call("open_watch", keys=["revoked/*"])
+    assert app.call("watched_key", key="revoked/1") == {"value": None, "current": False}
+
+    mesh.signal_daemons(signal.SIGSTOP)
+    until(lambda: app.call("get", key="absent", timeout=DEADLINE) == {"value": None, "current": False})
+    stale = app.call("get", key="flag", timeout=DEADLINE)
+    assert (stale["value"]["data"], stale["current"]) == (True, False)
+
+
+@pytest.mark.parametrize("write", [{"op": "set", "data": "first"}, {"op": "delete"}], ids=["set", "delete"])
+def test_a_repeated_write_does_not_undo_a_later_one(relayed, relay, sidecar, name, write):
+    loss = relay.lose_next_answer()
+    writing = relayed.start(**write, key=name, timeout=DEADLINE)
+    assert loss.has_answered.wait(DEADLINE)
+    sidecar.write("PUT", f"/values/{name}", "later")
+    sidecar.process.end()
+    sidecar.start()
+    loss.may_break.set()
+    writing.result(DEADLINE)
+    assert len(relay.exchanges) == 2
+    assert relayed.call("get", key=name, timeout=DEADLINE)["value"]["data"] == "later"
+
+
+def test_a_watch_is_not_current_while_its_sidecar_is_frozen(app, sidecar, bystander, name):
+    app.call("set", key=name, data="old")
+    app.call("open_watch", keys=[name])
+    until_watched(app, {name: "old"})
+    sidecar.process.freeze()
+    bystander.write("PUT", f"/values/{name}", "new")
+    until_watched(app, {name: "old"}, is_current=False)
+    sidecar.process.thaw()
+    until_watched(app, {name: "new"})
+
+
+def test_a_watch_drops_lost_keys_only_once_it_is_synced_again(world, language):
+    mesh = world.mesh(values={"sources": ["revoked/*"]})
+    sidecar = world.sidecar(mesh)
+    app = world.app(language, sidecar)
+    sidecar.write("POST", "/values?complete=revoked/*", {"revoked/1": 1})
+    app.call("open_watch", keys=["revoked/*"])
+    before = until_watched(app, {"revoked/1": 1})
+
+    sidecar.process.end()
+    mesh.signal_daemons(signal.SIGKILL)
+    sidecar.start()
+    sidecar.write("PUT", "/values/revoked/2", 2)
+    until(lambda: app.call("watched")["remembers_since"] > before["remembers_since"])
+    until_watched(app, {"revoked/1": 1, "revoked/2": 2}, is_current=False)
+    sidecar.write("POST", "/values?complete=revoked/*", {"revoked/2": 2})
+    until_watched(app, {"revoked/2": 2})
+    assert ("revoked/1", False) in app.changes

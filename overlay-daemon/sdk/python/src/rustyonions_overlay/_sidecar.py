@@ -1,6 +1,7 @@
 """Sends requests to the sidecar, and repeats them where that is safe."""
 
 import asyncio
+import contextlib
 import logging
 import os
 import re
@@ -170,11 +171,14 @@ class Sidecar:
 
     def close(self) -> None:
         self.closed.set()
-        self._resources.get().pool.close()
+        # httpx 0.23 closes its connections, and then raises if a thread has yet to release one.
+        with contextlib.suppress(RuntimeError):
+            self._resources.get().pool.close()
 
     async def close_async(self) -> None:
         self.close()
-        await self._async_pool().aclose()
+        with contextlib.suppress(RuntimeError):
+            await self._async_pool().aclose()
 
 
 class _Attempts:

@@ -9,13 +9,8 @@ use tokio_rustls::TlsStream;
 
 use super::descriptors::DescriptorPermit;
 use super::error::HandshakeError;
-use super::stream::{QuicStream, Stream};
+use super::stream::{QuicStream, Remote, Stream, TcpTlsStream};
 use crate::credentials::{ALPN, KeyExchangeGroup, Leaf};
-
-/// How much unsent data the kernel may hold for a daemon. By default it takes megabytes, behind which pings would wait
-/// for many seconds on a thin link. Data in flight does not count, so long links lose no speed.
-#[cfg(target_os = "linux")]
-const MAX_UNSENT_BYTES: u32 = 64 * 1024;
 
 /// An authenticated connection.
 #[derive(Debug)]
@@ -45,20 +40,16 @@ impl Connection {
         transport: Transport,
         handshake_deadline: Instant,
     ) -> Result<Self, HandshakeError> {
-        let (socket, tls) = stream.get_ref();
+        let (_, tls) = stream.get_ref();
         if tls.alpn_protocol() != Some(ALPN) {
             return Err(HandshakeError::Alpn);
         }
         let leaf = Leaf::of_chain(tls.peer_certificates())?;
-        #[cfg(target_os = "linux")]
-        if !leaf.identity.is_client() {
-            // Sandboxes such as gVisor may lack the option, and sessions work without it.
-            let _unsupported = socket2::SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
-        }
+        let remote = if leaf.identity.is_client() { Remote::Client } else { Remote::Daemon };
         let group = KeyExchangeGroup::of(tls).ok_or(HandshakeError::UnknownKeyExchange)?;
         let chain = tls.peer_certificates().unwrap_or_default().iter().map(|c| c.clone().into_owned()).collect();
         Ok(Self {
-            stream: Stream::Tls(Box::new(stream)),
+            stream: Stream::Tls(Box::new(TcpTlsStream::new(stream, remote))),
             transport,
             peer: leaf.identity,
             chain,

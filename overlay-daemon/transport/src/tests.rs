@@ -97,7 +97,7 @@ async fn connect(server: &Keys, client: &Arc<ClientConfig>) -> Outcome {
         accepted.stream.write_all(b"x").await.unwrap();
         accepted.stream.flush().await.unwrap();
         let kind = match &accepted.stream {
-            Stream::Tls(stream) => stream.get_ref().1.handshake_kind(),
+            Stream::Tls(stream) => stream.handshake_kind(),
             Stream::Quic(_) => None,
         };
         Ok((accepted.peer.to_string(), accepted.group, kind))

@@ -1,26 +1,26 @@
 //! The byte stream of a session, over TCP or QUIC.
 
 use std::io::{self, IoSlice};
-use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use overlay_core::quic_window::Borrower;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 
 mod windows;
 mod quic;
+mod tcp;
 
 pub use quic::QuicStream;
+pub(crate) use tcp::Remote;
+pub use tcp::TcpTlsStream;
 pub use windows::WindowMemory;
 
 /// An authenticated byte stream.
 #[derive(Debug)]
 pub enum Stream {
     /// TLS over TCP.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TcpTlsStream>),
     /// The only stream of a QUIC connection.
     Quic(QuicStream),
 }
@@ -39,11 +39,10 @@ impl Stream {
     /// # Errors
     /// The system cannot duplicate or register the socket.
     pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
-        if let Self::Tls(stream) = self {
-            let (socket, _) = stream.get_mut();
-            *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        match self {
+            Self::Tls(stream) => stream.move_to_current_runtime(),
+            Self::Quic(_) => Ok(()),
         }
-        Ok(())
     }
 }
 

@@ -1,0 +1,135 @@
+//! TLS over TCP, with a limit on what the kernel holds unsent.
+//!
+//! By default, a socket takes megabytes that the other side is not reading. A container's limit counts those, and a ping
+//! would wait behind them for many seconds on a thin link. `TCP_NOTSENT_LOWAT` makes writes wait instead. Data in flight
+//! does not count, so long links lose no speed (tcp(7)).
+//!
+//! A daemon has thousands of clients, and their sockets would still hold too much: the kernel checks that mark only when
+//! it begins a segment of up to 64 KiB. So a flush to a client also waits until the kernel has sent nearly everything.
+//! Until then, the session's batch counts against the memory budget.
+
+use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
+
+/// The mark of a socket to a daemon.
+const UNSENT_BYTES_FOR_DAEMON: u32 = 64 * 1024;
+/// The mark of a socket to a client. The socket is writable below half of it.
+const UNSENT_BYTES_FOR_CLIENT: u32 = 8 * 1024;
+/// A flush asks the kernel only after this many bytes, because that takes a system call.
+const MAX_UNCHECKED_BYTES: usize = 4 * 1024;
+
+/// What is at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remote {
+    Daemon,
+    Client,
+}
+
+/// A TLS stream over TCP.
+#[derive(Debug)]
+pub struct TcpTlsStream {
+    tls: TlsStream<TcpStream>,
+    remote: Remote,
+    /// The bytes that were written since a flush last waited for the kernel.
+    unchecked_bytes: usize,
+}
+
+impl TcpTlsStream {
+    pub(crate) fn new(tls: TlsStream<TcpStream>, remote: Remote) -> Self {
+        let mark = match remote {
+            Remote::Daemon => UNSENT_BYTES_FOR_DAEMON,
+            Remote::Client => UNSENT_BYTES_FOR_CLIENT,
+        };
+        limit_unsent(tls.get_ref().0, mark);
+        Self { tls, remote, unchecked_bytes: 0 }
+    }
+
+    pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let (socket, _) = self.tls.get_mut();
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn handshake_kind(&self) -> Option<rustls::HandshakeKind> {
+        self.tls.get_ref().1.handshake_kind()
+    }
+
+    fn count_written(&mut self, written: io::Result<usize>) -> Poll<io::Result<usize>> {
+        if let Ok(bytes) = written {
+            self.unchecked_bytes = self.unchecked_bytes.saturating_add(bytes);
+        }
+        Poll::Ready(written)
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn limit_unsent(socket: &TcpStream, bytes: u32) {
+    // Sandboxes such as gVisor may lack the option, and sessions work without it.
+    let _unsupported = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_unsent(_: &TcpStream, _: u32) {}
+
+/// Waits until the kernel calls a socket writable. tokio alone takes it for writable until a write has failed.
+fn poll_writable(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    let ask_kernel = || {
+        let mut sockets = [PollFd::new(socket, PollFlags::OUT)];
+        let ready = rustix::io::retry_on_intr(|| rustix::event::poll(&mut sockets, Some(&Timespec::default())))?;
+        if ready == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+    };
+    loop {
+        ready!(socket.poll_write_ready(cx))?;
+        match socket.try_io(Interest::WRITABLE, ask_kernel) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            result => return Poll::Ready(result),
+        }
+    }
+}
+
+impl AsyncRead for TcpTlsStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for TcpTlsStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.tls).poll_write(cx, buf));
+        self.count_written(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.tls).poll_write_vectored(cx, bufs));
+        self.count_written(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.tls.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
+        if self.remote == Remote::Client && self.unchecked_bytes >= MAX_UNCHECKED_BYTES {
+            ready!(poll_writable(self.tls.get_ref().0, cx))?;
+            self.unchecked_bytes = 0;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_shutdown(cx)
+    }
+}

@@ -44,6 +44,7 @@ pub mod compress;
 pub mod grant;
 pub mod application;
 pub mod percent;
+mod footprint;
 pub mod memory;
 pub mod config;
 

@@ -3,15 +3,14 @@
 //!
 //! | what | counted as | bounded by |
 //! | --- | --- | --- |
-//! | a session | [`SESSION_BYTES`] | rejected at HELLO when the budget is used up |
+//! | a session | [`SESSION_BYTES`] | rejected at HELLO: see [`SteadyLimits`] |
 //! | a session over QUIC | [`QUIC_BYTES`] more | QUIC flow control |
 //! | a queued frame | [`FRAME_BYTES`]; a control frame's payload too | [`Outbox`](crate::outbox::Outbox) |
 //! | the batch that a writer sends | its encoded bytes, at most [`WRITE_BYTES`] | `Outbox::take` |
 //! | a stream | [`STREAM_BYTES`], and for each topic [`TOPIC_BYTES`] and twice its name | rejected at START |
 //! | an upload in progress | its announced size | rejected at Begin |
-//! | messages in the log and in assembly | their bytes | the gossip engine |
-//! | message ids kept to detect duplicates | their names and table entries | the gossip engine |
-//! | messages evicted from the log but still queued | their bytes | the gossip engine |
+//! | messages in the log, or evicted and still queued; ids; flows | their footprint: see `footprint.rs` | [`HistoryMemory`] |
+//! | messages that are in assembly, or wait for earlier ones | their bytes | the gossip engine |
 //! | readers' buffers | their capacity | one frame for each reader |
 //! | writes of values that are not stored yet | their bytes | rejected at each batch |
 //! | records of objects that wait, in either direction | their bytes | windows, and a limit for each session |
@@ -31,8 +30,9 @@
 
 use crate::percent::utilization;
 
-/// Bytes of an idle session: tasks, TLS state and map entries. `tests/bench idle` measures somewhat less.
-pub const SESSION_BYTES: u64 = 20 * 1024;
+/// Bytes of an idle session: tasks, TLS state, map entries, and the kernel's structures for its socket. The tier `memory`
+/// measures them.
+pub const SESSION_BYTES: u64 = 22 * 1024;
 /// Bytes that a QUIC session may always buffer in each direction. For TCP, the kernel holds these.
 pub const QUIC_WINDOW_BYTES: u64 = 64 * 1024;
 /// Bytes that a QUIC session takes beyond [`SESSION_BYTES`], at most: both windows, reserved in full
@@ -69,6 +69,72 @@ pub fn working_memory(budget: u64, object_bytes: u64, value_bytes: u64) -> u64 {
 pub fn max_history_bytes(working_memory: u64, shed_at_percent: u8) -> u64 {
     const DEFAULT_PERCENT: u64 = 80;
     working_memory / 2 * u64::from(shed_at_percent).min(DEFAULT_PERCENT) / DEFAULT_PERCENT
+}
+
+/// Limits for memory that stays in use while no request is under way. Shedding writes would not free it, so the limits
+/// lie below the shed threshold: by default at 70 % and 75 % of the working memory.
+///
+/// The history gives way first, and then new sessions are refused. So idle sessions alone never cause shedding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SteadyLimits {
+    /// A client gets no session if the sessions, their streams and the ids would take more.
+    pub for_sessions: u64,
+    /// The same for a subscription or a watch. It is higher, so that a session that was admitted can be used. The history
+    /// takes what is left below it.
+    pub total: u64,
+}
+
+impl SteadyLimits {
+    /// A threshold near 0 stops all writes, and must not stop reads too. So about a hundred sessions always fit.
+    const MIN_THRESHOLD_BYTES: u64 = 3 << 20;
+
+    /// The limits of a daemon with this working memory and shed threshold.
+    #[must_use]
+    pub fn new(working_memory: u64, shed_at_percent: u8) -> Self {
+        let threshold = shed_threshold(working_memory, shed_at_percent).max(Self::MIN_THRESHOLD_BYTES);
+        Self { for_sessions: threshold - threshold / 8, total: with_headroom(threshold) }
+    }
+}
+
+fn shed_threshold(working_memory: u64, shed_at_percent: u8) -> u64 {
+    working_memory / 100 * u64::from(shed_at_percent)
+}
+
+/// Leaves a sixteenth of a threshold to the requests that are under way.
+fn with_headroom(threshold: u64) -> u64 {
+    threshold - threshold / 16
+}
+
+/// The memory for the history: the log, the ids of messages, and the last message of each flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryMemory {
+    /// The [nominal size](max_history_bytes) of the log. The ids and the flows each get a quarter as much.
+    pub share: u64,
+    /// What the sessions and their streams leave of [`SteadyLimits::total`].
+    pub capacity: u64,
+    /// What is left of that at present, beside queues, uploads and read buffers.
+    pub available: u64,
+}
+
+/// What the working memory holds besides the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OtherUsage {
+    /// Sessions and their streams.
+    pub steady: u64,
+    /// All of it, with queues, uploads and read buffers.
+    pub total: u64,
+}
+
+impl HistoryMemory {
+    /// The memory for a history with this `share`, in a daemon with this working memory and shed threshold.
+    #[must_use]
+    pub fn new(share: u64, working_memory: u64, shed_at_percent: u8, others: OtherUsage) -> Self {
+        Self {
+            share,
+            capacity: SteadyLimits::new(working_memory, shed_at_percent).total.saturating_sub(others.steady),
+            available: with_headroom(shed_threshold(working_memory, shed_at_percent)).saturating_sub(others.total),
+        }
+    }
 }
 
 /// Tracks how much of a fixed number of bytes is reserved.
@@ -126,7 +192,7 @@ impl MemoryBudget {
     /// limit. A loan can't be recalled at once when the budget fills, so they are at most a sixteenth of the limit.
     #[must_use]
     pub fn spare(&self, others: u64, percent: u8) -> u64 {
-        let threshold = self.limit / 100 * u64::from(percent);
+        let threshold = shed_threshold(self.limit, percent);
         let used = self.reserved.saturating_add(others);
         threshold.saturating_sub(used).min(self.limit / 16)
     }

@@ -31,6 +31,7 @@
 use std::collections::VecDeque;
 
 use crate::admission::TokenBucket;
+use crate::footprint::release_spare_slots;
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
 use crate::memory::FRAME_BYTES;
 use crate::percent::utilization;
@@ -371,6 +372,9 @@ impl Outbox {
             self.turn = TrafficClass::Control.index();
         }
         self.shrink_control_lane();
+        for lane in &mut self.lanes {
+            release_spare_slots(&mut lane.queue);
+        }
         batch
     }
 

@@ -144,8 +144,7 @@ fn m1_memory_stays_within_its_budget(profile: Profile) -> Result<()> {
 }
 
 /// M1, P-2: subscriptions to topics without messages take memory too. Those beyond the budget are
-/// rejected with 503. I-6: shedding writes does not free their memory, so the daemon turns unready until
-/// their sessions end.
+/// rejected with 503. I-6: shedding writes would not free their memory, so that happens before they cause any.
 fn m1_subscriptions_count_against_the_memory_budget(profile: Profile) -> Result<()> {
     let target = Target::start(profile, limit_memory)?;
     let memory = MemoryBound::new(&target)?;
@@ -167,10 +166,12 @@ fn m1_subscriptions_count_against_the_memory_budget(profile: Profile) -> Result<
         memory.check()?;
     }
     ensure!(accepted > 0 && rejected > 0, "{accepted} subscriptions were accepted, {rejected} rejected");
-    wait::until_true("the daemon to be unready", || Ok(!target.is_ready()))?;
+    let utilization = target.metric("overlay_memory_bytes")? / budget() as f64;
+    ensure!(utilization < 0.8, "they take {utilization} of the budget");
+    open_session(&target, &Operation::publish("t".parse()?)).context("a publisher beside them")?;
     clients.clear();
     wait_until_recovered(&target)?;
-    // The honest client could not publish before.
+    // The honest client could not subscribe before.
     let honest = HonestClient::start(&target)?;
     target.finish("m1", honest)
 }

@@ -36,11 +36,15 @@ use crate::control::Follow;
 use crate::counts::Serial;
 use crate::failure_domain::Exclusions;
 use crate::identity::{Incarnation, TenantId};
+use crate::memory::HistoryMemory;
 use crate::message::{Envelope, MessageId};
 use crate::record::version1::Received;
 use crate::record::{Name, Progress, Record};
 use crate::status::{Reason, Rejection};
 use crate::time::{Millis, TICK_MS, Time};
+
+/// However many sessions there are, the history keeps a sixteenth of its share, so that publishing goes on.
+const MIN_SHARE_DIVISOR: u64 = 16;
 
 /// The gossip engine of one daemon.
 ///
@@ -97,11 +101,27 @@ impl Engine {
         self.cx.config = config.clone();
     }
 
-    /// Keeps at most `bytes` of messages, even if the configuration allows more. Their ids and the order of their
-    /// publishers each get a quarter as much. The excess is evicted within a second.
-    pub fn limit_history(&mut self, bytes: u64) {
-        self.cx.log.limit_memory(bytes, &self.cx.config);
-        self.pipeline.sequencer.limit_flows(bytes / 4);
+    /// Limits the log, the ids and the flows, even if the configuration allows more. The excess is evicted within a
+    /// second.
+    pub fn limit_history(&mut self, memory: HistoryMemory) {
+        // Ids prevent repeats, so their number follows the share alone. The flows and the log take what they leave.
+        self.cx.log.limit_memory(memory.share, &self.cx.config);
+        let fixed = self.id_footprint() + self.bookkeeping_bytes;
+        let capacity = memory.capacity.saturating_sub(fixed).max(memory.share / MIN_SHARE_DIVISOR);
+        self.pipeline.sequencer.limit_flows(memory.share.min(capacity) / 4);
+        let flows = self.pipeline.sequencer.buffer().flow_footprint();
+        self.cx.log.limit_messages(capacity.saturating_sub(flows), memory.available.saturating_sub(fixed + flows));
+    }
+
+    /// Evicts the messages that are beyond the limits at once.
+    pub fn evict(&mut self, now: Millis) {
+        deliver::evict(&mut self.cx, now);
+    }
+
+    /// The memory that the remembered ids take. Unlike the rest of the history, they give way to nothing.
+    #[must_use]
+    pub fn id_footprint(&self) -> u64 {
+        self.cx.log.id_footprint()
     }
 
     /// Sets the names of the configured peers. If there are any, a message is accepted only when one of them has it.

@@ -6,14 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::admission::usage::Usage;
+use crate::footprint::{allocation, in_arc};
 use crate::identity::TenantId;
 use crate::message::{Digest, Envelope, MessageId, Origin};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::Label;
 use crate::time::Millis;
 
-/// The bytes that an entry of the log takes besides its frames.
+/// The nominal size of an entry of the log besides its frames.
 pub(super) const ENTRY_BYTES: u64 = 512;
+/// The block with which `Bytes` counts the holders of a frame.
+const FRAME_COUNTER_BYTES: u64 = allocation(3 * size_of::<usize>());
 /// A message of this age is *old*. Nobody pushes it any more: it is announced, and peers ask for it.
 pub(super) const OLD_MS: u64 = 1_000;
 
@@ -43,9 +46,18 @@ pub struct Message {
 }
 
 impl Message {
-    /// The bytes that it takes in the log.
+    /// Its nominal size, by which the log and flow control count it.
     pub(super) fn bytes(&self) -> u64 {
         self.frames.iter().map(|frame| frame.len() as u64).sum::<u64>() + ENTRY_BYTES
+    }
+
+    /// The memory that it takes.
+    pub(super) fn footprint(&self) -> u64 {
+        let Envelope { topic, headers, .. } = &*self.envelope;
+        let envelope = in_arc(size_of::<Envelope>()) + in_arc(topic.as_str().len()) + allocation(headers.len());
+        let list = allocation(self.frames.capacity() * size_of::<Bytes>());
+        let frames: u64 = self.frames.iter().map(|frame| allocation(frame.len()) + FRAME_COUNTER_BYTES).sum();
+        in_arc(size_of::<Self>()) + envelope + list + frames
     }
 
     pub(super) fn is_old(&self, now: Millis) -> bool {

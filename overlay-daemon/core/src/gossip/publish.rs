@@ -27,7 +27,7 @@ const NO_PEER: Rejection =
 const LOG_FULL: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "more was published within two seconds than the daemon keeps: raise gossip.store_bytes (up to half of what \
-     values and objects leave of spec.limits.memory)",
+     values and objects leave of spec.limits.memory, and less beside thousands of sessions)",
     500,
 );
 const TOO_MANY_WAIT: Rejection = Rejection::retry_after(

@@ -117,7 +117,7 @@ use crate::counts::Cause;
 use crate::frame::{AppProto, Frame};
 use crate::grant::{PeerTokens, TokenKey};
 use crate::identity::{Incarnation, SpiffeId};
-use crate::memory::{max_history_bytes, working_memory};
+use crate::memory::{HistoryMemory, OtherUsage, max_history_bytes, working_memory};
 use crate::readiness::{ReadinessReport, Shedding};
 use crate::session::{Role, Session, Timers};
 use crate::status::{Rejection, Status};
@@ -219,14 +219,26 @@ impl Node {
     /// Updates the session table's view of the memory that sessions don't own. Call it when that memory changes.
     fn update_other_memory(&mut self) {
         let budget = self.cx.config.overlay.memory_bytes;
+        let object_bytes = self.streams.objects.stats.memory_bytes;
+        let limit = working_memory(budget, object_bytes, self.cx.values.footprint());
+        let held = self.members.directory.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
+        let held = held.saturating_add(self.observed.reader_memory);
 
-        let limit = working_memory(budget, self.streams.objects.stats.memory_bytes, self.cx.values.stored_bytes());
-        // The history, which is the gossip engine's recent messages, may take at most half of the working memory.
-        self.cx.gossip.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
+        // The share decides how many ids are remembered. It follows the nominal size of values, which no version changes.
+        let shed_at_percent = self.cx.config.readiness.shed_at_percent;
+        let nominal_limit = working_memory(budget, object_bytes, self.cx.values.stored_bytes());
+        let share = max_history_bytes(nominal_limit, shed_at_percent);
+        let total = held.saturating_add(self.cx.sessions.reserved());
+        let others = OtherUsage { steady: self.cx.sessions.steady_bytes(), total };
+        self.cx.gossip.limit_history(HistoryMemory::new(share, limit, shed_at_percent, others));
+        self.cx.sessions.set_memory(limit, held.saturating_add(self.cx.gossip.memory()));
+    }
 
-        let gossip = self.cx.gossip.memory() + self.members.directory.memory();
-        let held = gossip + self.cx.values.staged_bytes() + self.streams.objects.bytes();
-        self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
+    /// Lets the history give way to a new session or stream. By the next tick, a burst of them could cause shedding.
+    fn shorten_history(&mut self, now: Millis) {
+        self.update_other_memory();
+        self.cx.gossip.evict(now);
+        self.update_other_memory();
     }
 
     /// Adds a session. Returns false if the shell must close the connection instead.
@@ -260,6 +272,7 @@ impl Node {
         if let Some(frame) = hello_frame {
             self.cx.sessions.push(id, frame);
         }
+        self.shorten_history(now);
         true
     }
 

@@ -127,7 +127,7 @@ impl Node {
     /// Bytes of the memory budget that are used: the working memory in use, plus stored objects and values.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
-        self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes + self.cx.values.stored_bytes()
+        self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes + self.cx.values.footprint()
     }
 
     /// Whether messages can be exchanged with a configured peer.

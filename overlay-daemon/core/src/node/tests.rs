@@ -13,6 +13,7 @@ mod peers;
 mod requests;
 mod signals;
 mod sim;
+mod steady_memory;
 mod tokens;
 mod version1;
 

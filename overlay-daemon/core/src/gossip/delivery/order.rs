@@ -12,6 +12,7 @@ use std::sync::Arc;
 use lru::LruCache;
 
 use crate::counts::Serial;
+use crate::footprint::{allocation, in_arc};
 use crate::gossip::links::Route;
 use crate::gossip::message::Message;
 use crate::gossip::state::log::Log;
@@ -29,9 +30,13 @@ const MAX_MISSED: u64 = 10_000;
 const MAX_MISSED_PER_MS: u64 = 100;
 /// The most flows whose last message is remembered. The least recently used one is evicted.
 const MAX_FLOWS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(65_535);
-/// The bytes that a flow takes besides its topic.
+/// The nominal size of a flow besides its topic.
 const FLOW_BYTES: u64 = 192;
-/// The bytes that all flows may take.
+/// The memory that a flow takes besides its topic: an entry of the cache with two links, and its share of the cache's hash
+/// table. That has two pointers and a control byte in a slot, and is a quarter full once evictions have doubled it.
+const FLOW_FOOTPRINT: u64 =
+    allocation(size_of::<(FlowKey, LastDelivered, [usize; 2])>()) + 4 * (size_of::<[usize; 2]>() as u64 + 1);
+/// The nominal size that all flows may have.
 const MAX_FLOW_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,9 +55,13 @@ impl FlowKey {
         Self::new(message.tenant, &message.envelope)
     }
 
-    /// The bytes that its flow takes.
+    /// The nominal size of its flow.
     fn bytes(&self) -> u64 {
         FLOW_BYTES + self.topic.as_str().len() as u64
+    }
+
+    fn footprint(&self) -> u64 {
+        FLOW_FOOTPRINT + in_arc(self.topic.as_str().len())
     }
 }
 
@@ -102,6 +111,7 @@ type HeldInFlow = BTreeMap<(u64, MessageId), Held>;
 pub(in crate::gossip) struct ReorderBuffer {
     flows: LruCache<FlowKey, LastDelivered>,
     flow_bytes: u64,
+    flow_footprint: u64,
     max_flow_bytes: u64,
     held: BTreeMap<FlowKey, HeldInFlow>,
     held_bytes_by_sender: BTreeMap<Incarnation, u64>,
@@ -114,6 +124,7 @@ impl Default for ReorderBuffer {
         Self {
             flows: LruCache::sparse(MAX_FLOWS),
             flow_bytes: 0,
+            flow_footprint: 0,
             max_flow_bytes: MAX_FLOW_BYTES,
             held: BTreeMap::new(),
             held_bytes_by_sender: BTreeMap::new(),
@@ -208,9 +219,10 @@ impl ReorderBuffer {
 
     fn add_flow(&mut self, key: FlowKey, delivered: LastDelivered) {
         self.flow_bytes += key.bytes();
+        self.flow_footprint += key.footprint();
         let evicted = self.flows.push(key, delivered);
         if let Some((evicted, _)) = evicted {
-            self.flow_bytes -= evicted.bytes();
+            self.count_eviction(&evicted);
         }
         self.evict_flows();
     }
@@ -224,8 +236,18 @@ impl ReorderBuffer {
     fn evict_flows(&mut self) {
         while self.flow_bytes > self.max_flow_bytes {
             let Some((evicted, _)) = self.flows.pop_lru() else { break };
-            self.flow_bytes -= evicted.bytes();
+            self.count_eviction(&evicted);
         }
+    }
+
+    fn count_eviction(&mut self, key: &FlowKey) {
+        self.flow_bytes -= key.bytes();
+        self.flow_footprint -= key.footprint();
+    }
+
+    /// The memory that the flows take.
+    pub(in crate::gossip) fn flow_footprint(&self) -> u64 {
+        self.flow_footprint
     }
 
     /// Whether a message can be held, if all held messages may take `limit` bytes. Each sender may take only as much as
@@ -302,6 +324,6 @@ impl ReorderBuffer {
 
     /// The bytes of the held messages and of the flows.
     pub(in crate::gossip) fn memory(&self) -> u64 {
-        self.held_bytes() + self.flow_bytes
+        self.held_bytes() + self.flow_footprint
     }
 }

@@ -54,7 +54,7 @@ pub use currency::DaemonDoubt;
 pub(crate) use lag::{LagTracker, MAX_LAG_MS};
 pub(super) use peer_snapshot::PeerSnapshot;
 pub(crate) use reachability::{REMOVED, UNMET};
-pub(super) use sequence::{Sequence, Slot, Stored};
+pub(super) use sequence::{SLOT_FOOTPRINT, Sequence, Slot, Stored};
 pub use sequences::Loss;
 pub(crate) use sequences::MAX_ORIGINS;
 

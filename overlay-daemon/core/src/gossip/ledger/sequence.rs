@@ -16,11 +16,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::counts::Serial;
+use crate::footprint::{in_table, release_spare_slots};
 use crate::gossip::message::Message;
 use crate::gossip::summary::{Newest, Summary};
 use crate::identity::Topic;
 use crate::message::MessageId;
 use crate::time::Millis;
+
+/// The memory that the number of a message takes.
+pub(in crate::gossip) const SLOT_FOOTPRINT: u64 = in_table::<SummedSlot>();
 
 /// What a number stands for.
 #[derive(Debug)]
@@ -287,6 +291,7 @@ impl Sequence {
     /// Moves the first slot into the summary.
     fn summarize_first_slot(&mut self) {
         let Some(SummedSlot { slot, checksum }) = self.slots.pop_front() else { return };
+        release_spare_slots(&mut self.slots);
         let number = self.base + 1;
         self.base = number;
         self.base_checksum = checksum;

@@ -2,14 +2,16 @@
 //! recognised. The log serves all three: it holds what this daemon has delivered, in one order, and remembers the ids
 //! for longer than the messages. It is bounded in age, count and bytes, and evicts its oldest entries first.
 
-use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
+use super::seen_ids::{Seen, SeenIds};
 use crate::config::Gossip;
 use crate::counts::Serial;
-use crate::gossip::ledger::Loss;
+use crate::footprint::{in_table, release_spare_slots};
+use crate::gossip::ledger::{Loss, SLOT_FOOTPRINT};
 use crate::gossip::message::{ENTRY_BYTES, Message};
 use crate::gossip::summary::{Newest, Summary};
 use crate::identity::{TenantId, Topic};
@@ -19,7 +21,7 @@ use crate::time::Millis;
 /// A message is kept for at least this long, so that peers can ask for it. A publisher that would push it out sooner is
 /// told to wait.
 const MIN_KEPT_MS: u64 = 2_000;
-/// The bytes that a remembered id takes.
+/// The nominal size of an id, by which the working memory limits their number. They take less.
 const ID_BYTES: u64 = 128;
 
 /// A new entry of the log, for local subscribers.
@@ -122,64 +124,10 @@ impl Entry {
     fn bytes(&self) -> u64 {
         self.message().map_or(ENTRY_BYTES, |message| message.bytes())
     }
-}
 
-/// What is remembered with the id of a message.
-#[derive(Clone, Copy, Debug)]
-struct Seen {
-    /// Its position in the log, from which it may have been evicted.
-    position: u64,
-    /// The number that its publisher gave it. None if it was not delivered.
-    number: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct AgedId {
-    id: MessageId,
-    position: u64,
-    seen_at: Millis,
-}
-
-/// The ids of the messages that were seen lately.
-#[derive(Debug, Default)]
-struct SeenIds {
-    /// The keys are hashes, which nobody can choose, so a fast hasher with a seed is enough.
-    by_id: HashMap<MessageId, Seen, RandomState>,
-    /// The oldest first. It may have ids that were removed from `by_id`.
-    by_age: VecDeque<AgedId>,
-    /// The highest position of a message whose id has expired.
-    expired_position: u64,
-}
-
-impl SeenIds {
-    /// Adds an id unless it is known, and lets the oldest ones expire beyond `capacity`.
-    fn insert(&mut self, id: MessageId, seen: Seen, capacity: usize, now: Millis) {
-        if let hash_map::Entry::Vacant(entry) = self.by_id.entry(id) {
-            entry.insert(seen);
-            self.by_age.push_back(AgedId { id, position: seen.position, seen_at: now });
-        }
-        self.shrink_to(capacity);
-    }
-
-    fn shrink_to(&mut self, capacity: usize) {
-        while self.by_age.len() > capacity {
-            self.expire_oldest();
-        }
-    }
-
-    fn expire_older_than(&mut self, max_age_ms: u64, now: Millis) {
-        while self.by_age.front().is_some_and(|oldest| now.since(oldest.seen_at) >= max_age_ms) {
-            self.expire_oldest();
-        }
-    }
-
-    fn expire_oldest(&mut self) {
-        let Some(AgedId { id, position, .. }) = self.by_age.pop_front() else { return };
-        // The id may have been forgotten, and then logged again at another position.
-        if self.by_id.get(&id).is_some_and(|seen| seen.position == position) {
-            self.by_id.remove(&id);
-            self.expired_position = self.expired_position.max(position);
-        }
+    /// What it takes here and in its ledger.
+    fn footprint(&self) -> u64 {
+        in_table::<Self>() + SLOT_FOOTPRINT + self.message().map_or(0, |message| message.footprint())
     }
 }
 
@@ -190,7 +138,11 @@ pub(in crate::gossip) struct Log {
     entries: VecDeque<Entry>,
     /// The position of the first of `entries`.
     start: u64,
+    /// The nominal size of `entries`, which `store_bytes` limits.
     bytes: u64,
+    /// What they really take.
+    footprint: u64,
+    max_footprint: u64,
     /// The bytes of everything that was ever logged.
     total_bytes: u64,
     /// The entries that are held back, and are not in the log yet. The caller that holds them back limits their number.
@@ -200,7 +152,7 @@ pub(in crate::gossip) struct Log {
     evicted: BTreeMap<TenantId, Summary>,
     /// The evicted messages that an outbox still holds. They count against the memory budget until they are sent.
     queued: VecDeque<Arc<Message>>,
-    queued_bytes: u64,
+    queued_footprint: u64,
 }
 
 impl Log {
@@ -210,12 +162,14 @@ impl Log {
             entries: VecDeque::new(),
             start: 1,
             bytes: 0,
+            footprint: 0,
+            max_footprint: u64::MAX,
             total_bytes: 0,
             held: HashMap::default(),
             seen: SeenIds::default(),
             evicted: BTreeMap::new(),
             queued: VecDeque::new(),
-            queued_bytes: 0,
+            queued_footprint: 0,
         }
     }
 
@@ -232,19 +186,28 @@ impl Log {
         self.limits.dedupe_entries = configured.dedupe_entries.min(ids);
     }
 
+    /// Lowers the limit for messages further, to `capacity`, and leaves the ids alone.
+    ///
+    /// Messages take more than their nominal size. They may do so only within the memory that is `available`, so that
+    /// the excess never causes writes to be shed.
+    pub(in crate::gossip) fn limit_messages(&mut self, capacity: u64, available: u64) {
+        self.limits.store_bytes = self.limits.store_bytes.min(capacity);
+        self.max_footprint = available.max(self.limits.store_bytes);
+    }
+
     /// Whether a message is here, or was here lately.
     pub(in crate::gossip) fn knows(&self, id: &MessageId) -> bool {
-        self.seen.by_id.contains_key(id) || self.held.contains_key(id)
+        self.seen.get(id).is_some() || self.held.contains_key(id)
     }
 
     /// The number that its publisher gave a message, if the message was delivered.
     pub(in crate::gossip) fn delivered_number(&self, id: &MessageId) -> Option<u64> {
-        self.seen.by_id.get(id)?.number
+        self.seen.get(id)?.number
     }
 
     /// Whether a message came, but could not be delivered.
     pub(in crate::gossip) fn is_late(&self, id: &MessageId) -> bool {
-        self.seen.by_id.get(id).is_some_and(|seen| seen.number.is_none())
+        self.seen.get(id).is_some_and(|seen| seen.number.is_none())
     }
 
     /// Remembers an id under which no message is logged.
@@ -258,7 +221,7 @@ impl Log {
 
     /// Forgets an evicted message, so that it counts as new when it comes again.
     pub(in crate::gossip) fn forget(&mut self, id: &MessageId) {
-        self.seen.by_id.remove(id);
+        self.seen.remove(id);
     }
 
     /// Whether a message of `bytes` would evict one that peers have had no time to ask for.
@@ -288,6 +251,7 @@ impl Log {
         // The times never decrease, so that the log can be searched by them.
         entry.logged_at = self.entries.back().map_or(kept_since, |last| last.logged_at.max(kept_since));
         self.bytes += entry.bytes();
+        self.footprint += entry.footprint();
         self.total_bytes += entry.bytes();
         entry.offset = self.total_bytes;
         self.entries.push_back(entry);
@@ -296,23 +260,27 @@ impl Log {
     /// Evicts the oldest entry, if it is beyond a limit.
     pub(in crate::gossip) fn evict(&mut self, now: Millis) -> Option<Entry> {
         let oldest = self.entries.front()?;
-        let is_too_old = now.since(oldest.logged_at) >= self.limits.dedupe_window_ms;
+        let age_ms = now.since(oldest.logged_at);
+        let is_too_old = age_ms >= self.limits.dedupe_window_ms;
         let is_too_large = self.entries.len() > 1 && self.bytes > self.limits.store_bytes;
-        let has_expired_id = self.start <= self.seen.expired_position;
-        if !(is_too_old || is_too_large || has_expired_id) {
+        let must_free_memory = self.footprint > self.max_footprint && age_ms >= MIN_KEPT_MS;
+        let has_expired_id = self.start <= self.seen.expired_position();
+        if !(is_too_old || is_too_large || must_free_memory || has_expired_id) {
             return None;
         }
         let entry = self.entries.pop_front()?;
+        release_spare_slots(&mut self.entries);
         if !entry.is_hidden() {
             let newest = Newest { number: self.start, published_at: entry.published_at() };
             self.evicted.entry(entry.tenant).or_default().add(entry.topic(), newest);
         }
         self.start += 1;
         self.bytes -= entry.bytes();
+        self.footprint -= entry.footprint();
         if let Some(message) = entry.message()
             && message.is_queued()
         {
-            self.queued_bytes += message.bytes();
+            self.queued_footprint += message.footprint();
             self.queued.push_back(Arc::clone(message));
         }
         Some(entry)
@@ -321,10 +289,10 @@ impl Log {
     /// Forgets old ids, and releases the evicted messages that no outbox holds any more.
     pub(in crate::gossip) fn purge(&mut self, now: Millis) {
         self.queued.retain(|message| message.is_queued());
-        self.queued_bytes = self.queued.iter().map(|message| message.bytes()).sum();
+        release_spare_slots(&mut self.queued);
+        self.queued_footprint = self.queued.iter().map(|message| message.footprint()).sum();
         // A peer may log a message a whole window later than this daemon, and then offer it for another window.
-        self.seen.expire_older_than(2 * self.limits.dedupe_window_ms, now);
-        self.seen.shrink_to(self.limits.dedupe_entries as usize);
+        self.seen.purge(2 * self.limits.dedupe_window_ms, self.limits.dedupe_entries as usize, now);
     }
 
     /// The topics of what was evicted from `position` on. None stands for any topic.
@@ -339,7 +307,7 @@ impl Log {
 
     /// The position of a message, if it is in the log.
     pub(in crate::gossip) fn position(&self, id: &MessageId) -> Option<u64> {
-        let position = self.seen.by_id.get(id)?.position;
+        let position = self.seen.get(id)?.position;
         (position >= self.start).then_some(position)
     }
 
@@ -428,9 +396,12 @@ impl Log {
 
     /// The bytes of the entries, of the evicted ones that an outbox holds, and of what is remembered of older ones.
     pub(in crate::gossip) fn memory(&self) -> u64 {
-        let ids = self.seen.by_age.len() as u64 * ID_BYTES;
         let summaries: u64 = self.evicted.values().map(Summary::memory).sum();
-        self.bytes + self.queued_bytes + ids + summaries
+        self.footprint + self.queued_footprint + self.id_footprint() + summaries
+    }
+
+    pub(in crate::gossip) fn id_footprint(&self) -> u64 {
+        self.seen.footprint()
     }
 }
 

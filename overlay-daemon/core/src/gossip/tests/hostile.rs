@@ -180,8 +180,9 @@ fn m1_memory_for_seen_ids_is_bounded() {
         test.out.records.clear();
         peak_bytes = peak_bytes.max(test.engine.memory());
     }
-    let flow_bytes = 5_000 * 450;
-    let log_bytes = 1 << 20;
+    let flow_bytes = 5_000 * 500;
+    // Such small messages take up to twice their nominal size.
+    let log_bytes = 2 << 20;
     let id_bytes = 1_024 * 128;
     let max_bytes = log_bytes + id_bytes + flow_bytes;
     assert!((flow_bytes..max_bytes).contains(&peak_bytes), "messages, ids and publishers: {peak_bytes}");

@@ -51,6 +51,7 @@ impl Node {
             self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
             self.cx.sessions.reject(id, start, &rejection, ENDS_STREAM);
         }
+        self.shorten_history(arrival.time.now);
         // The value engine may have answered this START at once.
         self.carry_out_value_commands();
     }

@@ -2,7 +2,8 @@
 //!
 //! An overloaded daemon must stay within its memory budget, and should go on serving readers and peers. So writes fail
 //! first (I-6). For example, with `shed_at_percent` at 80, new writes are shed once 80% of the working memory is used.
-//! Uploads of objects continue up to 90%, and new sessions and streams are admitted up to 100%.
+//! Uploads of objects continue up to 90%, and new sessions and streams are admitted up to 100%. But sessions
+//! and subscriptions last, so they have [limits of their own](SteadyLimits), which lie below the threshold.
 //!
 //! For a request, the quotas are checked first, and then the memory. [`crate::admission`] has the rules.
 //!
@@ -18,7 +19,7 @@
 
 use crate::admission::request_kind::{Access, InFlight, RequestKind};
 use crate::grant::Principal;
-use crate::memory::{SESSION_BYTES, WRITE_BYTES};
+use crate::memory::{SESSION_BYTES, SteadyLimits, WRITE_BYTES};
 use crate::node::model::events::{Arrival, NewSession, SessionId};
 use crate::node::model::request::Request;
 use crate::node::state::context::Context;
@@ -109,13 +110,25 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     if is_peer {
         return Ok(());
     }
-    if !cx.sessions.fits_in_memory(SESSION_BYTES + new.transport_bytes()) {
+    let bytes = SESSION_BYTES + new.transport_bytes();
+    // An administrator's commands use the Unix socket, and must work when other clients have filled the daemon.
+    let may_stay = new.principal == Principal::Local || steady_bytes(cx) + bytes <= steady_limits(cx).for_sessions;
+    if !may_stay || !cx.sessions.fits_in_memory(bytes) {
         return Err(OUT_OF_MEMORY);
     }
 
     // A session is reserved for each peer that has not connected yet.
     let max = cx.config.overlay.max_sessions as usize;
     if cx.sessions.admitted() + cx.missing_peers().len() < max { Ok(()) } else { Err(TOO_MANY_SESSIONS) }
+}
+
+/// The memory that neither shedding nor a shorter history would free.
+fn steady_bytes(cx: &Context) -> u64 {
+    cx.sessions.steady_bytes() + cx.gossip.id_footprint()
+}
+
+fn steady_limits(cx: &Context) -> SteadyLimits {
+    SteadyLimits::new(cx.sessions.memory_limit(), cx.config.readiness.shed_at_percent)
 }
 
 /// Whether the other end of a session may connect. A `Local` one uses the Unix socket, and has no certificate to check.
@@ -275,5 +288,8 @@ pub(in crate::node) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), R
 
 /// Admits a stream if there is memory for it. Hundreds of streams take more memory than their session does.
 pub(in crate::node) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<StreamKind, Rejection> {
-    if cx.sessions.fits_in_memory(kind.memory()) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
+    let bytes = kind.memory();
+    let stays_open = matches!(kind, StreamKind::Subscribe(_) | StreamKind::Values { watched: 1.., .. });
+    let may_stay = !stays_open || steady_bytes(cx) + bytes <= steady_limits(cx).total;
+    if may_stay && cx.sessions.fits_in_memory(bytes) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
 }

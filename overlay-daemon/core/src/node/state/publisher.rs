@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use crate::admission::request_kind::Sequence;
 use crate::admission::throttle::Usages;
 use crate::control::LastMessage;
+use crate::footprint::release_spare_slots;
 use crate::message::{MessageId, PublisherId};
 use crate::node::model::request::Request;
 use crate::routine::OUT_OF_TURN;
@@ -160,6 +161,7 @@ impl Publisher {
 
     /// Takes the oldest answer, unless its message is still unconfirmed.
     pub(in crate::node) fn poll_answer(&mut self) -> Option<Result<MessageId, Rejection>> {
+        release_spare_slots(&mut self.answers);
         match self.answers.pop_front()? {
             Answer::Accepted(id) => Some(Ok(id)),
             Answer::Rejected(rejection) => Some(Err(rejection)),

@@ -122,6 +122,7 @@ proptest! {
         let ids: Vec<SessionId> = sim.nodes[0].cx.sessions.iter().map(|(id, _)| id).collect();
         ids.into_iter().for_each(|id| sim.nodes[0].handle_closed(id));
         prop_assert_eq!((sim.nodes[0].cx.sessions.reserved(), sim.nodes[0].cx.sessions.rejected()), (0, 0));
+        prop_assert_eq!(sim.nodes[0].cx.sessions.steady_bytes(), 0);
         sim.nodes[0].handle_reader_memory(0);
         sim.run(250_000);
         // The last message of each publisher and topic is remembered.
@@ -397,7 +398,9 @@ fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
         opened && node.cx.sessions.get(SessionId(1_000 + n)).is_some_and(|state| state.rejection.is_none())
     };
     let connected = (0..100).filter(|n| connects(node, *n, clock)).count();
-    assert!((40..45).contains(&connected) && node.memory_utilization() > 95, "{connected}");
+    assert!((27..32).contains(&connected), "{connected}");
+    node.handle_reader_memory(2 * MIB);
+    assert!(node.memory_utilization() > 95);
     clock.now = clock.now.after(2_000);
     node.handle_timeout(clock);
     assert!(

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::targets::is_spared;
+use crate::footprint::in_arc;
 use crate::frame::CHUNK_BYTES;
 use crate::identity::{MAX_TOPIC_BYTES, TopicFilter};
 use crate::object::ObjectName;
@@ -40,7 +41,7 @@ const HEAD_BYTES: usize = STAMP_BYTES + 3;
 const DEFAULT_LIFETIME: u8 = 0x80;
 /// The bytes of an object's name and size.
 const OBJECT_BYTES: usize = 40;
-/// What the allocator and the indexes of a store take for each entry.
+/// The nominal size of an entry besides its bytes.
 const OVERHEAD_BYTES: u64 = 112;
 /// The bits of a clock that count writes within a millisecond.
 const COUNTER_BITS: u32 = 16;
@@ -407,7 +408,12 @@ impl Entry {
         self.object().map(|(name, _size)| name)
     }
 
-    /// The bytes that it takes in a store.
+    /// The memory of its bytes, which all clones share.
+    pub(crate) fn footprint(&self) -> u64 {
+        in_arc(self.0.len())
+    }
+
+    /// Its nominal size, by which the limits for values count it.
     pub(crate) fn memory(&self) -> u64 {
         OVERHEAD_BYTES + self.0.len() as u64
     }

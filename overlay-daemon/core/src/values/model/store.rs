@@ -12,6 +12,7 @@ use std::ops::Bound;
 use super::entry::Entry;
 use super::filters::stem;
 use super::targets::is_spared;
+use crate::footprint::in_table;
 use crate::identity::TopicFilter;
 
 /// Empty slots that are always tolerated, which spares a small store frequent passes.
@@ -67,6 +68,8 @@ pub(crate) struct Store {
     head: u64,
     last_removed_position: u64,
     bytes: u64,
+    /// The footprint of the entries, without the indexes.
+    entry_footprint: u64,
 }
 
 impl Store {
@@ -74,9 +77,16 @@ impl Store {
         self.by_key.len()
     }
 
-    /// The memory that the entries take, including a fixed overhead for each.
+    /// The nominal size of the entries.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The memory that the entries and their indexes take.
+    pub(crate) fn footprint(&self) -> u64 {
+        let by_key = self.by_key.len() as u64 * in_table::<Keyed>();
+        let by_position = self.by_position.capacity() * size_of::<Slot>();
+        self.entry_footprint + by_key + by_position as u64
     }
 
     /// The position of the latest arrival.
@@ -114,6 +124,7 @@ impl Store {
     pub(crate) fn insert(&mut self, entry: Entry) -> Option<Entry> {
         self.head += 1;
         self.bytes += entry.memory();
+        self.entry_footprint += entry.footprint();
         self.by_position.push_back(Slot { position: self.head, entry: Some(entry.clone()) });
         let old = self.by_key.replace(Keyed { entry, position: self.head })?;
         self.vacate_slot(&old);
@@ -141,6 +152,7 @@ impl Store {
     /// Takes a replaced or removed entry out of `by_position` and `bytes`. It must have left `by_key` already.
     fn vacate_slot(&mut self, old: &Keyed) {
         self.bytes -= old.entry.memory();
+        self.entry_footprint -= old.entry.footprint();
         let index = self.by_position.partition_point(|slot| slot.position < old.position);
         if let Some(slot) = self.by_position.get_mut(index) {
             slot.entry = None;
@@ -152,6 +164,9 @@ impl Store {
         if self.by_position.len() > 2 * self.by_key.len() + SPARE_SLOTS {
             self.by_position.retain(|slot| slot.entry.is_some());
             self.by_position.shrink_to(3 * self.by_key.len());
+        }
+        if self.by_position.capacity() > 4 * self.by_position.len() + SPARE_SLOTS {
+            self.by_position.shrink_to(2 * self.by_position.len());
         }
     }
 

@@ -465,10 +465,17 @@ impl Engine {
         self.tenants.by_id.values().all(is_done)
     }
 
-    /// The bytes of values, reports and the names of copied keys. The limits for values bound them.
+    /// The nominal size of values, reports and the names of copied keys. The limits for values bound it.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.tenants.usage().memory() + self.tenants.copied_name_bytes()
+    }
+
+    /// The memory that the same data really takes.
+    #[must_use]
+    pub fn footprint(&self) -> u64 {
+        let tables: u64 = self.tenants.replicas().map(|replica| replica.table.store().footprint()).sum();
+        tables + self.tenants.copied_name_bytes()
     }
 
     /// The bytes of the writes that are not stored yet.

@@ -41,7 +41,9 @@ impl SessionTable {
     /// Opens the stream that the other end has requested with the frame `start`, and reserves its memory.
     pub(in crate::node) fn add_stream(&mut self, id: SessionId, start: &Frame, kind: StreamKind) {
         if let Some(entry) = self.entries.get_mut(&id) {
+            self.steady_bytes -= entry.steady_bytes();
             entry.usage.streams += kind.memory();
+            self.steady_bytes += entry.steady_bytes();
             entry.state.protocol.accept_stream(start, kind);
         }
         self.update_memory_usage(id);
@@ -53,7 +55,9 @@ impl SessionTable {
         let stream = entry.state.protocol.close_stream(corr_id)?;
         // A stream that this daemon has opened did not pass through `add_stream`, and so has no memory to release.
         if !stream.opened_here {
+            self.steady_bytes -= entry.steady_bytes();
             entry.usage.streams = entry.usage.streams.saturating_sub(stream.kind.memory());
+            self.steady_bytes += entry.steady_bytes();
             entry.update_memory_usage(&mut self.memory);
         }
         Some(stream)
@@ -98,6 +102,16 @@ impl SessionTable {
         self.memory.reserved() + self.other_memory
     }
 
+    /// Bytes that the sessions and their streams take even while they are idle.
+    pub(in crate::node) fn steady_bytes(&self) -> u64 {
+        self.steady_bytes
+    }
+
+    /// Bytes that the memory budget has reserved for sessions.
+    pub(in crate::node) fn reserved(&self) -> u64 {
+        self.memory.reserved()
+    }
+
     /// See [`MemoryBudget::spare`].
     pub(in crate::node) fn spare_memory(&self, percent: u8) -> u64 {
         self.memory.spare(self.other_memory, percent)
@@ -128,6 +142,11 @@ impl SessionTable {
 }
 
 impl Entry {
+    /// The bytes that last while the session is idle. A rejected session does not last.
+    pub(super) fn steady_bytes(&self) -> u64 {
+        if self.state.rejection.is_some() { 0 } else { SESSION_BYTES + self.usage.transport + self.usage.streams }
+    }
+
     /// Replaces the session's reservation with its current usage.
     pub(super) fn update_memory_usage(&mut self, memory: &mut MemoryBudget) {
         let Usage { transport, writing, uploads, streams, reserved } = &mut self.usage;

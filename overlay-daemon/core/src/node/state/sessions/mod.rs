@@ -122,6 +122,8 @@ pub(in crate::node) struct SessionTable {
     max_sessions: u32,
     /// The sessions' reservations. Its limit is the part of the budget that stored objects and values leave.
     memory: MemoryBudget,
+    /// The part of the reservations that lasts while the sessions are idle.
+    steady_bytes: u64,
     /// Bytes of the budget that are used outside sessions, as by messages and read buffers.
     other_memory: u64,
     /// What the shell has yet to do, from all parts of the node.
@@ -143,6 +145,7 @@ impl SessionTable {
             object_bytes_sent: 0,
             max_sessions: config.overlay.max_sessions,
             memory: MemoryBudget::new(config.overlay.memory_bytes),
+            steady_bytes: 0,
             other_memory: 0,
             outputs: VecDeque::new(),
             gossip_frames: GossipFrames::default(),
@@ -203,6 +206,7 @@ impl SessionTable {
             usage: Usage { transport: transport_bytes, ..Usage::default() },
             deadline: None,
         };
+        self.steady_bytes += entry.steady_bytes();
         self.entries.insert(id, Box::new(entry));
         self.update_memory_usage(id);
         self.schedule(id);
@@ -216,6 +220,7 @@ impl SessionTable {
         }
         entry.state.protocol.close();
         self.memory.release(entry.usage.reserved);
+        self.steady_bytes -= entry.steady_bytes();
         self.rejected -= usize::from(entry.state.rejection.is_some());
         self.quota.leave(entry.state.share, entry.state.quota.inflight());
         // Remove the link only if it still refers to this session.
@@ -403,11 +408,6 @@ impl SessionTable {
 impl SessionTable {
     pub(in crate::node) fn len(&self) -> usize {
         self.entries.len()
-    }
-
-    /// Bytes that the memory budget has reserved for sessions.
-    pub(in crate::node) fn reserved(&self) -> u64 {
-        self.memory.reserved()
     }
 
     /// Recomputes the memory of all sessions from scratch, to check [`Self::reserved`].

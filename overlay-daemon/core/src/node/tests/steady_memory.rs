@@ -1,0 +1,100 @@
+//! Sessions and the history last while no request is under way, so they must stay below the shed threshold by themselves.
+
+use super::*;
+
+const MIB: u64 = 1 << 20;
+const SHED_AT_PERCENT: u8 = 80;
+
+/// A daemon whose log may take half of its memory, as under the operator.
+fn small_daemon() -> Sim {
+    Sim::with(1, |config| {
+        config.overlay.memory_bytes = 8 * MIB;
+        config.gossip.store_bytes = 4 * MIB;
+        config.overlay.per_peer_rps = 100_000;
+        config.overlay.rps = 100_000;
+    })
+}
+
+fn last_code(sim: &Sim, client: SessionId) -> u16 {
+    sim.client_frames(0, client).last().unwrap().code
+}
+
+/// Opens idle sessions until one is refused. Returns how many were admitted, and the code of the refusal.
+fn fill_with_sessions(sim: &mut Sim) -> (usize, u16) {
+    let principal = Principal::Certificate("spiffe://example.org/ns/a/client/app".parse().unwrap());
+    let mut admitted = 0;
+    loop {
+        let client = sim.client_as(0, principal.clone(), &Hello::default());
+        sim.run(2);
+        assert!(sim.nodes[0].memory_utilization() < SHED_AT_PERCENT, "with {admitted} sessions");
+        match last_code(sim, client) {
+            200 => admitted += 1,
+            code => return (admitted, code),
+        }
+    }
+}
+
+/// Publishes small messages at 500 a second, all of which must be accepted.
+fn publish_small_messages(sim: &mut Sim, publisher: SessionId, count: usize) {
+    for number in 0..count {
+        publish(sim, 0, publisher, 3, &message("small"));
+        sim.run(2);
+        let utilization = sim.nodes[0].memory_utilization();
+        assert!(utilization < SHED_AT_PERCENT, "{utilization} % at message {number}");
+    }
+    sim.run(10);
+    assert!(sim.client_frames(0, publisher).iter().all(|answer| answer.code == 200));
+}
+
+fn logged_messages(sim: &Sim) -> usize {
+    sim.nodes[0].cx.gossip.logged_size().0
+}
+
+#[test]
+fn idle_sessions_are_refused_before_they_cause_shedding() {
+    let mut sim = small_daemon();
+    let publisher = sim.publisher(0);
+    let (admitted, code) = fill_with_sessions(&mut sim);
+    assert!(admitted > 200 && code == 503, "{admitted} were admitted, and the next got {code}");
+    publish_small_messages(&mut sim, publisher, 100);
+    let administrator = sim.client(0);
+    sim.run(2);
+    assert_eq!(last_code(&sim, administrator), 200);
+}
+
+#[test]
+fn the_history_gives_way_to_sessions_but_its_ids_stay() {
+    let mut sim = small_daemon();
+    let nonce = Some(PublisherNonce(7));
+    let from_the_start = Operation::Publish { topic: TOPIC.parse().unwrap(), nonce, after: None };
+    let publisher = sim.client_with_stream(0, &from_the_start);
+    publish_small_messages(&mut sim, publisher, 5_000);
+    let logged_before = logged_messages(&sim);
+
+    let (admitted, _) = fill_with_sessions(&mut sim);
+    sim.run(1_000);
+    assert!(admitted > 200, "{admitted}");
+    assert!(logged_messages(&sim) < logged_before / 4, "{} of {logged_before}", logged_messages(&sim));
+
+    // The first message has left the log. Its repetition is answered, and is not delivered again.
+    let subscriber = sim.subscriber(0);
+    let repeating = sim.client_with_stream(0, &from_the_start);
+    publish(&mut sim, 0, repeating, 3, &message("small"));
+    sim.run(10);
+    assert_eq!(last_code(&sim, repeating), 200);
+    assert_eq!(texts(&sim.client_frames(0, subscriber)), Vec::<String>::new());
+}
+
+#[test]
+fn small_messages_give_up_what_they_take_beyond_their_nominal_size() {
+    let mut sim = small_daemon();
+    let publisher = sim.publisher(0);
+    publish_small_messages(&mut sim, publisher, 7_000);
+    let (_, nominal_bytes) = sim.nodes[0].cx.gossip.logged_size();
+    assert!(sim.nodes[0].memory_used() > nominal_bytes * 3 / 2, "they take far more than their nominal size");
+
+    // The log's half, the ids and this load stay below the threshold together.
+    sim.nodes[0].handle_reader_memory(3 * MIB / 2);
+    sim.run(1_000);
+    publish_small_messages(&mut sim, publisher, 100);
+}

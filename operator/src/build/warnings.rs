@@ -21,8 +21,8 @@ use crate::api::{
 };
 
 const MIB: u64 = 1 << 20;
-/// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
-const OVERHEAD_BYTES: u64 = 32 * MIB;
+/// Memory that even a small daemon needs beside its budget: for its program, its stacks and its allocator.
+const MIN_OVERHEAD_BYTES: u64 = 32 * MIB;
 /// A mesh is current again within this time after the network is whole.
 const RECOVERY_MS: u64 = 30_000;
 /// Even a daemon without objects may need this long to hand over what it has.
@@ -226,7 +226,8 @@ fn memory(node: &OverlayNode) -> Option<String> {
 /// What to do if a container's memory `limit` is too low for a daemon with a `budget` in bytes.
 #[must_use]
 pub fn memory_advice(limit: &str, budget: u64) -> Option<String> {
-    let needed = budget + OVERHEAD_BYTES;
+    // The allocator's waste and what idle sockets hold both grow with the budget.
+    let needed = budget + (budget / 8).max(MIN_OVERHEAD_BYTES);
     // To the kubelet, 0 is no limit.
     (quantity_units(limit)? < needed && !equal_quantities(limit, "0")).then(|| {
         format!("set at least {}Mi, or lower spec.limits.memory ({}Mi)", needed.div_ceil(MIB), budget.div_ceil(MIB))
@@ -298,7 +299,9 @@ mod tests {
             ("48Mi", None, Some("at least 160Mi")),
             ("256m", None, Some("at least 160Mi")),
             ("128Mi", None, Some("at least 160Mi")),
-            ("1G", Some("1Gi"), Some("at least 1056Mi")),
+            ("1G", Some("1Gi"), Some("at least 1152Mi")),
+            ("1056Mi", Some("1Gi"), Some("at least 1152Mi")),
+            ("288Mi", Some("256Mi"), None),
             ("160Mi", None, None),
             ("48Mi", Some("16Mi"), None),
             ("0", None, None),

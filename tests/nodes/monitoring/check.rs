@@ -14,7 +14,7 @@ pub(crate) fn finds_a_limit_from_a_limit_range(world: &World) -> Result<()> {
         spec: {limits: [{type: Container, default: {memory: 128Mi}}]}}";
     world.admin().apply(BILLING, range)?;
     world.apply_node(BILLING, "large", "{profile: Macronode, replicas: 1, drain: {delay: 0s}}")?;
-    finds(world, &["billing/large-0 has a memory limit of 128Mi", "set at least 1056Mi"])?;
+    finds(world, &["billing/large-0 has a memory limit of 128Mi", "set at least 1152Mi"])?;
     world.kubectl(&format!("delete -n {BILLING} limitrange/small overlaynode/large")).map(drop)
 }
 

@@ -11,7 +11,7 @@
 //! | an upload in progress | its announced size | rejected at Begin |
 //! | messages in the log, or evicted and still queued; ids; flows | their footprint: see `footprint.rs` | [`HistoryMemory`] |
 //! | messages that are in assembly, or wait for earlier ones | their bytes | the gossip engine |
-//! | readers' buffers | their capacity | one frame for each reader |
+//! | readers' buffers, and what clients have sent and the kernel still holds | their bytes | a quarter of the budget |
 //! | writes of values that are not stored yet | their bytes | rejected at each batch |
 //! | records of objects that wait, in either direction | their bytes | windows, and a limit for each session |
 //!

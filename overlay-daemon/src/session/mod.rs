@@ -28,7 +28,7 @@ use tracing::Instrument;
 
 use crate::hub::{Input, SessionEnd};
 use overlay_transport::credentials::KeyExchangeGroup;
-use overlay_transport::{Connection, LocalConnection};
+use overlay_transport::{Connection, LocalConnection, ReceiveQueue};
 
 mod context;
 mod reader;
@@ -53,6 +53,12 @@ pub enum Opened {
     ForGossip(PeerIndex),
     /// The same for objects.
     ForTransfers(PeerIndex),
+}
+
+/// What a connection over the network has beyond one over the Unix socket.
+struct Network {
+    group: KeyExchangeGroup,
+    receive_queue: Option<Arc<ReceiveQueue>>,
 }
 
 /// Runs a session with a peer or client until one side closes it, the other side's certificate expires, or
@@ -87,7 +93,8 @@ pub async fn run(context: &SessionContext, mut connection: Connection, opened: O
         }
     });
     let context = context.with_transport(connection.transport);
-    run_tasks(&context, connection.stream, session, Some(connection.group), not_trusted).await;
+    let network = Network { group: connection.group, receive_queue: connection.stream.receive_queue() };
+    run_tasks(&context, connection.stream, session, Some(network), not_trusted).await;
     drop(connection.descriptor);
 }
 
@@ -126,13 +133,15 @@ async fn run_tasks<S>(
     context: &SessionContext,
     stream: S,
     session: NewSession,
-    group: Option<KeyExchangeGroup>,
+    network: Option<Network>,
     not_trusted: impl Future<Output = ()>,
 ) where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let id = context.next_id();
     let principal = session.principal.clone();
+    let group = network.as_ref().map(|network| network.group);
+    let receive_queue = network.and_then(|network| network.receive_queue);
     // Names the session in its log lines. The span has the level debug, like those lines, because the
     // memory of spans is never freed. A session that opened before debug logging was enabled has no span.
     let span = tracing::debug_span!("session", session = id.0);
@@ -147,7 +156,7 @@ async fn run_tasks<S>(
     hub.send(Input::Connected { id, session, group, writer, read_control: Arc::clone(&read_control) });
     let (read, write) = tokio::io::split(stream);
     let mut tasks = JoinSet::new();
-    let reader = Reader { id, principal, read_control, context: context.clone() };
+    let reader = Reader { id, principal, read_control, receive_queue, context: context.clone() };
     tasks.spawn(reader.run(read).instrument(span.clone()));
     tasks.spawn(writer::send_batches(id, write, first_batch, context.clone()).instrument(span.clone()));
     let reason = tokio::select! {

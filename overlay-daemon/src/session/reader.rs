@@ -17,6 +17,7 @@ use overlay_core::status::{Reason, Rejection, Status};
 use overlay_core::time::Millis;
 use overlay_core::{codec, compress};
 use overlay_sync::ReadControl;
+use overlay_transport::ReceiveQueue;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -31,6 +32,10 @@ pub(super) const LARGE_READ_BYTES: usize = 64 * 1024;
 const SMALL_READ_BYTES: usize = 4 * 1024;
 /// A frame with the largest gossip record. Larger frames are rejected when memory is short.
 const MAX_RECORD_FRAME_BYTES: usize = HEADER_LEN + MAX_RECORD_BYTES;
+/// The unread bytes that a client over TCP may always have, in its read buffer and in the kernel.
+const MIN_UNREAD_BYTES: usize = 32 * 1024;
+/// The same for all sessions together. Even the smallest budget must let a few clients send at full speed.
+const MIN_TOTAL_UNREAD_BYTES: u64 = 16 << 20;
 /// The most that is read from a closed session.
 pub(super) const MAX_DISCARDED_BYTES: usize = 1024 * 1024;
 
@@ -38,13 +43,19 @@ pub(super) struct Reader {
     pub(super) id: SessionId,
     pub(super) principal: Principal,
     pub(super) read_control: Arc<ReadControl>,
+    /// None unless the other side is a client over TCP.
+    pub(super) receive_queue: Option<Arc<ReceiveQueue>>,
     pub(super) context: SessionContext,
 }
 
 impl Reader {
     /// Reads until the session ends.
     pub(super) async fn run<R: AsyncRead + Unpin>(self, mut read: R) -> TaskEnd {
-        match self.read_frames(&mut read).await {
+        let end = self.read_frames(&mut read).await;
+        if let Some(queue) = &self.receive_queue {
+            queue.stop_growing();
+        }
+        match end {
             ReadEnd::Task(end) => end,
             // Data that is never read would reset the connection, and with it the writer's last frames.
             ReadEnd::ClosedByHub => discard(read).await,
@@ -93,7 +104,7 @@ impl Reader {
             if !buffer.is_empty() && deadline.is_none() {
                 deadline = Some(self.context.clock.deadline(self.context.config.get().read_timeout));
             }
-            if buffer.len() > MAX_RECORD_FRAME_BYTES && self.is_memory_short() {
+            if self.has_too_much_unread(buffer.len()) {
                 return ReadEnd::FramingError(Status::Unavailable);
             }
             if is_busy {
@@ -103,13 +114,13 @@ impl Reader {
             } else {
                 buffer.reserve(SMALL_READ_BYTES);
             }
-            memory.set(buffer.capacity());
+            memory.set(buffer.capacity() + self.bytes_in_kernel());
             let space = SMALL_READ_BYTES.max(buffer.capacity() - buffer.len());
             match self.read_some(read, &mut buffer, deadline).await {
                 Ok(bytes) => is_busy = bytes == space,
                 Err(end) => return ReadEnd::Task(end),
             }
-            memory.set(buffer.capacity());
+            memory.set(buffer.capacity() + self.bytes_in_kernel());
         }
     }
 
@@ -119,9 +130,21 @@ impl Reader {
         (until > Millis(0) && until > self.context.clock.now()).then_some(until)
     }
 
-    /// Whether the read buffers of all sessions take more than they may.
-    fn is_memory_short(&self) -> bool {
-        self.context.read_bytes.total() > self.context.config.get().max_read_bytes
+    fn bytes_in_kernel(&self) -> usize {
+        self.receive_queue.as_ref().map_or(0, |queue| queue.bytes())
+    }
+
+    /// Whether the session must end, because it takes much of what all sessions may leave unread, and that is used up.
+    /// To stop reading would not help, since the kernel goes on receiving.
+    fn has_too_much_unread(&self, buffered_bytes: usize) -> bool {
+        let has_large_frame = buffered_bytes > MAX_RECORD_FRAME_BYTES;
+        let has_backlog = self.receive_queue.is_some() && buffered_bytes + self.bytes_in_kernel() > MIN_UNREAD_BYTES;
+        if !has_large_frame && !has_backlog {
+            return false;
+        }
+        let max_bytes = self.context.config.get().max_read_bytes;
+        let max_bytes = if has_large_frame { max_bytes } else { max_bytes.max(MIN_TOTAL_UNREAD_BYTES) };
+        self.context.read_bytes.total() > max_bytes
     }
 
     async fn read_some<R: AsyncRead + Unpin>(

@@ -22,7 +22,8 @@ pub struct TransportConfig {
     pub max_handshakes: usize,
     /// Connections without a complete ClientHello.
     pub max_pending: usize,
-    /// Bytes in the read buffers of all sessions. Beyond it, frames over 64 KiB are rejected.
+    /// Bytes in the read buffers of all sessions, and in the kernel's queues from clients. Beyond it, frames over 64 KiB
+    /// are rejected.
     pub max_read_bytes: u64,
     /// The largest size of a decompressed payload, as a multiple of its compressed size.
     pub decompression_ratio: u8,

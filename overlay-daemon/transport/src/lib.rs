@@ -50,7 +50,7 @@ pub use happy_eyeballs::first_success;
 pub use quic::{IncomingQuic, QuicEndpoints, QuicListener, dial_quic};
 pub use resolver::{resolve, resolve_or_stale};
 pub use socks::{CircuitIsolation, Reply, SocksError};
-pub use stream::{QuicStream, Stream, TcpTlsStream, WindowMemory};
+pub use stream::{QuicStream, ReceiveQueue, Stream, TcpTlsStream, WindowMemory};
 pub use target::Target;
 pub use tls_listener::{IncomingTls, TlsListener};
 pub use tor::{ProxyHealth, TorRoute, dial_tor};

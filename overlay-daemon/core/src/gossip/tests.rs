@@ -180,5 +180,7 @@ fn an_evicted_message_with_headers_is_freed() {
     test.push_numbered(scripted::LINK_A, 1, &(envelope.into(), payload));
     let message = Arc::downgrade(&test.delivered().remove(0));
     test.run(3 * test.engine.cx().config.dedupe_window_ms);
-    assert!(message.upgrade().is_none() && test.engine.cx().log.memory() < 100);
+    // A queue keeps a few empty slots.
+    let log = &test.engine.cx().log;
+    assert!(message.upgrade().is_none() && log.id_footprint() < 100 && log.memory() - log.id_footprint() < 100);
 }

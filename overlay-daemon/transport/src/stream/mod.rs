@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use overlay_core::quic_window::Borrower;
@@ -9,9 +10,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 mod windows;
 mod quic;
+mod receive_queue;
 mod tcp;
 
 pub use quic::QuicStream;
+pub use receive_queue::ReceiveQueue;
 pub(crate) use tcp::Remote;
 pub use tcp::TcpTlsStream;
 pub use windows::WindowMemory;
@@ -30,6 +33,15 @@ impl Stream {
     pub fn borrow_from(&mut self, memory: &WindowMemory, borrower: Borrower) {
         if let Self::Quic(stream) = self {
             stream.borrow_from(memory, borrower);
+        }
+    }
+
+    /// What waits in the kernel, if the other side is a client over TCP. QUIC's windows bound what it holds.
+    #[must_use]
+    pub fn receive_queue(&self) -> Option<Arc<ReceiveQueue>> {
+        match self {
+            Self::Tls(stream) => stream.receive_queue(),
+            Self::Quic(_) => None,
         }
     }
 

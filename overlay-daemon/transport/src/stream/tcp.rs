@@ -11,12 +11,15 @@
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
+
+use super::receive_queue::{ReceiveQueue, ReceiveQueueMeter};
 
 /// The mark of a socket to a daemon.
 const UNSENT_BYTES_FOR_DAEMON: u32 = 64 * 1024;
@@ -39,6 +42,8 @@ pub struct TcpTlsStream {
     remote: Remote,
     /// The bytes that were written since a flush last waited for the kernel.
     unchecked_bytes: usize,
+    /// None for a daemon. A daemon has few peers, and flow control bounds what they send.
+    meter: Option<ReceiveQueueMeter>,
 }
 
 impl TcpTlsStream {
@@ -48,7 +53,12 @@ impl TcpTlsStream {
             Remote::Client => UNSENT_BYTES_FOR_CLIENT,
         };
         limit_unsent(tls.get_ref().0, mark);
-        Self { tls, remote, unchecked_bytes: 0 }
+        let meter = (remote == Remote::Client).then(ReceiveQueueMeter::default);
+        Self { tls, remote, unchecked_bytes: 0, meter }
+    }
+
+    pub(super) fn receive_queue(&self) -> Option<Arc<ReceiveQueue>> {
+        self.meter.as_ref().map(ReceiveQueueMeter::queue)
     }
 
     pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
@@ -96,8 +106,14 @@ fn poll_writable(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()
 }
 
 impl AsyncRead for TcpTlsStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_read(cx, buf)
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { tls, meter, .. } = self.get_mut();
+        let filled_before = buf.filled().len();
+        ready!(Pin::new(&mut *tls).poll_read(cx, buf))?;
+        if let Some(meter) = meter {
+            meter.handle_read(tls.get_ref().0, buf.filled().len() - filled_before);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

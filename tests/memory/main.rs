@@ -1,7 +1,7 @@
 //! Tests that load a daemon or a sidecar in a real memory cgroup, and so need root.
 //!
 //! A case passes if the program stays within its limit by the kernel's account, if each client is served or is told
-//! why not, and if a bystander gets all its messages. No case asks a program how much memory it uses.
+//! why not, and if a bystander gets all its messages. Only `footprints` asks a program how much memory it uses.
 
 mod cgroup;
 mod container;
@@ -15,6 +15,7 @@ mod stored;
 mod bystander;
 mod daemon;
 mod sidecar;
+mod footprints;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

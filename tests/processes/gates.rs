@@ -77,8 +77,8 @@ fn writes_are_shed_before_readyz_fails(profile: Profile) -> Result<()> {
         config.readiness.shed_at_percent = 10;
         config.readiness.unready_at_percent = 20;
     })?;
-    // Each connection takes 22 KiB, so these are 13 % of the budget.
-    let add_load = || (0..50).map(|_| UnixStream::connect(daemon.socket())).collect::<Result<Vec<_>, _>>();
+    // Each connection takes 25 KiB, so these are 12 % of the budget.
+    let add_load = || (0..40).map(|_| UnixStream::connect(daemon.socket())).collect::<Result<Vec<_>, _>>();
     let mut subscriber = open(&daemon, &subscribing()?)?;
     let mut publisher = open(&daemon, &publishing()?)?;
 

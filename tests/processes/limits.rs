@@ -191,8 +191,8 @@ fn meets_the_rate_limit(site: &Site, case: &Case) -> Result<Poll<()>> {
 
 fn meets_a_shortage_of_memory(site: &Site, case: &Case) -> Result<Poll<()>> {
     let subject = site.prepare(case.setup)?;
-    // Each connection takes 22 KiB, so these are 13 % of the budget.
-    let load = (0..50).map(|_| UnixStream::connect(&site.daemons[0].socket)).collect::<Result<Vec<_>, _>>()?;
+    // Each connection takes 25 KiB, so these are 12 % of the budget.
+    let load = (0..40).map(|_| UnixStream::connect(&site.daemons[0].socket)).collect::<Result<Vec<_>, _>>()?;
     wait::until_true("writes to be shed", || Ok(site.metric("overlay_shedding")? == 1))?;
     let metrics = site.daemons[0].metrics()?;
     let utilization = sample(&metrics, "overlay_utilization_ratio", "resource=\"memory\"")?;

@@ -73,7 +73,7 @@ spec:
     ensure!(output.status.success(), "{output:?}");
     shows("1 values full, 1 alive.")?;
 
-    // Each connection takes 22 KiB, so these are 13 % of the budget.
-    let _load = (0..50).map(|_| UnixStream::connect(&daemons[0].socket)).collect::<Result<Vec<_>, _>>()?;
+    // Each connection takes 25 KiB, so these are 12 % of the budget.
+    let _load = (0..40).map(|_| UnixStream::connect(&daemons[0].socket)).collect::<Result<Vec<_>, _>>()?;
     shows("mesh-0  shedding")
 }

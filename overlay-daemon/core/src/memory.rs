@@ -32,17 +32,17 @@ use crate::percent::utilization;
 
 /// Bytes of an idle session: tasks, TLS state, map entries, and the kernel's structures for its socket. The tier `memory`
 /// measures them.
-pub const SESSION_BYTES: u64 = 22 * 1024;
+pub const SESSION_BYTES: u64 = 25 * 1024;
 /// Bytes that a QUIC session may always buffer in each direction. For TCP, the kernel holds these.
 pub const QUIC_WINDOW_BYTES: u64 = 64 * 1024;
 /// Bytes that a QUIC session takes beyond [`SESSION_BYTES`], at most: both windows, reserved in full
 /// because QUIC doesn't report its buffers, and 40 KiB of connection state (measured).
 pub const QUIC_BYTES: u64 = 2 * QUIC_WINDOW_BYTES + 40 * 1024;
 /// Bytes of a stream that the other side opened: its entries in the session and in the expiry table.
-pub const STREAM_BYTES: u64 = 512;
+pub const STREAM_BYTES: u64 = 704;
 /// Bytes of a stream's topic besides its name: its entries in the stream and in the subscription
 /// table.
-pub const TOPIC_BYTES: u64 = 256;
+pub const TOPIC_BYTES: u64 = 320;
 /// Bytes of a queued frame besides its payload: the frame, and its share of the queue's spare
 /// capacity.
 pub const FRAME_BYTES: u64 = 2 * size_of::<crate::frame::Frame>() as u64;

@@ -68,7 +68,7 @@ pub(crate) fn a_restart_waits_until_new_daemons_have_room(world: &World) -> Resu
 
 pub(crate) fn overloaded_daemons_are_neither_evicted_nor_restarted_together(world: &World) -> Result<()> {
     // Stored values don't count towards overload, so the load comes from sessions. The values take 4 MiB of the budget,
-    // and leave 12 MiB. Each daemon has two sessions over QUIC with its peers, and each session reserves 190 KiB. The
+    // and leave 12 MiB. Each daemon has two sessions over QUIC with its peers, and each session reserves 193 KiB. The
     // two sessions take 3 % of those 12 MiB, which is above the threshold of 2 % that this case sets.
     let quic = "transports: {quic: {enabled: true}}, peers: {transport: QUIC}";
     with_mesh(world, &format!("{{{SPEC}, {quic}, limits: {{memory: 16Mi}}, values: {{memory: 4Mi}}}}"), || {

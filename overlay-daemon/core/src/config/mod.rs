@@ -409,7 +409,7 @@ impl Overlay {
     /// Returns the defaults of `profile` (I-9, C-6).
     ///
     /// `memory_bytes` is four times the default of `store_bytes`. The rest is for the maximum number of
-    /// idle sessions (22 KiB each), their queues and uploads. A Micronode fits a pod with 256 MiB.
+    /// idle sessions (25 KiB each), their queues and uploads. A Micronode fits a pod with 256 MiB.
     #[must_use]
     pub fn defaults(profile: Profile, listen: SocketAddr) -> Self {
         let micro = profile == Profile::Micronode;

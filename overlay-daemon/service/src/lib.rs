@@ -16,6 +16,7 @@ pub mod http;
 pub mod listen;
 pub mod restart;
 pub mod signals;
+pub mod socket;
 pub mod stderr;
 pub mod stdout;
 pub mod table;

@@ -52,6 +52,11 @@ pub(super) fn max_bytes(request: &Request) -> usize {
 /// Reads a body of at most 1 MiB. `too_large` says what that limit means for this request.
 pub(super) async fn read(budget: &Budget, request: Request, too_large: &str) -> Result<Bytes, Problem> {
     let max_bytes = max_bytes(&request);
+    if request.body().size_hint().upper().is_none() {
+        let (mut body, counted) = read_parts(budget, request, Vec::new(), max_bytes, too_large).await?;
+        body.shrink_to_fit();
+        return Ok(memory::guarded(body.into(), counted));
+    }
     // The request itself counts for a small body.
     if max_bytes <= SMALL_BODY_BYTES {
         return collect(request, too_large).await;
@@ -80,15 +85,27 @@ pub(super) async fn read_large(
     too_large: &str,
 ) -> Result<(Vec<u8>, CountedBytes), Problem> {
     // The buffer takes memory only as it is filled.
+    read_parts(budget, request, Vec::with_capacity(max_bytes), max_bytes, too_large).await
+}
+
+/// Appends a body to the empty buffer `body`, and counts each part as it arrives.
+async fn read_parts(
+    budget: &Budget,
+    request: Request,
+    mut body: Vec<u8>,
+    max_bytes: usize,
+    too_large: &str,
+) -> Result<(Vec<u8>, CountedBytes), Problem> {
     let mut counted = budget.count(0);
     let mut parts = request.into_body().into_data_stream();
-    let mut body = Vec::with_capacity(max_bytes);
     let reading = async {
         while let Some(part) = parts.try_next().await.map_err(|error| Problem::bad_request(error.to_string()))? {
             if body.len() + part.len() > max_bytes {
                 return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large));
             }
-            drop(memory::admit(budget, Priority::Upload, part.len())?);
+            if body.len() + part.len() > SMALL_BODY_BYTES {
+                drop(memory::admit(budget, Priority::Upload, part.len())?);
+            }
             body.extend_from_slice(&part);
             counted.set(body.len());
         }

@@ -145,7 +145,7 @@ fn budget(
 ) -> Budget {
     let limit = memory_limit.map(memory_limit::budget_in);
     let values = client.values();
-    values.count_in(&counter, limit.unwrap_or(u64::MAX));
+    values.count_in(&counter, limit.map_or(u64::MAX, |limit| limit + memory::TOLERATED_OVERDRAFT));
     Budget::new(counter.clone(), limit, move |bytes| {
         let target = counter.total().saturating_sub(bytes);
         let excess = || counter.total().saturating_sub(target);

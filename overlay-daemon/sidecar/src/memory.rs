@@ -29,10 +29,12 @@ pub(super) const SESSION_BYTES: usize = 64 << 10;
 const REQUEST_BYTES: usize = 4 << 10;
 /// So many small requests at a time are admitted however short memory is.
 const RESERVED_REQUESTS: usize = 32;
+/// A request without a length takes the place of this many, since it counts as an upload.
+const PERMITS_WITHOUT_LENGTH: u32 = 8;
 /// A request with a larger body is an upload.
 pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
 /// Stalled connections are closed as soon as the budget is overdrawn. Only if the overdraft exceeds this do others give way.
-const TOLERATED_OVERDRAFT: u64 = 1 << 20;
+pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
 
 /// Counts the memory of new work, or refuses it with 503.
 pub(super) fn admit(budget: &Budget, priority: Priority, bytes: usize) -> Result<CountedBytes, Problem> {
@@ -62,17 +64,21 @@ impl Requests {
     pub(super) fn admit(&self, request: &Request) -> Result<AdmittedRequest<'_>, Problem> {
         let budget = &self.budget;
         let body_bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-        let body_bytes = body_bytes.unwrap_or(usize::MAX);
-        if body_bytes > SMALL_BODY_BYTES {
-            // The kernel may exceed the buffer by a packet, and can't reuse the memory that the process has freed.
-            let waiting_bytes = body_bytes.min(RECEIVE_BUFFER_BYTES) / 2 * 3;
-            let counted = admit(budget, Priority::Upload, REQUEST_BYTES + waiting_bytes)?;
-            return Ok(AdmittedRequest { _memory: counted, _reserved: None });
-        }
-        let bytes = REQUEST_BYTES + body_bytes;
+        // The kernel may exceed the buffer by a packet, and can't reuse the memory that the process has freed.
+        let upload_bytes = REQUEST_BYTES + body_bytes.unwrap_or(usize::MAX).min(RECEIVE_BUFFER_BYTES) / 2 * 3;
+        let (priority, bytes) = match body_bytes {
+            Some(small @ ..=SMALL_BODY_BYTES) => (Priority::Brief, REQUEST_BYTES + small),
+            Some(_) => {
+                let counted = admit(budget, Priority::Upload, upload_bytes)?;
+                return Ok(AdmittedRequest { _memory: counted, _reserved: None });
+            }
+            // Some HTTP clients give no length even for a tiny message, so such a request may be a reserved one too.
+            None => (Priority::Upload, upload_bytes),
+        };
         let mut reserved = None;
-        if !budget.has_room(Priority::Brief, bytes) {
-            let Ok(permit) = self.reserved.try_acquire() else {
+        if !budget.has_room(priority, bytes) {
+            let permits = if priority == Priority::Brief { 1 } else { PERMITS_WITHOUT_LENGTH };
+            let Ok(permit) = self.reserved.try_acquire_many(permits) else {
                 budget.count_refusal();
                 return Err(used_up(budget));
             };
@@ -129,5 +135,7 @@ mod tests {
         assert_eq!((admitted.len(), budget.refusals()), (32, 1 + 68));
         drop(admitted);
         assert!(admit(0).is_ok());
+        let chunked = axum::body::Body::from_stream(futures::stream::empty::<std::io::Result<Bytes>>());
+        assert!(requests.admit(&Request::new(chunked)).is_ok());
     }
 }

@@ -130,7 +130,7 @@ impl Events {
             }
             Waited::Ready(Err(problem)) => {
                 self.framing.error(&problem, position, chunks);
-                self.stage = Stage::Failed;
+                self.stage = if self.reader.is_lack_of_memory(&problem) { Stage::Stopped } else { Stage::Failed };
             }
             // With the position in its heartbeat, the client doesn't ask for old messages when it comes back.
             Waited::Quiet => self.framing.heartbeat(position, doubt, chunks),

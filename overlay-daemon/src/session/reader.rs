@@ -34,7 +34,9 @@ const SMALL_READ_BYTES: usize = 4 * 1024;
 const MAX_RECORD_FRAME_BYTES: usize = HEADER_LEN + MAX_RECORD_BYTES;
 /// The unread bytes that a client over TCP may always have, in its read buffer and in the kernel.
 const MIN_UNREAD_BYTES: usize = 32 * 1024;
-/// The same for all sessions together. Even the smallest budget must let a few clients send at full speed.
+/// A client with less than this unread is only sending a large message, and is not behind.
+const PROMPT_UNREAD_BYTES: usize = 2 * MAX_RECORD_FRAME_BYTES;
+/// What all sessions together may always have unread. Even the smallest budget must let a few clients send at full speed.
 const MIN_TOTAL_UNREAD_BYTES: u64 = 16 << 20;
 /// The most that is read from a closed session.
 pub(super) const MAX_DISCARDED_BYTES: usize = 1024 * 1024;
@@ -84,6 +86,9 @@ impl Reader {
                 if until == Millis::NEVER {
                     return ReadEnd::ClosedByHub;
                 }
+                if self.has_too_much_unread(buffer.len()) {
+                    return ReadEnd::FramingError(Status::Unavailable);
+                }
                 sleep_until(self.context.clock.instant_at(until)).await;
             }
             match codec::decode(&mut buffer) {
@@ -104,7 +109,7 @@ impl Reader {
             if !buffer.is_empty() && deadline.is_none() {
                 deadline = Some(self.context.clock.deadline(self.context.config.get().read_timeout));
             }
-            if self.has_too_much_unread(buffer.len()) {
+            if self.has_too_large_frame(buffer.len()) || self.has_too_much_unread(buffer.len()) {
                 return ReadEnd::FramingError(Status::Unavailable);
             }
             if is_busy {
@@ -134,17 +139,23 @@ impl Reader {
         self.receive_queue.as_ref().map_or(0, |queue| queue.bytes())
     }
 
+    fn has_too_large_frame(&self, buffered_bytes: usize) -> bool {
+        buffered_bytes > MAX_RECORD_FRAME_BYTES
+            && self.context.read_bytes.total() > self.context.config.get().max_read_bytes
+    }
+
     /// Whether the session must end, because it takes much of what all sessions may leave unread, and that is used up.
     /// To stop reading would not help, since the kernel goes on receiving.
     fn has_too_much_unread(&self, buffered_bytes: usize) -> bool {
-        let has_large_frame = buffered_bytes > MAX_RECORD_FRAME_BYTES;
-        let has_backlog = self.receive_queue.is_some() && buffered_bytes + self.bytes_in_kernel() > MIN_UNREAD_BYTES;
-        if !has_large_frame && !has_backlog {
+        let Some(queue) = &self.receive_queue else { return false };
+        let unread_bytes = buffered_bytes + queue.bytes();
+        if unread_bytes <= MIN_UNREAD_BYTES {
             return false;
         }
-        let max_bytes = self.context.config.get().max_read_bytes;
-        let max_bytes = if has_large_frame { max_bytes } else { max_bytes.max(MIN_TOTAL_UNREAD_BYTES) };
-        self.context.read_bytes.total() > max_bytes
+        // The sessions that are behind end first. Prompt ones end only if there are hundreds of them.
+        let limit = self.context.config.get().max_read_bytes.max(MIN_TOTAL_UNREAD_BYTES);
+        let limit = if unread_bytes > PROMPT_UNREAD_BYTES { limit } else { limit + limit / 4 };
+        self.context.read_bytes.total() > limit
     }
 
     async fn read_some<R: AsyncRead + Unpin>(

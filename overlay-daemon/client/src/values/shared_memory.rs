@@ -26,7 +26,7 @@ impl SharedMemory {
 
     /// To how many bytes the mirrors must shrink after they have grown from `before` to `after`. None if they fit.
     ///
-    /// Only their own growth counts, so that no watch ends because others have overdrawn the budget.
+    /// Only their own growth counts, so a watch that doesn't grow never ends because others have overdrawn the budget.
     pub(super) fn max_mirrored(&self, before: u64, after: u64) -> Option<u64> {
         let excess = self.counter.total().saturating_sub(self.limit).min(after.saturating_sub(before));
         (excess > 0 && after > MIN_BYTES).then(|| after - excess)

@@ -13,12 +13,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use overlay_sync::{ByteCounter, CountedBytes};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::budget::{Budget, Priority, Stall};
+use crate::socket::check_writable;
 
 /// The most that the kernel holds of what a client has sent, if the server's budget has a limit. It is Linux's default
 /// for a new socket, whose buffer would otherwise grow to megabytes, and stay full while its request waits.
@@ -131,6 +131,11 @@ impl MeteredStream {
         self.count();
     }
 
+    /// Notes that the kernel holds nothing more of a refused upload, although its client may send more.
+    pub(super) fn handle_drained_upload(&mut self) {
+        self.unadmitted.set(0);
+    }
+
     fn count(&mut self) {
         let serving = if self.is_served { SERVING_BYTES } else { 0 };
         self.memory.set(CONNECTION_BYTES + serving + self.inbound + self.unsent.min(PACKET_BYTES + LOW_WATER_BYTES));
@@ -169,14 +174,6 @@ impl MeteredStream {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         Ok(())
-    }
-}
-
-/// Asks the kernel, since tokio remembers only that the last write has succeeded. A socket with an error is writable.
-fn check_writable(stream: &TcpStream) -> io::Result<()> {
-    match poll(&mut [PollFd::new(stream, PollFlags::OUT)], Some(&Timespec::default())) {
-        Ok(0) => Err(io::ErrorKind::WouldBlock.into()),
-        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) async fn linger(stream: &mut MeteredStream) {
         // After a full read, more waits in the kernel.
         if length == discarded.len() {
             stream.handle_refused_upload();
+        } else {
+            stream.handle_drained_upload();
         }
     }
 }

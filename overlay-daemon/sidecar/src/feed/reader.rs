@@ -121,6 +121,11 @@ impl Reader {
         Ok(())
     }
 
+    /// Whether `problem` says that the sidecar is short of memory, which may soon be over.
+    pub(crate) fn is_lack_of_memory(&self, problem: &Problem) -> bool {
+        *problem == memory::used_up(self.feeds.budget())
+    }
+
     /// Whether it has nowhere to move, and so needs no timer.
     fn is_in_newest_feed(&self) -> bool {
         self.live.as_ref().is_some_and(|live| Arc::ptr_eq(live, &self.feed)) && !self.feed.buffer().is_superseded()

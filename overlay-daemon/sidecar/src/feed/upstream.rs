@@ -255,9 +255,11 @@ impl Receiver {
             return (self.sessions.budget.count(SESSION_BYTES), None);
         }
         loop {
-            let reserved = self.sessions.reserved_replays.try_acquire().ok();
-            if reserved.is_some() || self.sessions.has_memory_for_replay() {
-                return (self.sessions.budget.count(REPLAY_SESSION_BYTES), reserved);
+            if self.sessions.has_memory_for_replay() {
+                return (self.sessions.budget.count(REPLAY_SESSION_BYTES), None);
+            }
+            if let Ok(reserved) = self.sessions.reserved_replays.try_acquire() {
+                return (self.sessions.budget.count(REPLAY_SESSION_BYTES), Some(reserved));
             }
             self.sessions.log_delay(&"the sidecar's memory has no room for another session that reads the log");
             self.state.admission.send_replace(Admission::Delayed);

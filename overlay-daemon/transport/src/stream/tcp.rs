@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use rustix::event::{PollFd, PollFlags, Timespec};
+use overlay_service::socket::check_writable;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
@@ -89,18 +89,13 @@ fn limit_unsent(socket: &TcpStream, bytes: u32) {
 #[cfg(not(target_os = "linux"))]
 fn limit_unsent(_: &TcpStream, _: u32) {}
 
-/// Waits until the kernel calls a socket writable. tokio alone takes it for writable until a write has failed.
+/// Waits until the kernel calls a socket writable.
 fn poll_writable(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-    let ask_kernel = || {
-        let mut sockets = [PollFd::new(socket, PollFlags::OUT)];
-        let ready = rustix::io::retry_on_intr(|| rustix::event::poll(&mut sockets, Some(&Timespec::default())))?;
-        if ready == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
-    };
     loop {
         ready!(socket.poll_write_ready(cx))?;
-        match socket.try_io(Interest::WRITABLE, ask_kernel) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            result => return Poll::Ready(result),
+        // If this fails, tokio forgets that the socket was writable, and waits for the next event.
+        if socket.try_io(Interest::WRITABLE, || check_writable(socket)).is_ok() {
+            return Poll::Ready(Ok(()));
         }
     }
 }

@@ -143,6 +143,8 @@ pub(in crate::gossip) struct Log {
     /// What they really take.
     footprint: u64,
     max_footprint: u64,
+    /// The limit for `bytes` while the oldest entry is younger than [`MIN_KEPT_MS`]. Sessions don't lower it.
+    max_young_bytes: u64,
     /// The bytes of everything that was ever logged.
     total_bytes: u64,
     /// The entries that are held back, and are not in the log yet. The caller that holds them back limits their number.
@@ -158,6 +160,7 @@ pub(in crate::gossip) struct Log {
 impl Log {
     pub(in crate::gossip) fn new(limits: Gossip) -> Self {
         Self {
+            max_young_bytes: limits.store_bytes,
             limits,
             entries: VecDeque::new(),
             start: 1,
@@ -175,12 +178,14 @@ impl Log {
 
     /// Changes the limits. What exceeds them is evicted with the next message.
     pub(in crate::gossip) fn resize(&mut self, limits: Gossip) {
+        self.max_young_bytes = limits.store_bytes;
         self.limits = limits;
     }
 
     /// Lowers the `configured` limits to `bytes` of messages. Ids get a quarter as much, and what messages may not use.
     pub(in crate::gossip) fn limit_memory(&mut self, bytes: u64, configured: &Gossip) {
         self.limits.store_bytes = configured.store_bytes.min(bytes);
+        self.max_young_bytes = self.limits.store_bytes;
         let spare = bytes - self.limits.store_bytes;
         let ids = u32::try_from((bytes / 4 + spare) / ID_BYTES).unwrap_or(u32::MAX);
         self.limits.dedupe_entries = configured.dedupe_entries.min(ids);
@@ -262,8 +267,9 @@ impl Log {
         let oldest = self.entries.front()?;
         let age_ms = now.since(oldest.logged_at);
         let is_too_old = age_ms >= self.limits.dedupe_window_ms;
-        let is_too_large = self.entries.len() > 1 && self.bytes > self.limits.store_bytes;
-        let must_free_memory = self.footprint > self.max_footprint && age_ms >= MIN_KEPT_MS;
+        let is_too_large = self.entries.len() > 1 && self.bytes > self.max_young_bytes;
+        let lacks_memory = self.bytes > self.limits.store_bytes || self.footprint > self.max_footprint;
+        let must_free_memory = self.entries.len() > 1 && lacks_memory && age_ms >= MIN_KEPT_MS;
         let has_expired_id = self.start <= self.seen.expired_position();
         if !(is_too_old || is_too_large || must_free_memory || has_expired_id) {
             return None;

@@ -45,15 +45,18 @@ enum Started {
 impl Node {
     /// Carries out a START, or sends its rejection. A rejected gossip stream is also noted in the health of peers.
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, arrival: Arrival) {
+        let steady_bytes = self.cx.sessions.steady_bytes();
         if let Err(rejection) = self.try_start(id, start, token, arrival) {
             self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
             // If a daemon that the peers file does not list has tried to gossip, report that daemon.
             self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
             self.cx.sessions.reject(id, start, &rejection, ENDS_STREAM);
         }
-        self.shorten_history(arrival.time.now);
         // The value engine may have answered this START at once.
         self.carry_out_value_commands();
+        if self.cx.sessions.steady_bytes() > steady_bytes {
+            self.shorten_history(arrival.time.now);
+        }
     }
 
     /// Runs the three steps. The request ends here, unless an engine has yet to answer it.

@@ -70,6 +70,7 @@ fn the_history_gives_way_to_sessions_but_its_ids_stay() {
     let publisher = sim.client_with_stream(0, &from_the_start);
     publish_small_messages(&mut sim, publisher, 5_000);
     let logged_before = logged_messages(&sim);
+    sim.run(2_000);
 
     let (admitted, _) = fill_with_sessions(&mut sim);
     sim.run(1_000);
@@ -97,4 +98,20 @@ fn small_messages_give_up_what_they_take_beyond_their_nominal_size() {
     sim.nodes[0].handle_reader_memory(3 * MIB / 2);
     sim.run(1_000);
     publish_small_messages(&mut sim, publisher, 100);
+}
+
+#[test]
+fn sessions_evict_no_message_that_peers_have_had_no_time_to_ask_for() {
+    let mut sim = small_daemon();
+    let publisher = sim.publisher(0);
+    for _ in 0..30 {
+        publish(&mut sim, 0, publisher, 3, &message(vec![0; 50_000]));
+        sim.run(2);
+    }
+    for _ in 0..220 {
+        sim.client(0);
+    }
+    assert_eq!(logged_messages(&sim), 30);
+    sim.run(3_000);
+    assert!(logged_messages(&sim) < 20, "{}", logged_messages(&sim));
 }

@@ -103,6 +103,9 @@ async fn refused_uploads_hold_up_new_connections_only_while_memory_is_short() {
     assert!(!meter.is_flooded());
     let _others = meter.budget.count(31 << 20);
     assert!(meter.is_flooded());
+    uploads[0].0.handle_drained_upload();
+    assert!(!meter.is_flooded());
+    uploads[0].0.handle_refused_upload();
     uploads.pop();
     assert!(!meter.is_flooded());
 }

@@ -2,15 +2,18 @@
 //! allocator that makes the daemon's count false fails here.
 
 use std::fs;
+use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use overlay_core::codec;
 use overlay_core::config::Profile;
 use overlay_core::control::Operation;
-use overlay_core::frame::CHUNK_BYTES;
+use overlay_core::frame::{CHUNK_BYTES, Flags};
+use overlay_core::record::Publish;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
-use overlay_tests::oap::TlsClient;
+use overlay_tests::oap::{self, TlsClient};
 use overlay_tests::wait::{self, Poll};
 
 use crate::MIB;
@@ -76,7 +79,7 @@ fn messages_of_new_publishers_on_new_topics() -> Result<()> {
 fn ids() -> Result<()> {
     const IDS: usize = 250_000;
     compare("ids", IDS, |daemon, dialer| {
-        Publisher::new(dialer)?.publish("orders", IDS, 1)?;
+        publish_in_one_stream(dialer, IDS)?;
         let path = daemon.folder().join("overlay.toml");
         let config = fs::read_to_string(&path)?;
         let long_history = format!("store_bytes = {}", 256 * MIB);
@@ -86,6 +89,24 @@ fn ids() -> Result<()> {
             Ok(daemon.metric("overlay_memory_bytes")? < 200.0 * IDS as f64)
         })
     })
+}
+
+/// Each stream is a publisher, whose record would outlast its messages and keep the allocator from freeing their pages.
+fn publish_in_one_stream(dialer: &Dialer, count: usize) -> Result<()> {
+    const BATCH: usize = 100;
+    let mut session = dialer.open()?;
+    let code = session.start(FIRST_STREAM, &Operation::publish("orders".parse()?), dialer.token.clone())?;
+    ensure!(code == 200, "the stream got {code}");
+    let message = oap::request(FIRST_STREAM, Flags::default(), Publish::message("1").encode());
+    let batch = codec::encoded(&message)?.repeat(BATCH);
+    for _ in 0..count / BATCH {
+        session.stream.write_all(&batch)?;
+        for _ in 0..BATCH {
+            let code = session.receive_code()?;
+            ensure!(code == 200, "a message got {code}");
+        }
+    }
+    Ok(())
 }
 
 #[test]

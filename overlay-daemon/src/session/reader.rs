@@ -154,7 +154,7 @@ impl Reader {
         }
         // The sessions that are behind end first. Prompt ones end only if there are hundreds of them.
         let limit = self.context.config.get().max_read_bytes.max(MIN_TOTAL_UNREAD_BYTES);
-        let limit = if unread_bytes > PROMPT_UNREAD_BYTES { limit } else { limit + limit / 4 };
+        let limit = if unread_bytes > PROMPT_UNREAD_BYTES { limit - limit / 8 } else { limit };
         self.context.read_bytes.total() > limit
     }
 

@@ -22,6 +22,14 @@ class Exchange:
 
 
 BUSY = "busy"
+# The same, but the connection stays open for another request.
+BUSY_KEEPING_ALIVE = "busy, keeping alive"
+REFUSED = "refused"
+_ANSWERS = {
+    BUSY: (503, "Retry-After: 1\r\nConnection: close", "the sidecar is short of memory"),
+    BUSY_KEEPING_ALIVE: (503, "Retry-After: 1", "the sidecar is short of memory"),
+    REFUSED: (403, "Connection: close", "the token lacks the permission"),
+}
 
 
 @dataclass
@@ -30,6 +38,14 @@ class Loss:
 
     has_answered: threading.Event = field(default_factory=threading.Event)
     may_break: threading.Event = field(default_factory=threading.Event)
+
+
+@dataclass
+class Delay:
+    """The request reaches the sidecar only once `may_pass` is set."""
+
+    has_arrived: threading.Event = field(default_factory=threading.Event)
+    may_pass: threading.Event = field(default_factory=threading.Event)
 
 
 class Relay(socketserver.ThreadingTCPServer):
@@ -41,7 +57,7 @@ class Relay(socketserver.ThreadingTCPServer):
         self.sidecar_port = port
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.exchanges = []
-        # The next requests get these: BUSY, as from a sidecar that is short of memory, or a Loss.
+        # The next requests get these: one of the answers above, a Loss or a Delay.
         self.faults = deque()
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
@@ -66,12 +82,18 @@ class Handler(socketserver.StreamRequestHandler):
         )
         self.server.exchanges.append(exchange)
         fault = self.server.faults.popleft() if self.server.faults else None
-        if fault == BUSY:
-            exchange.status = 503
-            body = json.dumps({"status": 503, "detail": "the sidecar is short of memory"})
-            head = f"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: {len(body)}\r\n"
-            self.wfile.write(f"{head}Connection: close\r\n\r\n{body}".encode())
+        if isinstance(fault, str):
+            exchange.status, head, detail = _ANSWERS[fault]
+            body = json.dumps({"status": exchange.status, "detail": detail})
+            self.wfile.write(
+                f"HTTP/1.1 {exchange.status} Fault\r\n{head}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+            )
+            if fault == BUSY_KEEPING_ALIVE:
+                self.handle()
             return
+        if isinstance(fault, Delay):
+            fault.has_arrived.set()
+            fault.may_pass.wait()
         del headers["Connection"]
         head = "".join(f"{name}: {value}\r\n" for name, value in headers.items()) + "Connection: close\r\n\r\n"
         with socket.create_connection(("127.0.0.1", self.server.sidecar_port)) as sidecar:
@@ -79,7 +101,7 @@ class Handler(socketserver.StreamRequestHandler):
             chunk = sidecar.recv(1 << 16)
             exchange.status = int(chunk[9:12] or 0)
             exchange.retry_after = int(chunk.partition(b"\r\nretry-after: ")[2].partition(b"\r")[0] or 0)
-            if fault:
+            if isinstance(fault, Loss):
                 fault.has_answered.set()
                 fault.may_break.wait()
                 return

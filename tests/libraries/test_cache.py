@@ -54,6 +54,13 @@ def test_invalidate_reaches_this_replica_at_once_and_others_soon(world, language
     other.until_cached("b", "old")
 
 
+def test_invalidate_refuses_a_key_that_no_message_can_name(app, name):
+    app.call("open_cache", topic=name)
+    assert app.failure("invalidate", key="\ud800").is_invalid
+    if app.language != "go":
+        assert "are strings" in str(app.failure("invalidate", key=7))
+
+
 def test_a_load_that_an_invalidation_overtakes_is_not_kept(app, sidecar, name):
     fill(app, name)
     for round, message in enumerate([["c", "a"], "all"]):

@@ -40,6 +40,12 @@ def test_wrong_settings_are_explained(world, app, name):
     assert not failure.maybe
 
 
+@pytest.mark.parametrize("language", ["threads", "asyncio"])
+def test_python_does_not_take_a_list_for_one_name(app, name):
+    for op, argument in [("subscribe", "topics"), ("list", "keys"), ("open_watch", "keys")]:
+        assert "must be a string" in str(app.failure(op, **{argument: [[name]]}))
+
+
 def test_a_renewed_token_is_followed(world, mesh, language, sidecar, name):
     permissions = ["--publish", name, "--subscribe", name]
     file = world.folder / "token"

@@ -5,6 +5,7 @@ import json
 
 from app import COMMANDS, Failure
 from mesh import DEADLINE, until
+from relay import BUSY_KEEPING_ALIVE, REFUSED
 
 TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 SAMPLES = ["text \u2028 é 🧅\n", "", {"$bytes": "00ff0a"}, {"$bytes": ""}, {"a": [1, 2.5, None, "é"]}, [1, 2], None, 0]
@@ -53,6 +54,16 @@ def test_a_frozen_sidecar_leaves_the_outcome_unknown(app, sidecar, name):
     sidecar.process.freeze()
     failure = app.failure("publish", topic=name, data=1, timeout=3)
     assert (failure.status, failure.maybe) == (None, True)
+
+
+def test_a_refused_retry_leaves_the_outcome_unknown(relayed, relay, name):
+    # If a reused connection breaks, Go's transport repeats the request by itself.
+    relay.faults.append(BUSY_KEEPING_ALIVE)
+    relay.lose_next_answer().may_break.set()
+    relay.faults.append(REFUSED)
+    failure = relayed.failure("publish", topic=name, data=1, timeout=DEADLINE)
+    assert [exchange.status for exchange in relay.exchanges] == [503, 200, 403]
+    assert (failure.status, failure.maybe) == (403, True)
 
 
 def test_a_retry_at_a_new_sidecar_is_delivered_once(world, language, relayed, relay, sidecar, bystander, name):
@@ -161,6 +172,15 @@ def test_a_publisher_goes_on_after_a_certain_failure(world, mesh, language, side
     assert not app.failure("close", what="publisher").maybe
     app.call("enqueue", events=["too late"])
     assert "closed" in app.results()[2].detail
+
+
+def test_closing_the_client_reports_an_earlier_failure_of_its_publisher(relayed, relay, name):
+    relayed.call("open_publisher", topic=name)
+    relay.faults.append(REFUSED)
+    relayed.call("enqueue", events=["refused"])
+    assert relayed.results()[0].status == 403
+    assert relayed.failure("close", what="client").status == 403
+    relayed.call("close", what="client")
 
 
 def test_the_queue_of_a_publisher_is_bounded(relayed, relay, name):

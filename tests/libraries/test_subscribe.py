@@ -34,6 +34,22 @@ def test_a_cloud_event_of_any_type_is_a_message(app, sidecar, name):
     assert [(event["topic"], event["data"]) for event in app.call("next", count=2)] == [(name, "/a"), (name, "/b")]
 
 
+def test_no_odd_cloud_event_blocks_it(app, sidecar, name):
+    app.call("subscribe", topics=[name])
+    oddities = [
+        *({member: 7} for member in ["subject", "datacontenttype", "data_base64", "overlayposition", "id", "source"]),
+        *({member: 7} for member in ["Type", "OverlayTopic", "\u017fource", "payload"]),
+        {"data_base64": "not Base64"},
+        {"data_base64": "YQ"},
+        {"data_base64": None},
+    ]
+    for number, oddity in enumerate(oddities):
+        event = {"specversion": "1.0", "id": str(number), "source": "/a", "type": "t"}
+        sidecar.publish(name, event | oddity, {"Content-Type": "application/cloudevents+json"})
+    sidecar.publish(name, "last")
+    assert app.data(len(oddities) + 1)[-1] == "last"
+
+
 def test_it_resumes_after_a_killed_sidecar(app, sidecar, bystander, name):
     app.call("subscribe", topics=[name])
     reading = app.start("next", count=3)

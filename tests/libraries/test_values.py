@@ -5,6 +5,7 @@ import signal
 import pytest
 from app import COMMANDS
 from mesh import DEADLINE, until
+from relay import Delay
 
 SAMPLES = {
     "text": "é 🧅",
@@ -60,6 +61,24 @@ def test_a_watch_follows_sets_deletes_and_lifetimes(app, sidecar, name):
     assert sorted(app.changes[3:]) == [(brief, False), (brief, True), (deleted, False)]
     assert app.call("watched_key", key=deleted) == {"value": None, "current": True}
     assert app.call("watched_key", key=f"{name}-unwatched") == {"value": None, "current": False}
+
+
+def test_a_watch_does_not_go_back_after_a_late_download(relayed, relay, sidecar, name):
+    key = f"{name}/key"
+    relayed.call("open_watch", keys=[f"{name}/*"])
+    until_watched(relayed, {})
+    download = Delay()
+    relay.faults.append(download)
+    sidecar.write("PUT", f"/values/{key}", SAMPLES["large"])
+    assert download.has_arrived.wait(DEADLINE)
+    sidecar.write("DELETE", f"/values/{key}")
+    sidecar.write("PUT", f"/values/{key}", "newest")
+    download.may_pass.set()
+
+    sidecar.write("PUT", f"/values/{name}/last", 1)
+    until_watched(relayed, {key: "newest", f"{name}/last": 1})
+    assert relay.exchanges[1].line.startswith("GET /values/")
+    assert [exists for changed, exists in relayed.changes if changed == key] == [True]
 
 
 def test_absent_unknown_and_stale_differ(world, language):

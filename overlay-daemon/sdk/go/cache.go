@@ -4,10 +4,13 @@ import (
 	"container/list"
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 	"sync"
 	"time"
+	"unicode/utf8"
 )
 
 // A CacheOption configures [NewCache].
@@ -86,6 +89,10 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // Invalidate drops the keys here at once, and publishes them for all other replicas. Change the database first.
 func (c *Cache[V]) Invalidate(ctx context.Context, keys ...string) error {
 	c.drop(keys)
+	// JSON would change such a key, and the other replicas would keep its entry.
+	if slices.ContainsFunc(keys, func(key string) bool { return !utf8.ValidString(key) }) {
+		return errors.New("overlay: the keys of a cache must be UTF-8")
+	}
 	// A nil slice would be sent as null, which empties every cache.
 	_, err := c.stream.client.Publish(ctx, c.topic, append([]string{}, keys...))
 	return err

@@ -39,7 +39,7 @@ type Client struct {
 
 	mu     sync.Mutex
 	warned map[string]time.Time
-	// The publishers that have queued events.
+	// The publishers that have queued events, or a failure that their Close has yet to report.
 	busy map[*Publisher]struct{}
 }
 

@@ -174,6 +174,7 @@ func (p *Publisher) Close() error {
 	}
 	failure := p.unreported
 	p.unreported = nil
+	p.client.setBusy(p, false)
 	return failure.orNil()
 }
 
@@ -226,7 +227,7 @@ func (p *Publisher) nextBatch() []queuedEvent {
 	p.queue = p.queue[len(batch):]
 	if len(batch) == 0 {
 		p.isSending = false
-		p.client.setBusy(p, false)
+		p.client.setBusy(p, p.unreported != nil)
 	}
 	return batch
 }

@@ -111,17 +111,22 @@ func (c *Client) send(ctx, lifetime context.Context, r request) (response, *Erro
 
 	failure := &Error{}
 	for ctx.Err() == nil && c.ctx.Err() == nil {
-		var isConnected atomic.Bool
-		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) }}
+		var connections atomic.Int32
+		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connections.Add(1) }}
 		var answer response
 		token, err := c.readToken()
 		if err == nil {
 			answer, err = c.attempt(httptrace.WithClientTrace(lifetime, trace), r, token)
 		}
+		// If a reused connection breaks, the transport repeats the request by itself, and reports only the last outcome.
+		unanswered := connections.Load()
+		if err == nil {
+			unanswered--
+		}
+		failure.MaybeAccepted = failure.MaybeAccepted || (isWrite && unanswered > 0)
 		wait := retryPause
 		switch {
 		case err != nil:
-			failure.MaybeAccepted = failure.MaybeAccepted || (isWrite && isConnected.Load())
 			// If the deadline has cut this attempt short, an earlier answer explains more.
 			if failure.Status == 0 || ctx.Err() == nil {
 				failure.Status = 0

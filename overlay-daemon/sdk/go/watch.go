@@ -147,8 +147,9 @@ func (w *Watch) handleSet(e *entry) error {
 	if err != nil {
 		return err
 	}
-	if answer.Value == nil && !answer.Current {
-		return fmt.Errorf("the content of %s is unknown", e.Key)
+	// The events that are waiting may be older than this answer, and would turn the map back.
+	if answer.Value == nil || answer.Value.Version != e.Version {
+		return fmt.Errorf("%s has changed before its download", e.Key)
 	}
 	w.put(e.Key, answer.Value)
 	return nil

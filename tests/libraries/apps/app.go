@@ -237,7 +237,8 @@ func run(ctx context.Context, c command) (result any, err error) {
 	case "cached":
 		return cache.Get(ctx, c.Key)
 	case "invalidate":
-		err = cache.Invalidate(ctx, c.Key)
+		// The decoder has replaced half a surrogate pair. In Go, the like of it is a byte that is not UTF-8.
+		err = cache.Invalidate(ctx, strings.ReplaceAll(c.Key, "\ufffd", "\xff"))
 	case "loaded":
 		row, _ := loads.LoadAndDelete(c.Load)
 		row.(chan *string) <- c.Value

@@ -83,6 +83,7 @@ export class Publisher {
   async close(): Promise<void> {
     this.#refusal ??= new OverlayError("the publisher is closed");
     await this.#sending;
+    this.#sidecar.parts.delete(this);
     const error = this.#unreported;
     this.#unreported = undefined;
     if (error) throw error;
@@ -104,7 +105,8 @@ export class Publisher {
       }
     }
     this.#sending = undefined;
-    this.#sidecar.parts.delete(this);
+    // Closing the client must report a failure too.
+    if (!this.#unreported) this.#sidecar.parts.delete(this);
   }
 
   #packLength(): number {

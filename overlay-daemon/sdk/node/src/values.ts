@@ -206,12 +206,13 @@ export class Watch {
     }
   }
 
-  async #value(entry: Entry): Promise<Value | undefined> {
+  async #value(entry: Entry): Promise<Value> {
     const known = this.#values.get(entry.key);
     if (known?.version === entry.version) return known;
     if (!entry.object) return inlineValue(entry);
     const answer = await get(this.#sidecar, entry.key, { timeout: TIMEOUT, signal: this.#stream.closed });
-    if (!answer.value && !answer.current) throw new OverlayError(`the content of ${entry.key} is unknown`);
+    // The events that are waiting may be older than this answer, and would turn the map back.
+    if (answer.value?.version !== entry.version) throw new Error(`${entry.key} has changed before its download`);
     return answer.value;
   }
 

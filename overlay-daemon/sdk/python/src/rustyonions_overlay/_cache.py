@@ -18,6 +18,12 @@ from ._subscription import GAP, handle_notice, is_pack
 V = TypeVar("V")
 
 
+def _check_key(key: str) -> None:
+    # With another type, no message could ever name the key.
+    if not isinstance(key, str):
+        raise TypeError("the keys of a cache are strings")
+
+
 def _invalidated_keys(event: Event) -> list[str] | None:
     """Returns None unless the message is an array of strings, or a pack of such arrays and strings."""
     keys = event.get("data")
@@ -132,12 +138,12 @@ class _BaseCache(Generic[V]):
         entries.drop(None)
 
     def _find(self, key: str) -> _Entry[V] | None:
-        # With another type, no message could ever name the key.
-        if not isinstance(key, str):
-            raise TypeError("the keys of a cache are strings")
+        _check_key(key)
         return self._entries.get().find(key)
 
     def _begin_invalidation(self, keys: Sequence[str], timeout: float) -> Request:
+        for key in keys:
+            _check_key(key)
         self._entries.get().drop(keys)
         return publish_request(self._topic, encode_json(keys), JSON, {}, timeout)
 

@@ -3,6 +3,7 @@
 import json
 import math
 import re
+from collections.abc import Sequence
 from urllib.parse import quote
 
 JSON = "application/json"
@@ -46,6 +47,13 @@ def encode_json(data: object) -> bytes:
 def segment(name: str) -> str:
     """A topic or key as one segment of a path. httpx would resolve the segments `.` and `..`."""
     return quote(name, safe="").replace(".", "%2E")
+
+
+def repeated(parameter: str, names: Sequence[str]) -> list[tuple[str, str]]:
+    """A query that repeats one parameter. `urlencode` would turn a list into a name that nobody uses."""
+    if not all(isinstance(name, str) for name in names):
+        raise TypeError(f"a {parameter} must be a string: pass several as separate arguments")
+    return [(parameter, name) for name in names]
 
 
 def duration(seconds: float) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ._encoding import PACK, duration
+from ._encoding import PACK, duration, repeated
 from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
 from ._stream import BROKEN, Connection, Event, stream_request
 
@@ -69,7 +69,7 @@ class _BaseSubscription(ABC):
 
     def __init__(self, sidecar: Sidecar, topics: Sequence[str], since: float | None, after: str | None) -> None:
         self._sidecar = sidecar
-        self._query = [("topic", topic) for topic in topics]
+        self._query = repeated("topic", topics)
         if since is not None:
             self._query.append(("since", duration(since)))
         self._position = after or ""

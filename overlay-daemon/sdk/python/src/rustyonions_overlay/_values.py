@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import httpx
 
-from ._encoding import duration, encode, segment
+from ._encoding import duration, encode, repeated, segment
 from ._process import PerProcess
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar, log
 from ._stream import Connection, Event, Follower, stream_request
@@ -63,7 +63,7 @@ def delete_request(key: str, timeout: float) -> Request:
 
 
 def list_request(keys: Sequence[str], timeout: float) -> Request:
-    return Request("GET", "/values?" + urlencode([("key", key) for key in keys]), timeout)
+    return Request("GET", "/values?" + urlencode(repeated("key", keys)), timeout)
 
 
 def read_answer(response: httpx.Response) -> Answer:
@@ -127,7 +127,7 @@ class _Map(Follower):
         self.values: dict[str, Value] = {}
         self.remembers_since: datetime | None = None
         self.has_state = threading.Event()
-        self._query = [*(("key", key) for key in keys), ("watch", "true")]
+        self._query = [*repeated("key", keys), ("watch", "true")]
         self._on_change = on_change
         # Keys that this connection has not mentioned. A lost value causes no `delete`, so `synced` removes them.
         self._unconfirmed: set[str] = set()
@@ -154,15 +154,16 @@ class _Map(Follower):
             case "error":
                 raise ConnectionError(event["detail"])
 
-    def _value(self, event: Event) -> Value | None:
+    def _value(self, event: Event) -> Value:
         known = self.values.get(event["key"])
         if known and known.version == event["version"]:
             return known
         if "object" not in event:
             return _inline_value(event)
         answer = read_answer(self.sidecar.send(get_request(event["key"], TIMEOUT)))
-        if not answer.value and not answer.current:
-            raise OverlayError(f"the content of {event['key']} is unknown")
+        # The events that are waiting may be older than this answer, and would turn the map back.
+        if not answer.value or answer.value.version != event["version"]:
+            raise ConnectionError(f"{event['key']} has changed before its download")
         return answer.value
 
     def _put(self, key: str, value: Value | None) -> None:

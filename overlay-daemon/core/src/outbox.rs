@@ -134,10 +134,16 @@ struct Lane {
     forwarded: Amount,
     /// Bytes that the lane may send before the next round.
     deficit: usize,
+    /// The length of the queue before its last batch. A busy lane reserves that much at once, since growing in steps
+    /// would copy its frames again and again.
+    last_burst: usize,
 }
 
 impl Lane {
     fn push(&mut self, queued: QueuedFrame) {
+        if self.queue.capacity() == 0 {
+            self.queue.reserve(self.last_burst.next_power_of_two());
+        }
         let len = queued.frame.wire_len();
         self.bytes += len;
         if queued.source == Source::Forwarded {
@@ -156,6 +162,12 @@ impl Lane {
             self.forwarded.bytes -= len;
         }
         Some(queued)
+    }
+
+    /// Frees the slots that a batch has left. `len_before` is the number of frames before that batch.
+    fn release_slots(&mut self, len_before: usize) {
+        self.last_burst = len_before;
+        release_spare_slots(&mut self.queue);
     }
 
     fn amount(&self, source: Source) -> Amount {
@@ -351,6 +363,7 @@ impl Outbox {
 
     /// Takes the frames to send next: at most `max_bytes` in all, or one frame that is larger.
     pub fn take(&mut self, max_bytes: usize, now: Millis) -> Vec<Frame> {
+        let lens_before = self.lanes.each_ref().map(|lane| lane.queue.len());
         let mut batch = std::mem::take(&mut self.first);
         let mut batch_bytes = batch.iter().map(Frame::wire_len).sum();
         self.bytes -= batch_bytes;
@@ -372,8 +385,8 @@ impl Outbox {
             self.turn = TrafficClass::Control.index();
         }
         self.shrink_control_lane();
-        for lane in &mut self.lanes {
-            release_spare_slots(&mut lane.queue);
+        for (lane, len_before) in self.lanes.iter_mut().zip(lens_before) {
+            lane.release_slots(len_before);
         }
         batch
     }

@@ -27,6 +27,11 @@ struct AgedId {
     seen_at: Millis,
 }
 
+/// An id is a hash, which nobody can choose. So a fast hasher with a seed is enough, and needs only half of it.
+fn hash(hasher: &RandomState, id: &MessageId) -> u64 {
+    hasher.hash_one(id.0.first_chunk().copied().map_or(0, u128::from_ne_bytes))
+}
+
 /// The ids in the order of their arrival. Each has a *ticket*, which counts the arrivals and wraps around.
 #[derive(Debug, Default)]
 struct Arrivals {
@@ -44,7 +49,7 @@ impl Arrivals {
     }
 
     fn hash(&self, ticket: u32, hasher: &RandomState) -> u64 {
-        self.get(ticket).map_or(0, |aged| hasher.hash_one(aged.id))
+        self.get(ticket).map_or(0, |aged| hash(hasher, &aged.id))
     }
 
     /// Adds an id, and returns its ticket. The queue doubles when it is full, but not beyond `capacity`.
@@ -65,14 +70,13 @@ pub(super) struct SeenIds {
     /// It may have ids that were removed from `tickets`.
     arrivals: Arrivals,
     tickets: HashTable<u32>,
-    /// The ids are hashes, which nobody can choose, so a fast hasher with a seed is enough.
     hasher: RandomState,
     expired_position: u64,
 }
 
 impl SeenIds {
     pub(super) fn get(&self, id: &MessageId) -> Option<Seen> {
-        let ticket = self.tickets.find(self.hasher.hash_one(id), |ticket| self.arrivals.has(*ticket, id))?;
+        let ticket = self.tickets.find(hash(&self.hasher, id), |ticket| self.arrivals.has(*ticket, id))?;
         self.arrivals.get(*ticket).map(|aged| aged.seen)
     }
 
@@ -82,13 +86,13 @@ impl SeenIds {
             self.expire_beyond(capacity.saturating_sub(1));
             let ticket = self.arrivals.push(AgedId { id, seen, seen_at: now }, capacity);
             let rehash = |ticket: &u32| self.arrivals.hash(*ticket, &self.hasher);
-            self.tickets.insert_unique(self.hasher.hash_one(id), ticket, rehash);
+            self.tickets.insert_unique(hash(&self.hasher, &id), ticket, rehash);
         }
         self.expire_beyond(capacity);
     }
 
     pub(super) fn remove(&mut self, id: &MessageId) {
-        let found = self.tickets.find_entry(self.hasher.hash_one(id), |ticket| self.arrivals.has(*ticket, id));
+        let found = self.tickets.find_entry(hash(&self.hasher, id), |ticket| self.arrivals.has(*ticket, id));
         if let Ok(entry) = found {
             entry.remove();
         }
@@ -134,7 +138,7 @@ impl SeenIds {
         let oldest_ticket = self.arrivals.first_ticket;
         self.arrivals.first_ticket = oldest_ticket.wrapping_add(1);
         // The id may have been removed, and then added again with another ticket.
-        let found = self.tickets.find_entry(self.hasher.hash_one(oldest.id), |ticket| *ticket == oldest_ticket);
+        let found = self.tickets.find_entry(hash(&self.hasher, &oldest.id), |ticket| *ticket == oldest_ticket);
         if let Ok(entry) = found {
             entry.remove();
             self.expired_position = self.expired_position.max(oldest.seen.position);

@@ -95,12 +95,35 @@ def test_entries_end_with_their_lifetime(app, name):
 
 def test_it_is_bypassed_without_its_sidecar_and_survives_the_reconnect(app, sidecar, bystander, name):
     fill(app, name)
+    app.database["c"] = "old"
+    app.until_cached("c", "old")
+    app.database["c"] = "new"
     sidecar.process.end()
-    until(lambda: app.lookup("a") == ("new", "database"))
+    until(lambda: app.lookup("c") == ("new", "database"))
     bystander.publish(name, ["b"])
     sidecar.start()
+    app.until_current("cache")
     app.until_cached("b", "new")
     app.until_cached("a", "old")
+    # No message has named this key, but the application has seen its new value.
+    assert app.lookup("c") == ("new", "database")
+
+
+def test_a_load_that_a_bypassing_load_overtakes_is_not_kept(app, sidecar, name):
+    fill(app, name)
+    app.database["c"] = "old"
+    app.held["c"] = None
+    loading = app.start("cached", key="c")
+    until(lambda: app.held["c"])
+    app.database["c"] = "new"
+    sidecar.process.end()
+    app.until_current("cache", False)
+    assert app.lookup("c") == ("new", "database")
+    app.release("c")
+    assert loading.result(DEADLINE) == "old"
+    sidecar.start()
+    app.until_current("cache")
+    assert app.lookup("c") == ("new", "database")
 
 
 def test_it_is_bypassed_while_its_sidecar_is_frozen(app, sidecar, bystander, name):

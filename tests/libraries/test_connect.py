@@ -1,8 +1,10 @@
 """Addresses, tokens, errors and warnings. The fixture `world` also checks after each test that no token was shown."""
 
+import re
+
 import pytest
 from mesh import DEADLINE, until
-from relay import BUSY
+from relay import BUSY, REFUSED
 
 
 def test_no_proxy_is_used(world, language, sidecar, name):
@@ -32,12 +34,46 @@ def test_arguments_override_the_environment(world, mesh, app, bystander, sidecar
 
 
 def test_wrong_settings_are_explained(world, app, name):
-    assert "OVERLAY_URL" in str(app.failure("connect", url="127.0.0.1:9700"))
+    assert "OVERLAY_URL must begin with http://" in str(app.failure("connect", url="127.0.0.1:9700"))
     world.tokens.add("first-half")
     app.call("connect", token="first-half\nsecond-half")
     failure = app.failure("publish", topic=name, data=1, timeout=0.1)
     assert "token" in failure.detail
     assert not failure.maybe
+
+
+def test_a_missing_token_file_is_named_and_awaited(world, language, sidecar, name):
+    file = world.folder / "late"
+    app = world.app(language, sidecar, OVERLAY_TOKEN_FILE=str(file))
+    failure = app.failure("publish", topic=name, data=1, timeout=0.2)
+    assert failure.detail.startswith("cannot read the token file")
+    assert str(file) in failure.detail
+    assert not failure.maybe
+    publishing = app.start("publish", topic=name, data=1)
+    until(lambda: "trying again: cannot read the token file" in app.process.log())
+    file.symlink_to(sidecar.token_file)
+    publishing.result(DEADLINE)
+
+
+def test_no_answer_names_the_address(app, sidecar, name):
+    url = sidecar.url.replace("http:", "https:")
+    app.call("connect", url=url)
+    failure = app.failure("publish", topic=name, data=1, timeout=0.2)
+    assert f"no answer from the sidecar at {url}" in failure.detail
+    assert not failure.maybe
+    if app.language == "node":
+        app.start("publish", topic=name, data=1)
+        until(lambda: "begin its address with http://" in app.process.log())
+
+
+def test_a_refused_stream_is_named_in_its_warning(relayed, relay, sidecar, name):
+    relayed.call("open_watch", keys=[f"{name}/a", f"{name}/b"])
+    relay.faults.extend([REFUSED] * 1000)
+    sidecar.process.end()
+    relayed.call("open_cache", topic=name)
+    assert not relayed.call("is_current", what="cache")
+    for names in [name, f"{name}/a, {name}/b"]:
+        until(lambda names=names: re.search(f"connecting again for {names}: .*403", relayed.process.log()))
 
 
 @pytest.mark.parametrize("language", ["threads", "asyncio"])

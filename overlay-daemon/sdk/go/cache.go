@@ -55,7 +55,7 @@ type cacheEntry[V any] struct {
 // NewCache returns a cache of what load returns for a key. Messages on the topic drop its keys.
 func NewCache[V any](client *Client, topic string, load func(ctx context.Context, key string) (V, error), options ...CacheOption) *Cache[V] {
 	c := &Cache[V]{
-		stream:  newStream(client),
+		stream:  newStream(client, topic),
 		topic:   topic,
 		load:    load,
 		options: apply(cacheOptions{maxEntries: 10_000}, options),
@@ -109,6 +109,9 @@ func (c *Cache[V]) find(key string) (value V, ticket uint64, isHit bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.Current() {
+		// This load may see a newer value, and the cache must not go back to an older one afterwards.
+		c.remove(key)
+		delete(c.tickets, key)
 		return value, 0, false
 	}
 	if element := c.entries[key]; element != nil {

@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -68,8 +69,11 @@ func apply[T any, Option ~func(*T)](defaults T, options []Option) T {
 func NewClient(options ...ClientOption) (*Client, error) {
 	o := apply(clientOptions{}, options)
 	address := cmp.Or(o.url, os.Getenv("OVERLAY_URL"))
-	if parsed, err := url.Parse(address); err != nil || parsed.Host == "" || (parsed.Scheme != "http" && parsed.Scheme != "https") {
+	if address == "" {
 		return nil, errors.New("overlay: set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9700, or use WithURL")
+	}
+	if parsed, err := url.Parse(address); err != nil || parsed.Host == "" || (parsed.Scheme != "http" && parsed.Scheme != "https") {
+		return nil, errors.New("overlay: WithURL or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9700")
 	}
 	tokenFile := cmp.Or(o.tokenFile, os.Getenv("OVERLAY_TOKEN_FILE"))
 	if o.token == "" && tokenFile == "" {
@@ -93,7 +97,7 @@ func readToken(token, file string) (string, error) {
 	if token == "" {
 		content, err := os.ReadFile(file)
 		if err != nil {
-			return "", err
+			return "", fmt.Errorf("cannot read the token file: %w", err)
 		}
 		token = string(content)
 	}

@@ -117,6 +117,9 @@ func (c *Client) send(ctx, lifetime context.Context, r request) (response, *Erro
 		token, err := c.readToken()
 		if err == nil {
 			answer, err = c.attempt(httptrace.WithClientTrace(lifetime, trace), r, token)
+			if err != nil {
+				err = fmt.Errorf("no answer from the sidecar at %s: %w", c.url, err)
+			}
 		}
 		// If a reused connection breaks, the transport repeats the request by itself, and reports only the last outcome.
 		unanswered := connections.Load()
@@ -130,7 +133,7 @@ func (c *Client) send(ctx, lifetime context.Context, r request) (response, *Erro
 			// If the deadline has cut this attempt short, an earlier answer explains more.
 			if failure.Status == 0 || ctx.Err() == nil {
 				failure.Status = 0
-				failure.Detail = "no answer from the sidecar: " + err.Error()
+				failure.Detail = err.Error()
 			}
 		case answer.isAnswer():
 			return answer, nil

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -65,15 +66,17 @@ func (c *connection) read(event any) error {
 // A stream is a subscription or watch, across all its connections.
 type stream struct {
 	client *Client
+	// Its topics or keys, for warnings.
+	names string
 	// It ends when the stream or the client is closed.
 	ctx        context.Context
 	close      context.CancelFunc
 	connection atomic.Pointer[connection]
 }
 
-func newStream(client *Client) *stream {
+func newStream(client *Client, names ...string) *stream {
 	ctx, cancel := context.WithCancel(client.ctx)
-	return &stream{client: client, ctx: ctx, close: cancel}
+	return &stream{client: client, names: strings.Join(names, ", "), ctx: ctx, close: cancel}
 }
 
 func (s *stream) current() bool {
@@ -117,7 +120,7 @@ func (s *stream) handleError(ctx context.Context, err error) {
 	if ctx.Err() != nil || s.ctx.Err() != nil {
 		return
 	}
-	s.client.warn("connecting again: " + err.Error())
+	s.client.warn("connecting again for " + s.names + ": " + err.Error())
 	if statusOf(err) != 0 {
 		pause(ctx, refusalPause)
 	} else {

@@ -130,7 +130,7 @@ type Subscription struct {
 // Subscribe subscribes to topics and prefixes, and returns once the sidecar has accepted that. The subscription outlasts ctx.
 func (c *Client) Subscribe(ctx context.Context, topics []string, options ...SubscribeOption) (*Subscription, error) {
 	o := apply(subscribeOptions{}, options)
-	s := &Subscription{stream: newStream(c), query: url.Values{"topic": slices.Clone(topics)}, seen: map[[sha256.Size]byte]bool{}}
+	s := &Subscription{stream: newStream(c, topics...), query: url.Values{"topic": slices.Clone(topics)}, seen: map[[sha256.Size]byte]bool{}}
 	if o.since != "" {
 		s.query.Set("since", o.since)
 	}

@@ -42,7 +42,7 @@ type Watch struct {
 func (c *Client) Watch(ctx context.Context, keys []string, options ...WatchOption) (*Watch, error) {
 	o := apply(watchOptions{onChange: func(string, *Value) {}}, options)
 	hasState := make(chan struct{})
-	w := &Watch{stream: newStream(c), keys: slices.Clone(keys), onChange: o.onChange, values: map[string]Value{}}
+	w := &Watch{stream: newStream(c, keys...), keys: slices.Clone(keys), onChange: o.onChange, values: map[string]Value{}}
 	w.onState = sync.OnceFunc(func() { close(hasState) })
 	ctx, cancel := c.bound(ctx, defaultTimeout)
 	defer cancel()

@@ -1,6 +1,7 @@
 // A read-through cache whose keys are dropped by messages.
 
 import { encode } from "./encoding.js";
+import { CALL, checkOptions } from "./options.js";
 import { publish } from "./publisher.js";
 import { type CallOptions, OverlayError, type Sidecar } from "./sidecar.js";
 import { type Connection, Stream } from "./stream.js";
@@ -41,7 +42,7 @@ export class Cache<V> {
     this.#sidecar = sidecar;
     this.#topic = topic;
     this.#load = load;
-    this.#stream = new Stream(sidecar);
+    this.#stream = new Stream(sidecar, topic);
     void this.#stream.follow(this.#connect.bind(this), this.#handle.bind(this));
   }
 
@@ -54,7 +55,11 @@ export class Cache<V> {
   async get(key: string): Promise<V> {
     // With another type, no message could ever name the key.
     if (typeof key !== "string") throw new TypeError("the keys of a cache are strings");
-    if (!this.current) return this.#load(key);
+    if (!this.current) {
+      // This load may see a newer value, and the cache must not go back to an older one afterwards.
+      this.#drop([key]);
+      return this.#load(key);
+    }
     const entry = this.#entries.get(key);
     this.#entries.delete(key);
     if (entry && performance.now() < entry.expires) {
@@ -77,8 +82,11 @@ export class Cache<V> {
 
   /** Drops the keys here at once, and publishes them for all other replicas. Change the database first. */
   async invalidate(keys: string | readonly string[], options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL, "pass several keys as an array, and ");
     const list = [keys].flat();
-    if (list.some((key) => typeof key !== "string")) throw new TypeError("the keys of a cache are strings");
+    if (list.some((key) => typeof key !== "string")) {
+      throw new TypeError("the keys of a cache are strings: pass several as an array");
+    }
     this.#drop(list);
     await publish(this.#sidecar, this.#topic, { ...options, content: encode(list) });
   }

@@ -2,6 +2,7 @@
 
 import { Cache, type CacheOptions } from "./cache.js";
 import { duration, encode, messageHeaders } from "./encoding.js";
+import { CALL, checkOptions } from "./options.js";
 import { publish, Publisher, type PublisherOptions } from "./publisher.js";
 import { type CallOptions, type ClientOptions, Sidecar } from "./sidecar.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
@@ -25,31 +26,37 @@ export class Client {
 
   /** Sends nothing yet. */
   constructor(options: ClientOptions = {}) {
+    checkOptions(options, ["url", "tokenFile", "token"]);
     this.#sidecar = new Sidecar(options);
   }
 
   /** Publishes bytes, text or JSON. Resolves with the message's id once the mesh has accepted it. */
   async publish(topic: string, data: unknown, options: PublishOptions = {}): Promise<string> {
+    checkOptions(options, ["sender", "traceparent", ...CALL]);
     return publish(this.#sidecar, topic, { ...options, headers: messageHeaders(options), content: encode(data) });
   }
 
   /** Returns a publisher that keeps the order of its calls. */
   publisher(topic: string, options: PublisherOptions = {}): Publisher {
+    checkOptions(options, ["sender", "timeout"]);
     return new Publisher(this.#sidecar, topic, options);
   }
 
   /** Subscribes to topics and prefixes. Resolves once the sidecar has accepted that. */
   async subscribe(topics: string | readonly string[], options: SubscribeOptions = {}): Promise<Subscription> {
+    checkOptions(options, ["since", "after", ...CALL], "pass several topics as an array, and ");
     return Subscription.open(this.#sidecar, topics, options);
   }
 
   /** Reads a key. Rejects if the mesh can't tell whether it has a value. */
   async get(key: string, options: CallOptions = {}): Promise<Answer> {
+    checkOptions(options, CALL);
     return get(this.#sidecar, key, options);
   }
 
   /** Sets a key to bytes, text or JSON. Resolves with the version. */
   async set(key: string, data: unknown, options: SetOptions = {}): Promise<string> {
+    checkOptions(options, ["ttl", ...CALL]);
     const path = valuePath(key) + (options.ttl === undefined ? "" : `?ttl=${duration(options.ttl)}`);
     const request = { ...options, method: "PUT", path, content: encode(data) } as const;
     return (await this.#sidecar.sendForJson<{ version: string }>(request)).version;
@@ -57,21 +64,28 @@ export class Client {
 
   /** Deletes a key, whether it has a value or not. */
   async delete(key: string, options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL);
     await this.#sidecar.send({ ...options, method: "DELETE", path: valuePath(key) });
   }
 
   /** Reads keys and prefixes. Rejects if any of them are unknown. */
   async list(keys: string | readonly string[], options: CallOptions = {}): Promise<Listing> {
+    checkOptions(options, CALL, "pass several keys as an array, and ");
     return list(this.#sidecar, keys, options);
   }
 
   /** Resolves with a map that follows keys and prefixes, once it has the values that the sidecar can get. */
   async watch(keys: string | readonly string[], options: WatchOptions = {}): Promise<Watch> {
+    checkOptions(options, ["onChange", ...CALL], "pass several keys as an array, and ");
     return Watch.open(this.#sidecar, keys, options);
   }
 
   /** Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys. */
   cache<V>(topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions = {}): Cache<V> {
+    if (typeof load !== "function") {
+      throw new TypeError("a cache needs a function that loads a key, as in cache(topic, load)");
+    }
+    checkOptions(options, ["maxEntries", "ttl"]);
     return new Cache(this.#sidecar, topic, load, options);
   }
 

@@ -33,6 +33,9 @@ export function encodeJson(data: unknown): Uint8Array {
     wellFormed(key);
     if (typeof value === "string") wellFormed(value);
     if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`JSON has no ${value}`);
+    // Both would be sent as {}.
+    if (value instanceof Set) throw new TypeError("JSON has no Set: pass [...set]");
+    if (value instanceof Map) throw new TypeError("JSON has no Map: pass Object.fromEntries(map)");
     if (typeof value === "object" && value !== null) {
       const depth = (depths.get(this) ?? 0) + 1;
       if (depth > MAX_DEPTH) throw new TypeError(`JSON may have at most ${MAX_DEPTH} levels`);
@@ -55,7 +58,11 @@ export function duration(milliseconds: number): string {
 
 /** A query that repeats one parameter. */
 export function repeated(name: string, values: string | readonly string[]): URLSearchParams {
-  return new URLSearchParams([values].flat().map((value): [string, string] => [name, value]));
+  const list = [values].flat();
+  if (list.some((value) => typeof value !== "string")) {
+    throw new TypeError(`a ${name} must be a string: pass several as an array`);
+  }
+  return new URLSearchParams(list.map((value): [string, string] => [name, value]));
 }
 
 export function messageHeaders(options: { sender?: string; traceparent?: string }): Record<string, string> {

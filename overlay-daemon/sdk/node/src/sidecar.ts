@@ -51,6 +51,9 @@ export class OverlayError extends Error {
   }
 }
 
+/** There is no usable token. The request is repeated, because the file may yet be written. */
+class TokenError extends Error {}
+
 /** @internal */
 export interface Request extends CallOptions {
   method: "GET" | "POST" | "PUT" | "DELETE";
@@ -93,14 +96,17 @@ export class Sidecar {
 
   constructor(options: ClientOptions) {
     const url = options.url || process.env.OVERLAY_URL || "";
-    if (!/^https?:\/\/[^/]/.test(url)) {
+    if (!url) {
       throw new TypeError("set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9700, or pass url");
+    }
+    if (!/^https?:\/\/[^/]/.test(url)) {
+      throw new TypeError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9700");
     }
     const token = options.token;
     const tokenFile = options.tokenFile || process.env.OVERLAY_TOKEN_FILE || "";
     if (!token && !tokenFile) throw new TypeError("set OVERLAY_TOKEN_FILE, or pass tokenFile or token");
     this.#url = new URL(url);
-    this.#readToken = async () => (token || (await readFile(tokenFile, "latin1"))).trim();
+    this.#readToken = async () => (token || (await readTokenFile(tokenFile))).trim();
     this.isTokenRenewable = !token;
     this.#agent = new this.#protocol.Agent({ keepAlive: true, maxFreeSockets: 16 });
   }
@@ -138,7 +144,7 @@ export class Sidecar {
       const attempt = { isConnected: false, deadline };
       try {
         const token = await this.#readToken();
-        if (!/^[!-~]+$/.test(token)) throw new Error("the token is empty, or has characters that no token has");
+        if (!/^[!-~]+$/.test(token)) throw new TokenError("the token is empty, or has characters that no token has");
         const response = await this.#attempt(request, { ...headers, authorization: `Bearer ${token}` }, attempt);
         for (const warning of response.head.headersDistinct["overlay-warning"] ?? []) this.warn(warning);
         if (isAnswer(response.head)) return response;
@@ -154,7 +160,7 @@ export class Sidecar {
         // If the deadline has cut this attempt short, an earlier answer explains more.
         if (status === undefined || performance.now() + wait < deadline) {
           status = undefined;
-          detail = `no answer from the sidecar: ${describe(error)}`;
+          detail = this.#describeFailure(error);
         }
       }
       if (request.signal?.aborted) break;
@@ -164,6 +170,14 @@ export class Sidecar {
     }
     if (!request.signal?.aborted) throw new OverlayError("the client is closed", undefined, maybeAccepted);
     throw new OverlayError("the call was aborted", status, maybeAccepted, { cause: request.signal.reason });
+  }
+
+  #describeFailure(error: unknown): string {
+    if (error instanceof TokenError) return error.message;
+    // OpenSSL says this about an answer that is not TLS.
+    const isPlain = describe(error).includes("wrong version number");
+    const cause = isPlain ? "it does not speak TLS, so begin its address with http://" : describe(error);
+    return `no answer from the sidecar at ${this.#url.origin}: ${cause}`;
   }
 
   async #attempt(
@@ -179,7 +193,9 @@ export class Sidecar {
     const timer = setTimeout(abort, Math.max(limit, 1));
     request.signal?.addEventListener("abort", abort);
     outgoing.on("socket", (socket) => {
-      if (socket.connecting) socket.once("connect", () => (attempt.isConnected = true));
+      // Over TLS, nothing is sent until the handshake has succeeded.
+      const event = this.#protocol === https ? "secureConnect" : "connect";
+      if (socket.connecting) socket.once(event, () => (attempt.isConnected = true));
       else attempt.isConnected = true;
     });
     try {
@@ -196,6 +212,14 @@ export class Sidecar {
   close(): void {
     this.isClosed = true;
     this.#agent.destroy();
+  }
+}
+
+async function readTokenFile(path: string): Promise<string> {
+  try {
+    return await readFile(path, "latin1");
+  } catch (error) {
+    throw new TokenError(`cannot read the token file: ${describe(error)}`);
   }
 }
 

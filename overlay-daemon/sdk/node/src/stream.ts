@@ -63,11 +63,14 @@ export class Connection<Event> {
 export class Stream<Event> {
   connection?: Connection<Event>;
   readonly #sidecar: Sidecar;
+  /** Its topics or keys, for warnings. */
+  readonly #names: string;
   readonly #closed = new AbortController();
   readonly #signal?: AbortSignal;
 
-  constructor(sidecar: Sidecar, signal?: AbortSignal) {
+  constructor(sidecar: Sidecar, names: string | readonly string[], signal?: AbortSignal) {
     this.#sidecar = sidecar;
+    this.#names = [names].flat().join(", ");
     this.#signal = signal;
     sidecar.parts.add(this);
     signal?.addEventListener("abort", this.close);
@@ -101,7 +104,7 @@ export class Stream<Event> {
   async recover(error: unknown): Promise<void> {
     this.connection?.close();
     if (this.isClosed) return;
-    this.#sidecar.warn(`connecting again: ${describe(error)}`);
+    this.#sidecar.warn(`connecting again for ${this.#names}: ${describe(error)}`);
     await pause(error instanceof OverlayError ? REFUSAL_PAUSE : RETRY_PAUSE, this.closed);
   }
 

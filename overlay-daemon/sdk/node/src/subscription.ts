@@ -91,7 +91,7 @@ export class Subscription implements AsyncIterable<Message | Gap> {
     this.#query = repeated("topic", topics);
     if (options.since !== undefined) this.#query.set("since", duration(options.since));
     this.#position = options.after ?? "";
-    this.#stream = new Stream(sidecar, options.signal);
+    this.#stream = new Stream(sidecar, topics, options.signal);
   }
 
   /** @internal */

@@ -126,7 +126,7 @@ export class Watch {
     this.#sidecar = sidecar;
     this.#keys = [keys].flat();
     this.#onChange = options.onChange;
-    this.#stream = new Stream(sidecar, options.signal);
+    this.#stream = new Stream(sidecar, keys, options.signal);
   }
 
   /** @internal */

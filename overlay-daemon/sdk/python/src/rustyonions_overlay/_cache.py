@@ -1,5 +1,6 @@
 """A read-through cache whose keys are dropped by messages."""
 
+import inspect
 import math
 import time
 from collections import OrderedDict
@@ -8,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from ._encoding import JSON, encode_json
+from ._encoding import JSON, check_seconds, encode_json
 from ._process import PerProcess
 from ._publisher import publish_request
 from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
@@ -17,11 +18,13 @@ from ._subscription import GAP, handle_notice, is_pack
 
 V = TypeVar("V")
 
+_ASYNC_LOADER = "the loader is asynchronous: use the cache of an AsyncClient"
 
-def _check_key(key: str) -> None:
+
+def _check_key(key: str, advice: str = "") -> None:
     # With another type, no message could ever name the key.
     if not isinstance(key, str):
-        raise TypeError("the keys of a cache are strings")
+        raise TypeError(f"the keys of a cache are strings{advice}")
 
 
 def _invalidated_keys(event: Event) -> list[str] | None:
@@ -42,7 +45,7 @@ class _Entries(Follower, Generic[V]):
     """The cache of one process. When it is full, it evicts the least recently used entry."""
 
     def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float) -> None:
-        super().__init__(sidecar)
+        super().__init__(sidecar, [topic])
         self._topic = topic
         self._max_entries = max_entries
         self._ttl = ttl
@@ -97,7 +100,13 @@ class _Entries(Follower, Generic[V]):
         """Surrounds a load. The function that it yields keeps the result, unless an invalidation has come meanwhile."""
         expires = time.monotonic() + self._ttl
         with self.lock:
-            ticket = self._tickets.setdefault(key, object()) if self.current else object()
+            if self.current:
+                ticket = self._tickets.setdefault(key, object())
+            else:
+                # This load may see a newer value, and the cache must not go back to an older one afterwards.
+                self._entries.pop(key, None)
+                self._tickets.pop(key, None)
+                ticket = object()
 
         def keep(value: V) -> V:
             with self.lock:
@@ -117,7 +126,11 @@ class _Entries(Follower, Generic[V]):
 
 
 class _BaseCache(Generic[V]):
-    def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float | None) -> None:
+    def __init__(self, sidecar: Sidecar, topic: str, load: object, max_entries: int, ttl: float | None) -> None:
+        if not callable(load):
+            raise TypeError("a cache needs a function that loads a key, as in cache(topic, load)")
+        if ttl is not None:
+            check_seconds(ttl)
         if max_entries < 1 or (ttl is not None and ttl <= 0):
             raise ValueError("max_entries and ttl must be positive")
         self._sidecar = sidecar
@@ -143,7 +156,7 @@ class _BaseCache(Generic[V]):
 
     def _begin_invalidation(self, keys: Sequence[str], timeout: float) -> Request:
         for key in keys:
-            _check_key(key)
+            _check_key(key, ": pass several as separate arguments, as in invalidate(*keys)")
         self._entries.get().drop(keys)
         return publish_request(self._topic, encode_json(keys), JSON, {}, timeout)
 
@@ -154,7 +167,9 @@ class Cache(_BaseCache[V]):
     def __init__(
         self, sidecar: Sidecar, topic: str, load: Callable[[str], V], max_entries: int, ttl: float | None
     ) -> None:
-        super().__init__(sidecar, topic, max_entries, ttl)
+        if inspect.iscoroutinefunction(load):
+            raise TypeError(_ASYNC_LOADER)
+        super().__init__(sidecar, topic, load, max_entries, ttl)
         self._load = load
 
     def get(self, key: str) -> V:
@@ -162,7 +177,12 @@ class Cache(_BaseCache[V]):
         if entry := self._find(key):
             return entry.value
         with self._entries.get().loading(key) as keep:
-            return keep(self._load(key))
+            value = self._load(key)
+            # A lambda can hide an asynchronous function.
+            if inspect.iscoroutine(value):
+                value.close()
+                raise TypeError(_ASYNC_LOADER)
+            return keep(value)
 
     def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
         """Drops the keys here at once, and publishes them for all other replicas. Change the database first."""
@@ -175,7 +195,7 @@ class AsyncCache(_BaseCache[V]):
     def __init__(
         self, sidecar: Sidecar, topic: str, load: Callable[[str], Awaitable[V]], max_entries: int, ttl: float | None
     ) -> None:
-        super().__init__(sidecar, topic, max_entries, ttl)
+        super().__init__(sidecar, topic, load, max_entries, ttl)
         self._load = load
 
     async def get(self, key: str) -> V:

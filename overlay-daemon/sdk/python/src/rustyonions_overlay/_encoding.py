@@ -4,6 +4,7 @@ import json
 import math
 import re
 from collections.abc import Sequence
+from numbers import Real
 from urllib.parse import quote
 
 JSON = "application/json"
@@ -56,7 +57,13 @@ def repeated(parameter: str, names: Sequence[str]) -> list[tuple[str, str]]:
     return [(parameter, name) for name in names]
 
 
+def check_seconds(seconds: object) -> None:
+    if not isinstance(seconds, Real):
+        raise TypeError(f"pass a number of seconds, such as 3600, in place of {seconds!r}")
+
+
 def duration(seconds: float) -> str:
+    check_seconds(seconds)
     return f"{math.ceil(seconds * 1000)}ms"
 
 

@@ -40,6 +40,7 @@ class _Queue:
         self._events: deque[_Event] = deque()
         self._bytes = 0
         self._is_sending = False
+        self._thread: threading.Thread | None = None
         # Why no more events are taken.
         self._refusal: OverlayError | None = None
         self._unreported: OverlayError | None = None
@@ -57,11 +58,13 @@ class _Queue:
             while not self._refusal and self._is_full(len(body)):
                 if not may_wait:
                     raise OverlayError("the publisher's queue is full: wait for earlier events first")
+                self._refuse_own_thread("wait for its full queue")
                 self._changed.wait()
             if self._refusal:
                 raise OverlayError(self._refusal.detail, self._refusal.status)
             if not self._is_sending:
-                threading.Thread(target=self._run, name="overlay-publisher", daemon=False).start()
+                self._thread = threading.Thread(target=self._run, name="overlay-publisher", daemon=False)
+                self._thread.start()
                 self._is_sending = True
             self._events.append(event)
             self._bytes += len(body)
@@ -70,7 +73,13 @@ class _Queue:
     def _is_full(self, size: int) -> bool:
         return len(self._events) >= _MAX_QUEUED_EVENTS or self._bytes + size > _MAX_QUEUED_BYTES
 
+    def _refuse_own_thread(self, action: str) -> None:
+        """The thread would wait for itself."""
+        if threading.current_thread() is self._thread:
+            raise RuntimeError(f"a future's callback runs on the publisher's thread, and cannot {action}")
+
     def close(self) -> None:
+        self._refuse_own_thread("close the publisher")
         with self._changed:
             self._refusal = self._refusal or OverlayError("the publisher is closed")
             self._changed.notify_all()

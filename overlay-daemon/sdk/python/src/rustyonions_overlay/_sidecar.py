@@ -53,6 +53,10 @@ class OverlayError(Exception):
         return status + self.detail + (" (the mesh may have accepted the write)" if self.maybe_accepted else "")
 
 
+class _TokenError(OSError):
+    """There is no usable token. The request is repeated, because the file may yet be written."""
+
+
 @dataclass
 class Request:
     method: str
@@ -86,8 +90,10 @@ class Sidecar:
 
     def __init__(self, url: str | None, token: str | None, token_file: str | os.PathLike[str] | None) -> None:
         self.url = (url or os.environ.get("OVERLAY_URL", "")).rstrip("/")
-        if not re.match(r"https?://[^/]", self.url):
+        if not self.url:
             raise ValueError("set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9700, or pass url")
+        if not re.match(r"https?://[^/]", self.url):
+            raise ValueError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9700")
         self._token = token
         self._token_file = token_file or os.environ.get("OVERLAY_TOKEN_FILE", "")
         if not token and not self._token_file:
@@ -101,10 +107,13 @@ class Sidecar:
         self._warned: dict[str, float] = {}
 
     def read_token(self) -> str:
-        token = (self._token or Path(self._token_file).read_text("latin-1")).strip()
+        try:
+            token = (self._token or Path(self._token_file).read_text("latin-1")).strip()
+        except OSError as error:
+            raise _TokenError(f"cannot read the token file: {error}") from None
         # httpx would quote an invalid header in its error.
         if not re.fullmatch(r"[!-~]+", token):
-            raise OSError("the token is empty, or has characters that no token has")
+            raise _TokenError("the token is empty, or has characters that no token has")
         return token
 
     def warn(self, text: str) -> None:
@@ -243,7 +252,9 @@ class _Attempts:
         # If the deadline has cut this attempt short, an earlier answer explains more.
         if self._status is None or time.monotonic() < self._deadline:
             self._status = None
-            self._detail = f"no answer from the sidecar: {str(error) or type(error).__name__}"
+            self._detail = str(error) or type(error).__name__
+            if not isinstance(error, _TokenError):
+                self._detail = f"no answer from the sidecar at {self._sidecar.url}: {self._detail}"
         return self._pause(RETRY_PAUSE)
 
     def _pause(self, seconds: float) -> float:

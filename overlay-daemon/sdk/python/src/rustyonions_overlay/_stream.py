@@ -8,7 +8,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any
 from urllib.parse import urlencode
 
@@ -28,6 +28,10 @@ def stream_request(path: str, query: list[tuple[str, str]], timeout: float, clos
     headers = {"Accept": "application/x-ndjson", "Connection": "close"}
     path += "?" + urlencode([*query, ("heartbeat", "1s")])
     return Request("GET", path, timeout, headers, is_stream=True, closed=closed)
+
+
+def reconnect_warning(names: Sequence[str], error: Exception) -> str:
+    return f"connecting again for {', '.join(names)}: {str(error) or type(error).__name__}"
 
 
 class Connection:
@@ -107,8 +111,9 @@ class Connection:
 class Follower(ABC):
     """Reads a stream in a thread of its own, and reconnects until it is closed. It belongs to one process."""
 
-    def __init__(self, sidecar: Sidecar) -> None:
+    def __init__(self, sidecar: Sidecar, names: Sequence[str]) -> None:
         self.sidecar = sidecar
+        self._names = names
         self.closed = threading.Event()
         # Guards the subclass's data too. It is never held during I/O, or while the application's code runs.
         self.lock = threading.Lock()
@@ -147,7 +152,7 @@ class Follower(ABC):
                 if isinstance(error, OverlayError):
                     pause = REFUSAL_PAUSE
                 if not self.closed.is_set():
-                    self.sidecar.warn(f"connecting again: {str(error) or type(error).__name__}")
+                    self.sidecar.warn(reconnect_warning(self._names, error))
             connection = None
             self.closed.wait(pause)
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from ._encoding import PACK, duration, repeated
 from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
-from ._stream import BROKEN, Connection, Event, stream_request
+from ._stream import BROKEN, Connection, Event, reconnect_warning, stream_request
 
 GAP = "io.rustyonions.overlay.gap"
 # Repeats are recognised among so many messages.
@@ -69,6 +69,7 @@ class _BaseSubscription(ABC):
 
     def __init__(self, sidecar: Sidecar, topics: Sequence[str], since: float | None, after: str | None) -> None:
         self._sidecar = sidecar
+        self._topics = topics
         self._query = repeated("topic", topics)
         if since is not None:
             self._query.append(("since", duration(since)))
@@ -149,7 +150,7 @@ class _BaseSubscription(ABC):
         # The token's file may be renewed late.
         if isinstance(error, OverlayError) and not (error.status == 401 and self._sidecar.is_token_renewable):
             raise error
-        self._sidecar.warn(f"connecting again: {str(error) or type(error).__name__}")
+        self._sidecar.warn(reconnect_warning(self._topics, error))
         return REFUSAL_PAUSE if isinstance(error, OverlayError) else RETRY_PAUSE
 
 

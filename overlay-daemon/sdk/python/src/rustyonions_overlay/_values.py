@@ -123,7 +123,7 @@ class _Map(Follower):
     """The watched values of one process. The mesh's capacity bounds them."""
 
     def __init__(self, sidecar: Sidecar, keys: Sequence[str], on_change: OnChange | None) -> None:
-        super().__init__(sidecar)
+        super().__init__(sidecar, keys)
         self.values: dict[str, Value] = {}
         self.remembers_since: datetime | None = None
         self.has_state = threading.Event()

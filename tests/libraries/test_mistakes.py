@@ -1,0 +1,84 @@
+"""Mistakes that Go's compiler would catch. Each must end with an error that says what to write."""
+
+import json
+from subprocess import PIPE
+
+import pytest
+from app import HERE, INSTALLED, PYTHON
+from mesh import DEADLINE
+
+# Each program evaluates its arguments, and prints one line for each.
+PROGRAMS = {
+    "python": """
+import sys
+from rustyonions_overlay import AsyncClient, Client
+client = Client()
+async def load(key): ...
+for call in sys.argv[1:]:
+    try:
+        eval(call)
+        print("no error")
+    except Exception as error:
+        print(f"{type(error).__name__}: {error}")
+""",
+    "node": """
+import { Client } from "@rustyonions/overlay";
+const client = new Client();
+for (const call of process.argv.slice(1)) {
+  console.log(await (async () => eval(call))().then(() => "no error", String));
+}
+await client.close();
+""",
+}
+COMMANDS = {"python": [PYTHON, "-c"], "node": ["node", "--input-type=module", "--eval"]}
+ADVICE = {
+    "python": {
+        'client.cache("t", str).invalidate(["a", "b"])': "invalidate(*keys)",
+        'client.cache("t", None)': "cache(topic, load)",
+        'AsyncClient().cache("t", {})': "cache(topic, load)",
+        'client.cache("t", load)': "AsyncClient",
+        'client.cache("t", lambda key: load(key)).get("a")': "AsyncClient",
+        'client.cache("t", str, ttl="1h")': "number of seconds",
+        'client.set("k", 1, ttl="1h")': "number of seconds",
+        'client.subscribe("t", since="1h")': "number of seconds",
+    },
+    "node": {
+        'new Client("http://127.0.0.1:9700")': "{ url, tokenFile, token }",
+        "new Client(new URL(process.env.OVERLAY_URL))": "{ url, tokenFile, token }",
+        'new Client({ token_file: "token" })': "no option token_file: choose from { url, tokenFile, token }",
+        'client.cache("t", String).invalidate("7", "8")': "several keys as an array",
+        'client.cache("t", String).invalidate(new Set(["7"]))': "several as an array",
+        'client.cache("t")': "cache(topic, load)",
+        'client.cache("t", String, 1000)': "{ maxEntries, ttl }",
+        'client.cache("t", String, { ttl: "1h" })': "ttl must have the type number",
+        'client.subscribe("a", "b")': "several topics as an array",
+        'client.subscribe(new Set(["a"]))': "several as an array",
+        'client.list("a", "b")': "several keys as an array",
+        'client.watch("a", () => {})': "{ onChange,",
+        'client.get("k", 1000)': "{ timeout, signal }",
+        'client.set("k", 1, 1000)': "{ ttl,",
+        'client.delete("k", { ttl: 1 })': "no option ttl",
+        'client.publisher("t", "me")': "{ sender, timeout }",
+        'client.publish("t", 1, { from: "me" })': "no option from",
+        'client.publish("t", new Set([1]))': "[...set]",
+        'client.publish("t", { inner: new Map() })': "Object.fromEntries(map)",
+    },
+}
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_a_wrong_argument_is_explained(world, language, sidecar):
+    advice = ADVICE[language]
+    program = world.process([*COMMANDS[language], PROGRAMS[language], *advice], sidecar, cwd=INSTALLED, stdout=PIPE)
+    lines = program.communicate(timeout=2 * DEADLINE)[0].decode().splitlines()
+    assert program.returncode == 0, program.log()
+    errors = dict(zip(advice, lines, strict=True))
+    unclear = {
+        call: text for call, text in errors.items() if not (text.startswith("TypeError") and advice[call] in text)
+    }
+    assert not unclear, json.dumps(unclear, indent=2)
+
+
+def test_a_python_callback_cannot_block_its_publisher(world, sidecar, name):
+    program = world.process([PYTHON, HERE / "apps/callback.py", name, world.folder / "token"], sidecar)
+    assert program.wait(DEADLINE) == 0, program.log()

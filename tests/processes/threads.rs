@@ -71,7 +71,7 @@ impl Site {
         let (certificate, key) = daemon.authority.leaf_pem(CLIENT)?;
         let token = String::from_utf8(daemon.authority.token(&Authority::claims(CLIENT)?)?.to_vec())?;
         let ca = daemon.authority.ca_pem();
-        for (name, text) in [("tls.crt", &*certificate), ("tls.key", &*key), ("ca.crt", &*ca), ("token", &*token)] {
+        for (name, text) in [("tls.crt", &*certificate), ("tls.key", &*key), ("ca.crt", ca), ("token", &*token)] {
             fs::write(folder.path().join(name), text)?;
         }
         Ok(Self { daemon, folder, token })

@@ -23,7 +23,7 @@ use crate::pace::Client;
 pub(crate) const CLIENT: &str = "spiffe://overlay.test/ns/test/client/app";
 /// The first stream after HELLO.
 pub(crate) const FIRST_STREAM: u64 = 3;
-/// The kinds of two records of objects, as in `client-protocol.md`.
+/// The kinds of two records of objects, as in `overlay-daemon/docs/client-protocol.md`.
 const READ: u8 = 1;
 const PIECE: u8 = 2;
 

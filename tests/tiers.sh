@@ -206,7 +206,9 @@ tier sdk ci,release "the libraries for Python, Node.js and Go: linters, types, a
 tier_sdk() {
     need_languages || return
     check "linters and types" libraries lint
-    need_programs && check "first examples" libraries suite -k the_built_package_runs_the_first_example
+    need_programs || return
+    check "first examples" libraries suite -k the_built_package_runs_the_first_example
+    check "the README's cache" libraries suite -k "survives_the_reconnect and threads"
 }
 
 tier sdk-suite on-demand,release "one suite judges those libraries while sidecars, tokens and the mesh fail"

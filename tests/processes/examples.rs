@@ -154,10 +154,11 @@ fn a_cache_drops_invalidated_keys_and_is_emptied_at_a_gap() -> Result<()> {
     answers("a=new (cache), b=new (cache)")
 }
 
-/// What the README says of a cache. One key is invalidated while the replica has no sidecar, and the other stays cached.
+/// The replica reads both keys during the outage, so it must not return to their old values. That a key which nobody reads
+/// meanwhile stays cached is a case of the tier `sdk`.
 #[test]
 #[ignore = "needs Python with httpx: tests/run processes"]
-fn a_cache_survives_a_reconnect() -> Result<()> {
+fn the_example_of_a_cache_reads_its_database_during_an_outage() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
     let daemon = mesh.ready()?.remove(0);
     let address = format!("127.0.0.1:{}", free_ports::<1>()?[0]);
@@ -178,9 +179,12 @@ fn a_cache_survives_a_reconnect() -> Result<()> {
     sidecar.kill()?;
     wait_for_answers(&replica, "a=old (database), b=old (database)")?;
     set_both("new")?;
-    mesh.publish(&daemon, "cache", &[r#"["b"]"#, "--content-type", "application/json"])?;
     let _sidecar = start_sidecar(&mesh, &daemon, &address)?;
-    wait_for_answers(&replica, "a=old (cache), b=new (cache)")
+    wait_for_answers(&replica, "a=new (cache), b=new (cache)")?;
+
+    set_both("newer")?;
+    mesh.publish(&daemon, "cache", &[r#"["b"]"#, "--content-type", "application/json"])?;
+    wait_for_answers(&replica, "a=new (cache), b=newer (cache)")
 }
 
 /// Waits until these are the last answers of the cache's replica. Its log also has the errors of its connection.

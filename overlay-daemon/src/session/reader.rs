@@ -54,7 +54,7 @@ impl Reader {
     /// Reads until the session ends.
     pub(super) async fn run<R: AsyncRead + Unpin>(self, mut read: R) -> TaskEnd {
         let end = self.read_frames(&mut read).await;
-        if let Some(queue) = &self.receive_queue {
+        if let (ReadEnd::FramingError(Status::Unavailable), Some(queue)) = (&end, &self.receive_queue) {
             queue.stop_growing();
         }
         match end {

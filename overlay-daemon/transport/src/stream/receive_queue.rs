@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 
 /// The kernel is asked only after this many bytes, because that takes a system call.
 const MAX_UNCHECKED_BYTES: usize = 4 * 1024;
-/// The receive buffer of a session that ends. It holds a whole segment, or the kernel would drop each.
-const ENDING_BUFFER_BYTES: usize = 64 * 1024;
+/// The receive buffer of a session that ends for lack of memory. Hundreds may end at once, and the kernel doubles it.
+const ENDING_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The receive queue of one socket, for the task that reads it.
 #[derive(Debug, Default)]

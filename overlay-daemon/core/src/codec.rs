@@ -21,8 +21,6 @@
 //! # }
 //! ```
 
-pub mod split;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::frame::{AppProto, Flags, Frame, HEADER_LEN, MAX_FRAME_BYTES, VERSION};
@@ -133,19 +131,15 @@ fn be32(buf: &[u8], at: usize) -> Option<u32> {
 /// # Errors
 /// [`decode`] would reject the frame.
 pub fn header(frame: &Frame) -> Result<[u8; HEADER_LEN], FrameError> {
-    header_with_token_len(frame, frame.cap.len())
-}
-
-fn header_with_token_len(frame: &Frame, token_len: usize) -> Result<[u8; HEADER_LEN], FrameError> {
     let whole = frame.wire_len();
     let len = u32::try_from(whole).unwrap_or(u32::MAX);
     if whole > MAX_FRAME_BYTES {
         return Err(FrameError::TooLarge(len));
     }
-    if token_len > 0 && !frame.flags.has(Flags::START) {
+    if !frame.cap.is_empty() && !frame.flags.has(Flags::START) {
         return Err(FrameError::CapWithoutStart);
     }
-    let cap_len = u16::try_from(token_len).map_err(|_| FrameError::CapPastEnd)?;
+    let cap_len = u16::try_from(frame.cap.len()).map_err(|_| FrameError::CapPastEnd)?;
     let mut out = [0; HEADER_LEN];
     let mut at = &mut out[..];
     at.put_u32(len);

@@ -519,7 +519,7 @@ fn three_quarters(total: usize) -> usize {
 }
 
 /// Bytes that a queued frame takes of the memory budget. All queues share a message's payload, so that is
-/// counted in the log. Pages are copies. A piece counts too, since the frame keeps it alive if its object is evicted.
+/// counted in the log. Pages and pieces are copies.
 fn cost(class: TrafficClass, frame: &Frame) -> u64 {
     let is_page = class == TrafficClass::Repair && record::is_page(&frame.payload);
     let own = if class == TrafficClass::Control || is_page || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES)

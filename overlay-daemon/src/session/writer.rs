@@ -4,8 +4,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
-use overlay_core::codec::FrameError;
-use overlay_core::codec::split::outgoing_header;
+use overlay_core::codec::{self, FrameError};
 use overlay_core::frame::Frame;
 use overlay_core::memory::WRITE_BYTES;
 use overlay_core::node::SessionId;
@@ -92,7 +91,7 @@ fn encode_write(frames: &mut std::vec::IntoIter<Frame>, out: &mut BytesMut) -> R
     out.clear();
     out.reserve(bytes);
     for frame in frames.take(count) {
-        out.extend_from_slice(&outgoing_header(&frame)?);
+        out.extend_from_slice(&codec::header(&frame)?);
         out.extend_from_slice(&frame.cap);
         if frame.payload.len() >= MIN_SHARED_BYTES {
             return Ok(frame.payload);
@@ -104,24 +103,22 @@ fn encode_write(frames: &mut std::vec::IntoIter<Frame>, out: &mut BytesMut) -> R
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::codec;
     use overlay_core::frame::{AppProto, Flags};
     use overlay_core::identity::TenantId;
 
     use super::*;
 
     #[test]
-    fn only_large_parts_are_shared_and_the_bytes_stay_the_same() {
+    fn only_large_payloads_are_shared_and_the_bytes_stay_the_same() {
         const SMALL: usize = MIN_SHARED_BYTES - 1;
         const LARGE: usize = MIN_SHARED_BYTES;
         let frame = |payload: Bytes| Frame::new(Flags::RESP, AppProto::OBJECTS, TenantId(0), 3, payload);
         let mut expected = BytesMut::new();
         let mut batch = Vec::new();
-        for (head_len, rest_len) in [(0, 9), (9, SMALL), (9, LARGE), (0, SMALL), (0, LARGE), (9, 0), (0, 0)] {
-            let head = Bytes::from(vec![1; head_len]);
-            let rest = Bytes::from(vec![2; rest_len]);
-            codec::encode(&frame([&head[..], &rest].concat().into()), &mut expected).unwrap();
-            batch.push(Frame { cap: head, ..frame(rest) });
+        for len in [9, SMALL, LARGE, SMALL, LARGE, 0] {
+            let response = frame(vec![2; len].into());
+            codec::encode(&response, &mut expected).unwrap();
+            batch.push(response);
         }
         let start = Frame { flags: Flags::REQ | Flags::START, cap: "token".into(), ..frame("{}".into()) };
         codec::encode(&start, &mut expected).unwrap();

@@ -117,11 +117,7 @@ pub fn objects(data: &[u8]) {
         let outcome = engine.handle(events, time(ms));
         assert!(outcome.stats.memory_bytes <= LIMITS.memory_bytes);
         for command in outcome.commands {
-            let payload = match command {
-                Command::Send(_, payload) | Command::Finish(_, payload) => payload,
-                Command::SendPiece { head, bytes, .. } => [head, bytes].concat().into(),
-                Command::Reject(..) => continue,
-            };
+            let (Command::Send(_, payload) | Command::Finish(_, payload)) = command else { continue };
             match ObjectRecord::decode(payload) {
                 Some(piece @ ObjectRecord::Piece { .. }) => {
                     assert!(records.contains(&piece), "a false piece was passed on")

@@ -230,11 +230,6 @@ impl ObjectRecord {
         from.is_empty().then_some(record)
     }
 
-    /// Encodes a [`Piece`](Self::Piece) up to its bytes, with which the record ends.
-    pub(crate) fn encode_piece_head(name: ObjectName, index: u32, proof: &[u8]) -> Bytes {
-        [&[2][..], &name.0, &index.to_be_bytes(), &length(proof), proof].concat().into()
-    }
-
     /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -250,7 +245,7 @@ impl ObjectRecord {
             }
             Self::Read(name, ranges) => join(1, &[&name.0, &listed(ranges)]),
             Self::Piece { name, index, proof, bytes } => {
-                [&Self::encode_piece_head(*name, *index, proof)[..], bytes].concat().into()
+                join(2, &[&name.0, &index.to_be_bytes(), &length(proof), proof, bytes])
             }
             Self::Credit(pieces) => join(3, &[&pieces.to_be_bytes()]),
             Self::Data(bytes) => join(4, &[bytes]),

@@ -12,7 +12,6 @@ use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use super::refusals::Refusals;
-use crate::codec::split::joined;
 use crate::config::{
     DaemonConfig, Drain, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Readiness, Tls, Token,
 };
@@ -379,8 +378,7 @@ impl Daemon {
 
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = self.clock.at(network.now).now;
-        while let Some((session, batch)) = self.node.poll_transmit(now) {
-            let mut frames: Vec<Frame> = batch.into_iter().map(joined).collect();
+        while let Some((session, mut frames)) = self.node.poll_transmit(now) {
             let socket = socket_of(session);
             for frame in &mut frames {
                 let receiver = self.remote_hosts[&socket];

@@ -254,7 +254,7 @@ impl Client {
         while let Some(&index) = requested.front() {
             let Some(piece) = copies.read_piece(cx, key, index) else { break };
             requested.pop_front();
-            cx.peer_streams.send_stored(self.id, piece);
+            cx.peer_streams.send(self.id, &piece);
             self.active_at = now;
         }
 

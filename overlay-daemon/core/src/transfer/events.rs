@@ -103,28 +103,10 @@ pub enum Event {
 pub enum Command {
     /// Send a record.
     Send(StreamId, Bytes),
-    /// Send the record of a piece, which is `head` followed by `bytes`. The piece's bytes are shared, not copied.
-    SendPiece {
-        /// The stream of a peer or a client.
-        to: StreamId,
-        /// The record up to the piece's bytes.
-        head: Bytes,
-        /// The piece's bytes.
-        bytes: Bytes,
-    },
     /// End a stream with 200 and this record.
     Finish(StreamId, Bytes),
     /// End a stream with a rejection, and this text after its message.
     Reject(StreamId, Rejection, String),
-}
-
-impl Command {
-    /// The stream that it concerns.
-    pub(crate) fn stream(&self) -> StreamId {
-        match self {
-            Self::Send(to, _) | Self::SendPiece { to, .. } | Self::Finish(to, _) | Self::Reject(to, ..) => *to,
-        }
-    }
 }
 
 /// The last warning of a daemon that has [unpaired](ObjectStats::unpaired) objects.

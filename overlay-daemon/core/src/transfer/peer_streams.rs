@@ -209,18 +209,6 @@ impl PeerStreams {
         self.commands.push(Command::Send(id, payload));
     }
 
-    /// Like [`Self::send`], but shares the bytes of a piece from the store. A piece that only passes through must be
-    /// copied instead: its bytes would keep a whole read buffer alive.
-    pub(super) fn send_stored(&mut self, id: StreamId, record: ObjectRecord) {
-        match record {
-            ObjectRecord::Piece { name, index, proof, bytes } => {
-                let head = ObjectRecord::encode_piece_head(name, index, &proof);
-                self.commands.push(Command::SendPiece { to: id, head, bytes });
-            }
-            other => self.send(id, &other),
-        }
-    }
-
     /// Sends a record to all peers of a tenant.
     pub(super) fn broadcast(&mut self, tenant: TenantId, record: &ObjectRecord) {
         self.broadcast_except(tenant, None, record);

@@ -91,7 +91,7 @@ impl SendQueue {
             self.charge(bytes, cx.limits.bytes_per_second, cx.time.now);
             if let Some(piece) = copies.read_piece(cx, key, index) {
                 cx.totals.sent_bytes += bytes;
-                cx.peer_streams.send_stored(stream, piece);
+                cx.peer_streams.send(stream, &piece);
             }
         } else {
             // The piece will be sent once, however often the peer requests it meanwhile.

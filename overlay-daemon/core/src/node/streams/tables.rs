@@ -4,8 +4,8 @@
 //! and among the expiring tokens. It can end by the client's END, by a rejection, or with its session. All of these go
 //! through [`Streams::close_stream`], so that no table keeps a stale entry.
 //!
-//! The engines don't know frames. They get events, and answer with commands: `Send` and `SendPiece` continue a stream,
-//! `Finish` ends it with success, and `Reject` ends it with an error.
+//! The engines don't know frames. They get events, and answer with commands: `Send` continues a stream, `Finish` ends
+//! it with success, and `Reject` ends it with an error.
 
 use bytes::Bytes;
 
@@ -14,7 +14,6 @@ use super::object_queue::{MAX_WAITING_BYTES, ObjectQueue, stream_id};
 use super::subscriptions::Subscriptions;
 use super::token_expiry::StreamTokens;
 use crate::admission::request_kind::Access;
-use crate::codec::split::with_head;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::memory::FRAME_BYTES;
 use crate::node::limits::admission::OUT_OF_MEMORY;
@@ -42,15 +41,14 @@ pub(in crate::node) struct Streams {
 impl Streams {
     /// Carries out a command of the object or value engine. Does nothing if the stream has been closed meanwhile.
     pub(in crate::node) fn handle_command(&mut self, cx: &mut Context, command: Command) {
-        let to = command.stream();
+        let (Command::Send(to, _) | Command::Finish(to, _) | Command::Reject(to, ..)) = command;
         let id = SessionId(to.session);
         let corr_id = to.corr_id;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(stream) = state.protocol.stream(corr_id) else { return };
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
-            Command::Send(_, payload) => self.send_record(cx, id, request, Bytes::new(), payload),
-            Command::SendPiece { head, bytes, .. } => self.send_record(cx, id, request, head, bytes),
+            Command::Send(_, payload) => self.send_record(cx, id, request, payload),
             Command::Finish(_, payload) => {
                 self.close_stream(cx, id, corr_id);
                 cx.sessions.push_last(id, Frame::response(&request, 200, ENDS_STREAM, payload));
@@ -67,15 +65,15 @@ impl Streams {
         }
     }
 
-    /// Continues the stream of `request` with a record, which is `head` followed by `payload`.
-    fn send_record(&mut self, cx: &mut Context, id: SessionId, request: Frame, head: Bytes, payload: Bytes) {
+    /// Continues the stream of `request` with a record.
+    fn send_record(&mut self, cx: &mut Context, id: SessionId, request: Frame, payload: Bytes) {
         let corr_id = request.corr_id;
         let to = stream_id(id, corr_id);
         let Some(state) = cx.sessions.get(id) else { return };
         // The side that opened a stream sends requests, and the other side sends responses. This daemon opens streams
         // to exchange objects with its peers.
         if state.protocol.stream(corr_id).is_some_and(|stream| stream.opened_here) {
-            cx.sessions.push_last(id, with_head(Frame { payload, ..request }, head));
+            cx.sessions.push_last(id, Frame { payload, ..request });
             return;
         }
         // Only a client's stream is reset for lack of memory, and not if it is a download (`object_of` is Some).
@@ -87,7 +85,7 @@ impl Streams {
         }
         // `push_last` queues behind all earlier frames, so that no answer overtakes another.
         let response = Frame::response(&request, PARTIAL, KEEPS_STREAM, payload);
-        cx.sessions.push_last(id, with_head(response, head));
+        cx.sessions.push_last(id, response);
         self.downloads.handle_sent(to);
         handle_interim_answer(cx, id, &request);
     }

@@ -397,7 +397,7 @@ impl Sim {
             let end = End { node, session };
             // A wire carries bytes: what arrives shares no memory with what was queued.
             let copy = |frame: Frame| Frame { payload: Bytes::copy_from_slice(&frame.payload), ..frame };
-            let frames = frames.into_iter().map(crate::codec::split::joined).map(copy);
+            let frames = frames.into_iter().map(copy);
             if let Some(received) = self.clients.get_mut(&end) {
                 received.extend(frames);
             } else if let Some(to) = self

@@ -101,16 +101,3 @@ fn an_upload_that_is_wrong_or_abandoned_leaves_nothing() {
         assert_eq!(mesh.stats(0).memory_bytes, 0, "{records:?}");
     }
 }
-
-#[test]
-fn the_readers_of_a_piece_share_its_stored_bytes() {
-    let mut mesh = Mesh::new(Shape { members: 1, fanout: 1 }, 1, LIMITS);
-    let name = mesh.put(0, 50_000);
-    let mut read = || {
-        mesh.get([0], name);
-        mesh.last_shared_piece.take().unwrap()
-    };
-    let first = read();
-    let second = read();
-    assert_eq!((first.len(), first.as_ptr()), (50_000, second.as_ptr()));
-}

@@ -152,8 +152,6 @@ pub(super) struct Mesh {
     clients: BTreeMap<StreamId, Client>,
     /// The events that each member gets at each time.
     events: BTreeMap<(Millis, usize), Vec<Event>>,
-    /// The bytes of the last piece that a member has sent without a copy.
-    pub(super) last_shared_piece: Option<Bytes>,
     pub(super) tamper: Option<Tamper>,
     pub(super) thin_link: Option<ThinLink>,
     /// The tenant of new clients. Peer streams carry the tenants 0 and 1.
@@ -195,7 +193,6 @@ impl Mesh {
             peer_streams: BTreeMap::new(),
             clients: BTreeMap::new(),
             events: BTreeMap::new(),
-            last_shared_piece: None,
             tamper: None,
             thin_link: None,
             tenant: TenantId(0),
@@ -444,10 +441,6 @@ impl Mesh {
         match command {
             Command::Send(id, payload) if self.clients.contains_key(&id) => self.send_to_client(member, id, payload),
             Command::Send(id, payload) => self.send_to_peer(member, id, payload),
-            Command::SendPiece { to, head, bytes } => {
-                self.last_shared_piece = Some(bytes.clone());
-                self.carry_out(member, Command::Send(to, [head, bytes].concat().into()));
-            }
             Command::Finish(id, payload) => {
                 let Some(ObjectRecord::Offer(offer)) = ObjectRecord::decode(payload) else { panic!("no offer") };
                 self.clients.get_mut(&id).unwrap().answer = Some(Ok(offer));

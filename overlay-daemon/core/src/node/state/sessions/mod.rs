@@ -433,7 +433,6 @@ impl SessionTable {
 
     /// Takes everything that a session has queued.
     pub(in crate::node) fn take_queued(&mut self, id: SessionId, now: Millis) -> Vec<crate::frame::Frame> {
-        let batch = self.entries.get_mut(&id).map(|entry| entry.outbox.take(usize::MAX, now)).unwrap_or_default();
-        batch.into_iter().map(crate::codec::split::joined).collect()
+        self.entries.get_mut(&id).map(|entry| entry.outbox.take(usize::MAX, now)).unwrap_or_default()
     }
 }

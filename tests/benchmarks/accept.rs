@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use overlay_core::control::Operation;
+use overlay_protocol::control::Operation;
 use overlay_tests::process::cpu_time;
 use overlay_tests::trust::Authority;
 

@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::{Bytes, BytesMut};
-use overlay_core::codec;
-use overlay_core::frame::{AppProto, Flags, Frame, HEADER_LEN};
-use overlay_core::identity::TenantId;
+use overlay_protocol::codec;
+use overlay_protocol::frame::{AppProto, Flags, Frame, HEADER_LEN};
+use overlay_protocol::identity::TenantId;
 use rustix::time::{ClockId, clock_gettime};
 use tokio_util::codec::{Decoder as _, LengthDelimitedCodec};
 
@@ -19,7 +19,7 @@ const BUFFERED: [usize; 4] = [1, 16, 256, 1_024];
 /// Runs the benchmark and prints a table.
 pub(crate) fn rows(scale: Scale) -> Result<()> {
     println!("\ndecode a frame of {FRAME_BYTES} bytes, and drop it");
-    println!("| frames buffered | overlay-core, ns | tokio-util's LengthDelimitedCodec, ns |");
+    println!("| frames buffered | overlay-protocol, ns | tokio-util's LengthDelimitedCodec, ns |");
     println!("| --- | --- | --- |");
     let payload = Bytes::from(vec![7; FRAME_BYTES - HEADER_LEN]);
     let frame = codec::encoded(&Frame::new(Flags::EVENT, AppProto::PUBSUB, TenantId(0), 3, payload))?;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
-use overlay_core::codec;
-use overlay_core::control::Operation;
-use overlay_core::frame::{CHUNK_BYTES, Flags, Frame};
-use overlay_core::record::{Publish, split_chunks};
+use overlay_protocol::codec;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{CHUNK_BYTES, Flags, Frame};
+use overlay_protocol::record::{Publish, split_chunks};
 use overlay_tests::oap;
 use overlay_tests::tls_options::TlsOptions;
 use overlay_tests::trust::Authority;

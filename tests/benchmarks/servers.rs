@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use overlay_core::config::{DaemonConfig, Profile};
+use overlay_protocol::config::{DaemonConfig, Profile};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::process::Process;
 use overlay_tests::trust::{Authority, NODE};

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::{Bytes, BytesMut};
-use overlay_core::codec;
-use overlay_core::config::{Overlay, Profile};
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::TenantId;
-use overlay_core::record::Publish;
+use overlay_protocol::codec;
+use overlay_protocol::config::{Overlay, Profile};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::TenantId;
+use overlay_protocol::record::Publish;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::http;
 use overlay_tests::process::cpu_time;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::value_parser;
-use overlay_core::config::{DEFAULT_LISTEN, Overlay, Profile};
+use overlay_protocol::config::{DEFAULT_LISTEN, Overlay, Profile};
 use overlay_tests::wait::now;
 
 use crate::Scale;

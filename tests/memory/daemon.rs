@@ -4,11 +4,11 @@ use std::io::{ErrorKind, Write};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use overlay_core::codec;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{CHUNK_BYTES, Flags};
-use overlay_core::record::{Publish, split_chunks};
+use overlay_protocol::codec;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{CHUNK_BYTES, Flags};
+use overlay_protocol::record::{Publish, split_chunks};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{self, TlsClient};
 use overlay_tests::objects::name_of;

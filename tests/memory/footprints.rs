@@ -6,11 +6,11 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::codec;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{CHUNK_BYTES, Flags};
-use overlay_core::record::Publish;
+use overlay_protocol::codec;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{CHUNK_BYTES, Flags};
+use overlay_protocol::record::Publish;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::oap::{self, TlsClient};

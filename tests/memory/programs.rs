@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use overlay_core::config::{DaemonConfig, Peer, PeersConfig, Profile};
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::process::Process;

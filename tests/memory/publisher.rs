@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use overlay_core::codec;
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::record::Publish;
+use overlay_protocol::codec;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::record::Publish;
 use overlay_tests::oap::{self, TlsClient};
 use overlay_tests::{http, wait};
 

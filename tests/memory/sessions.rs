@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{BufMut, Bytes};
-use overlay_core::control::{Operation, json};
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::TenantId;
-use overlay_core::object::ObjectName;
-use overlay_core::record::Record;
+use overlay_protocol::control::{Operation, json};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::TenantId;
+use overlay_protocol::object::ObjectName;
+use overlay_protocol::record::Record;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{self, Received, TlsClient};
 use overlay_tests::tls_options;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::transport::Transport;
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::{http, profile};
 

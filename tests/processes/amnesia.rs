@@ -13,11 +13,11 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::record::Publish;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::record::Publish;
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::oap::{LocalClient, request};

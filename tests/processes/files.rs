@@ -18,7 +18,7 @@ use std::process::{Command, Output};
 
 use anyhow::{Context, Result, ensure};
 use overlay_client::UnverifiedClaims;
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::process::Process;
 use overlay_tests::programs::built;

@@ -5,12 +5,12 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use overlay_core::codec;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{Flags, Frame};
-use overlay_core::record::{Publish, Record, split_chunks};
-use overlay_core::status::ErrorBody;
+use overlay_protocol::codec;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{Flags, Frame};
+use overlay_protocol::record::{Publish, Record, split_chunks};
+use overlay_protocol::status::ErrorBody;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::oap::{self, LocalClient, request};

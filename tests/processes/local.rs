@@ -10,7 +10,7 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::control::Operation;
+use overlay_protocol::control::Operation;
 use overlay_tests::local_mesh::{self, Mesh, is_alive, one_mesh};
 use overlay_tests::oap::LocalClient;
 use overlay_tests::{http, profile, programs, wait};

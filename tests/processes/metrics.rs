@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::on_both_profiles;
 use overlay_tests::profile::amnesia;

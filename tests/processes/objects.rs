@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use overlay_client::{Client, Endpoint, FixedToken, ObjectError, ObjectName, Objects, PutOptions, TenantId, Token};
-use overlay_core::config::Profile;
-use overlay_core::grant::{Claims, ObjectRights, ValueRights};
+use overlay_protocol::config::Profile;
+use overlay_protocol::grant::{Claims, ObjectRights, ValueRights};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::objects::{self, command, output};

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{Peer, PeersConfig, Profile};
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{Peer, PeersConfig, Profile};
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::on_both_profiles;

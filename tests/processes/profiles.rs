@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{DaemonConfig, Profile, parse_daemon};
+use overlay_protocol::config::{DaemonConfig, Profile, parse_daemon};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::{http, profile, wait};

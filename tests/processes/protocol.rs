@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{KeyExchange, Profile};
-use overlay_core::identity::TenantId;
+use overlay_protocol::config::{KeyExchange, Profile};
+use overlay_protocol::identity::TenantId;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::on_both_profiles;
 use overlay_tests::programs::repository;

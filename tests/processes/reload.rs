@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::status::report;

@@ -6,7 +6,7 @@
 mod crowd;
 
 use anyhow::{Result, ensure};
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::daemon::{Daemon, raise_open_files_limit};
 use overlay_tests::wait::{self, now};
 

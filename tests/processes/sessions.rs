@@ -7,11 +7,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::record::{self, Publish};
-use overlay_core::status::ErrorBody;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::record::{self, Publish};
+use overlay_protocol::status::ErrorBody;
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::oap::{LocalClient, request};

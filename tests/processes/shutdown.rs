@@ -2,10 +2,10 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::record::Publish;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::record::Publish;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{LocalClient, request};
 use overlay_tests::trust::NODE;

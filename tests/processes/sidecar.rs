@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{on_both_profiles, profile, programs};

@@ -5,10 +5,10 @@ use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::{LogLevel, Profile};
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::record::Publish;
+use overlay_protocol::config::{LogLevel, Profile};
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::record::Publish;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{LocalClient, request};
 use overlay_tests::on_both_profiles;

@@ -8,10 +8,10 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::TenantId;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::TenantId;
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::oap::{LocalClient, request};

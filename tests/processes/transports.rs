@@ -5,13 +5,13 @@ use std::io::Write;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use overlay_core::config::{DaemonConfig, Profile};
-use overlay_core::control::{HelloReply, Operation};
-use overlay_core::frame::Flags;
-use overlay_core::grant::Claims;
-use overlay_core::record::{Publish, Record};
-use overlay_core::status::ErrorBody;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{DaemonConfig, Profile};
+use overlay_protocol::control::{HelloReply, Operation};
+use overlay_protocol::frame::Flags;
+use overlay_protocol::grant::Claims;
+use overlay_protocol::record::{Publish, Record};
+use overlay_protocol::status::ErrorBody;
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{self, Mesh, one_mesh};
@@ -47,8 +47,8 @@ macro_rules! on_each_transport {
     ($($test:ident: $($module:ident $transport:ident),+;)+) => {$(
         mod $test {$(
             mod $module {
-                use overlay_core::config::Profile;
-                use overlay_core::transport::Transport;
+                use overlay_protocol::config::Profile;
+                use overlay_protocol::transport::Transport;
 
                 use crate::transports::Case;
 

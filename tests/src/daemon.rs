@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::{self, DaemonConfig, PeersConfig, Profile};
-use overlay_core::grant::LOCAL_SUBJECT;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{self, DaemonConfig, PeersConfig, Profile};
+use overlay_protocol::grant::LOCAL_SUBJECT;
+use overlay_protocol::transport::Transport;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tempfile::TempDir;

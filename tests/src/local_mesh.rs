@@ -12,7 +12,7 @@ use crate::subscriber::Subscriber;
 use crate::wait::{self, Poll};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde_json::Value;

@@ -11,10 +11,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use overlay_core::codec;
-use overlay_core::control::{Hello, HelloReply, Operation, json, parse};
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::TenantId;
+use overlay_protocol::codec;
+use overlay_protocol::control::{Hello, HelloReply, Operation, json, parse};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::TenantId;
 use rustls::{ClientConnection, StreamOwned};
 
 use crate::wait::DEADLINE;

@@ -1,7 +1,7 @@
 //! The two profiles (G-5). A test either runs on both, with [`on_both_profiles`](crate::on_both_profiles), or takes
 //! [`primary`] or [`secondary`]. The tier `swapped-profiles` exchanges these two.
 
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 
 fn is_swapped() -> bool {
     std::env::var_os("OVERLAY_SWAP_PROFILES").is_some_and(|value| value == "1")
@@ -52,14 +52,14 @@ macro_rules! on_both_profiles {
             $(#[test]
             $(#[$attribute])*
             fn $name() -> anyhow::Result<()> {
-                super::$name(overlay_core::config::Profile::Micronode)
+                super::$name(overlay_protocol::config::Profile::Micronode)
             })+
         }
         mod macronode {
             $(#[test]
             $(#[$attribute])*
             fn $name() -> anyhow::Result<()> {
-                super::$name(overlay_core::config::Profile::Macronode)
+                super::$name(overlay_protocol::config::Profile::Macronode)
             })+
         }
     };

@@ -112,6 +112,7 @@ fn the_daemon_opens_no_socket_for_a_session_itself() -> Result<()> {
         "overlay-daemon/src/run/listeners.rs", // the listener of admin.rs
     ];
     assert_eq!(without_tests(files_with("overlay-daemon/src", &sockets)?), exceptions);
+    assert_eq!(files_with("overlay-daemon/protocol", &sockets)?, BTreeSet::new());
     assert_eq!(files_with("overlay-daemon/core", &sockets)?, BTreeSet::new());
     Ok(())
 }

@@ -9,8 +9,8 @@ use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use overlay_core::grant::Claims;
-use overlay_core::identity::{TenantId, TopicFilter};
+use overlay_protocol::grant::Claims;
+use overlay_protocol::identity::{TenantId, TopicFilter};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519, PublicKeyData, SanType, SigningKey,
@@ -147,8 +147,8 @@ impl Authority {
             tenants: vec![TenantId(0)],
             publish: vec![TopicFilter::all()],
             subscribe: vec![TopicFilter::all()],
-            objects: overlay_core::grant::ObjectRights::ALL,
-            values: overlay_core::grant::ValueRights::all(),
+            objects: overlay_protocol::grant::ObjectRights::ALL,
+            values: overlay_protocol::grant::ValueRights::all(),
             admin: true,
             nbf: now,
             exp: now + LIFETIME.as_secs(),

@@ -1,8 +1,8 @@
 //! `spec.sidecar` and `spec.auth.clients`: who uses the mesh from other pods, and on which topics.
 
-use overlay_core::config::{MAX_APPLICATIONS, bounds};
-use overlay_core::grant::{ObjectRights, ValueRights};
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::config::{MAX_APPLICATIONS, bounds};
+use overlay_protocol::grant::{ObjectRights, ValueRights};
+use overlay_protocol::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

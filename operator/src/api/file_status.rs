@@ -1,7 +1,7 @@
 //! `status.configMaps` and `status.files`: whether the mesh has each ConfigMap, and which pods have their files.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

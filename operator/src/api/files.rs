@@ -1,6 +1,6 @@
 //! `spec.values.configMaps` and `spec.sidecar.applications[].files`: where files come from, and which pods get them.
 
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

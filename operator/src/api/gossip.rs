@@ -1,6 +1,6 @@
 //! `spec.gossip`: how messages spread between daemons.
 
-use overlay_core::config::{self, bounds};
+use overlay_protocol::config::{self, bounds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! `spec.limits`: what one daemon accepts, and its timeouts.
 
-use overlay_core::config::{self, bounds};
+use overlay_protocol::config::{self, bounds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! `spec.cache` and `spec.storage`: room for objects.
 
-use overlay_core::config::bounds;
+use overlay_protocol::config::bounds;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

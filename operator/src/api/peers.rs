@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::address;
 
 /// Peers that one daemon can have (P-5).
-pub const MAX_PEERS: usize = overlay_core::config::MAX_PEERS;
+pub const MAX_PEERS: usize = overlay_protocol::config::MAX_PEERS;
 
 /// The peers of a mesh's daemons.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

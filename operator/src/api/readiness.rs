@@ -1,6 +1,6 @@
 //! `spec.readiness` and `spec.drain`: when a daemon takes traffic, and how it stops.
 
-use overlay_core::config::{self, bounds};
+use overlay_protocol::config::{self, bounds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

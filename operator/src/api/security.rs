@@ -1,6 +1,6 @@
 //! `spec.tls` and `spec.auth`: certificates, key exchange, tenants and clients.
 
-use overlay_core::identity::TenantId;
+use overlay_protocol::identity::TenantId;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 

@@ -142,7 +142,7 @@ pub struct OverlayNodeSpec {
     /// and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these
     /// have the objects of the others, except to 0.
     #[serde(default = "default_replicas")]
-    #[schemars(range(min = 0, max = overlay_core::topology::MAX_MEMBERS))]
+    #[schemars(range(min = 0, max = overlay_protocol::topology::MAX_MEMBERS))]
     pub replicas: i32,
     /// If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of
     /// the spec to them, and reverts no edit. It still updates the status and renews certificates and tokens, so changed

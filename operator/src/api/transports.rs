@@ -1,6 +1,6 @@
 //! `spec.transports`: TCP, QUIC and Tor.
 
-use overlay_core::config::{self, bounds};
+use overlay_protocol::config::{self, bounds};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! `spec.values`: room for values, and which of them have a source.
 
-use overlay_core::config::{MAX_SOURCES, bounds};
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::config::{MAX_SOURCES, bounds};
+use overlay_protocol::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

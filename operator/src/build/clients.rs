@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
-use overlay_core::config;
-use overlay_core::identity::{NameError, SpiffeId, TopicFilter};
 use overlay_files::target::TargetKeys;
+use overlay_protocol::config;
+use overlay_protocol::identity::{NameError, SpiffeId, TopicFilter};
 
 use super::files::{file_mounts, has_files, source_of};
 use super::inputs::{ClientCredentials, Credentials};

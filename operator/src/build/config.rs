@@ -1,10 +1,10 @@
 //! The daemons' configuration files, built from the spec. Defaults that depend on the profile come from
-//! [`overlay_core::config`].
+//! [`overlay_protocol::config`].
 
-use overlay_core::config::{self, DaemonConfig, FORMAT, MAX_PEERS, Peer, PeersConfig};
-use overlay_core::identity::SpiffeId;
-use overlay_core::topology;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{self, DaemonConfig, FORMAT, MAX_PEERS, Peer, PeersConfig};
+use overlay_protocol::identity::SpiffeId;
+use overlay_protocol::topology;
+use overlay_protocol::transport::Transport;
 
 use super::layout::{Layout, PEER_TOKEN, TOKEN_KEYS};
 use super::names;

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
     ResourceRequirements, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use overlay_core::identity::TenantId;
+use overlay_protocol::identity::TenantId;
 use serde_json::{Value, json};
 
 use super::image::is_tagged_before;

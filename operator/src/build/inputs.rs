@@ -1,6 +1,6 @@
 //! What the owned objects are built from.
 
-use overlay_core::config::{DaemonConfig, PeersConfig};
+use overlay_protocol::config::{DaemonConfig, PeersConfig};
 
 use crate::api::{OverlayNode, PullPolicy, TlsSource};
 

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 
 use super::files::{config_maps, file_mounts, takeovers};
 use super::names;

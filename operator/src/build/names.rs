@@ -1,7 +1,7 @@
 //! Names of the objects, files and addresses that belong to an `OverlayNode`, in a cluster and on this
 //! machine.
 
-use overlay_core::identity::{NameError, SpiffeId};
+use overlay_protocol::identity::{NameError, SpiffeId};
 
 use crate::api::{OverlayNode, PeerTransport};
 

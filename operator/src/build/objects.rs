@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use overlay_core::config::{DaemonConfig, NEWER_FILE_SUFFIXES};
+use overlay_protocol::config::{DaemonConfig, NEWER_FILE_SUFFIXES};
 
 use super::clients::client_secrets;
 use super::inputs::{Credentials, Inputs, TlsSecret};

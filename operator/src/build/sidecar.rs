@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
     SecretVolumeSource, SecurityContext, Volume,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 
 use super::clients::{SidecarUser, sidecar_users};
 use super::files::application_files;

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use overlay_core::config::DaemonConfig;
+use overlay_protocol::config::DaemonConfig;
 
 use super::inputs::Inputs;
 use super::labels::{self, metadata, selector};

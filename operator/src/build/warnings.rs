@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use overlay_core::freshness::{FRESH_MS, PING_MS};
-use overlay_core::topology;
+use overlay_protocol::freshness::{FRESH_MS, PING_MS};
+use overlay_protocol::topology;
 
 use super::config::{daemon_config, effective, min_peers, peer_count};
 use super::files::{config_maps, file_mounts, has_files};

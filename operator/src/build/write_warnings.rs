@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use overlay_core::grant::{REPORT_PREFIX, is_target};
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::grant::{REPORT_PREFIX, is_target};
+use overlay_protocol::identity::TopicFilter;
 
 use super::clients::{SidecarUser, application_below, report_right, sidecar_users};
 use super::files::{config_maps, has_files};

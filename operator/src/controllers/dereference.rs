@@ -36,7 +36,7 @@ const PODS_PER_PAGE: u32 = 20;
 /// our labels, and so push the daemons' pods beyond this limit. That harms only a mesh in their own namespace.
 const MAX_POD_PAGES: usize = 2 * MAX_PODS / PODS_PER_PAGE as usize;
 /// Pods that are kept; more than any OverlayNode has.
-const MAX_PODS: usize = overlay_core::topology::MAX_MEMBERS as usize + 100;
+const MAX_PODS: usize = overlay_protocol::topology::MAX_MEMBERS as usize + 100;
 /// PodDisruptionBudgets of a namespace that are read.
 const MAX_BUDGETS: u32 = 500;
 const EVENTS_PER_PAGE: u32 = 20;

@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use overlay_core::config;
+use overlay_protocol::config;
 
 use super::*;
 use crate::api::{OverlayNode, TlsSource};

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::time::SystemTime;
 
-use overlay_core::frame::MAX_TOKEN_BYTES;
-use overlay_core::grant::{Claims, MAX_CLAIM_ENTRIES, TARGET_PREFIX};
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_protocol::frame::MAX_TOKEN_BYTES;
+use overlay_protocol::grant::{Claims, MAX_CLAIM_ENTRIES, TARGET_PREFIX};
+use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
 
 use super::error::TrustError;

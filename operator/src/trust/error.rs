@@ -1,6 +1,6 @@
 //! The errors of certificates and tokens.
 
-use overlay_core::frame::MAX_TOKEN_BYTES;
+use overlay_protocol::frame::MAX_TOKEN_BYTES;
 
 /// A certificate or token cannot be created or parsed.
 #[derive(Debug, thiserror::Error)]

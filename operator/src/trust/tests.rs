@@ -3,8 +3,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use aws_lc_rs::encoding::AsDer;
 use jsonwebtoken::jwk::JwkSet;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
-use overlay_core::grant::{Claims, Grant, Principal, SignedBy, TokenKey};
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_protocol::grant::{Claims, Grant, Principal, SignedBy, TokenKey};
+use overlay_protocol::identity::{SpiffeId, TenantId};
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 

@@ -1,10 +1,10 @@
-//! Signs and verifies capability tokens: JSON Web Tokens with the claims of [`overlay_core::grant`].
+//! Signs and verifies capability tokens: JSON Web Tokens with the claims of [`overlay_protocol::grant`].
 
 use std::fmt;
 
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use overlay_core::grant::{Claims, VersionedClaims};
+use overlay_protocol::grant::{Claims, VersionedClaims};
 use rcgen::{KeyPair, PKCS_ED25519};
 use serde::Serialize;
 use zeroize::Zeroizing;

@@ -6,10 +6,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use overlay_core::grant::{
+use overlay_protocol::grant::{
     Claims, LOCAL_SUBJECT, ObjectRights, TOKEN_VERSION, ValueRights, Version1Action, Version1Claims, VersionedClaims,
 };
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
 
 use super::error::TrustError;

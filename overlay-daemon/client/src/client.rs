@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
-use overlay_core::config::{KeyExchange, Tls};
-use overlay_core::identity::{TenantId, Topic, TopicFilter};
-use overlay_core::message::MessageId;
-use overlay_core::subscriber::Start;
+use overlay_protocol::config::{KeyExchange, Tls};
+use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
+use overlay_protocol::message::MessageId;
+use overlay_protocol::subscriber::Start;
 use overlay_service::restart::catch_panic;
 use overlay_transport::credentials::KmsError;
 use tokio::sync::{mpsc, oneshot};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use overlay_core::subscriber;
+use overlay_protocol::subscriber;
 
 /// Why a subscription may lack messages that were accepted more than 10 s ago. It is displayed as a sentence for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

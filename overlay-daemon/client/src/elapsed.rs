@@ -1,6 +1,6 @@
 //! Time as it passes for the mesh, also while this machine stands still.
 
-use overlay_core::time::{Millis, Time};
+use overlay_protocol::time::{Millis, Time};
 use overlay_transport::clock::Clock;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;

@@ -4,11 +4,11 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use overlay_core::codec::FrameError;
-use overlay_core::control::parse;
-use overlay_core::frame::Frame;
-use overlay_core::status::ErrorBody;
-use overlay_core::values::UNCONFIRMED;
+use overlay_protocol::codec::FrameError;
+use overlay_protocol::control::parse;
+use overlay_protocol::frame::Frame;
+use overlay_protocol::status::ErrorBody;
+use overlay_protocol::values::UNCONFIRMED;
 use overlay_transport::is_closed;
 
 /// Why a session, or a request in it, failed.

@@ -1,18 +1,20 @@
 //! Compares the example frames, limits, timers and status codes in the two protocol references with the code.
 
 use bytes::Bytes;
-use overlay_core::codec;
-use overlay_core::config::{Overlay, Profile};
-use overlay_core::control::{Hello, MAX_CONTROL_BYTES, MAX_TOPICS, Operation, json};
-use overlay_core::counts::MAX_LISTED;
-use overlay_core::frame::{AppProto, CHUNK_BYTES, Flags, Frame, MAX_FRAME_BYTES, MAX_MESSAGE_BYTES, MAX_TOKEN_BYTES};
-use overlay_core::gossip::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS};
-use overlay_core::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYTES, TenantId};
-use overlay_core::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
-use overlay_core::outbox::MAX_LANE_BYTES;
-use overlay_core::record::{MAX_IHAVE_IDS, MAX_RANGES, Publish, Record, VERSION};
-use overlay_core::session::{MAX_PING_BYTES, MAX_STREAMS};
-use overlay_core::status::{Rejection, Status};
+use overlay_protocol::codec;
+use overlay_protocol::config::{Overlay, Profile};
+use overlay_protocol::control::{Hello, MAX_CONTROL_BYTES, MAX_TOPICS, Operation, json};
+use overlay_protocol::counts::MAX_LISTED;
+use overlay_protocol::frame::{
+    AppProto, CHUNK_BYTES, Flags, Frame, MAX_FRAME_BYTES, MAX_MESSAGE_BYTES, MAX_TOKEN_BYTES,
+};
+use overlay_protocol::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYTES, TenantId};
+use overlay_protocol::limits::MAX_LANE_BYTES;
+use overlay_protocol::limits::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS};
+use overlay_protocol::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
+use overlay_protocol::record::{MAX_IHAVE_IDS, MAX_RANGES, Publish, Record, VERSION};
+use overlay_protocol::session::{MAX_PING_BYTES, MAX_STREAMS};
+use overlay_protocol::status::{Rejection, Status};
 
 const PROTOCOL: &str =
     concat!(include_str!("../../docs/client-protocol.md"), include_str!("../../docs/peer-protocol.md"));

@@ -8,13 +8,13 @@ use std::task::{Context, Wake, Waker};
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use overlay_core::codec;
-use overlay_core::control::{DaemonHello, Hello, HelloReply, Operation, json, parse};
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::{Incarnation, TenantId};
-use overlay_core::message::{Digest, Envelope, MessageId, Origin, PublisherId};
-use overlay_core::record::{Record, VERSION};
-use overlay_core::status::Rejection;
+use overlay_protocol::codec;
+use overlay_protocol::control::{DaemonHello, Hello, HelloReply, Operation, json, parse};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::{Incarnation, TenantId};
+use overlay_protocol::message::{Digest, Envelope, MessageId, Origin, PublisherId};
+use overlay_protocol::record::{Record, VERSION};
+use overlay_protocol::status::Rejection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::connection::endpoint::ByteStream;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_core::freshness::{EARLY_PING_MS, PING_MS};
+use overlay_protocol::freshness::{EARLY_PING_MS, PING_MS};
 
 /// From HELLO to its answer. Connecting and TLS each have the same time before that.
 pub(crate) const HELLO: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 use overlay_transport::credentials::{self, KmsError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

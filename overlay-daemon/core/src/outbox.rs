@@ -30,13 +30,14 @@
 
 use std::collections::VecDeque;
 
-use crate::admission::TokenBucket;
 use crate::footprint::release_spare_slots;
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
+use crate::limits::MAX_LANE_BYTES;
 use crate::memory::FRAME_BYTES;
 use crate::percent::utilization;
 use crate::record;
 use crate::time::Millis;
+use crate::token_bucket::TokenBucket;
 
 /// The lane that a frame waits in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,9 +93,6 @@ pub enum Source {
 
 /// Frames of a message of maximum size: its Begin and all chunks.
 const MAX_MESSAGE_FRAMES: usize = 1 + MAX_MESSAGE_BYTES / CHUNK_BYTES;
-/// Bytes in one lane, at most, whatever its depth: eight messages of maximum size. Limited by frames
-/// alone, a slow reader could pin 64 MiB of chunks.
-pub const MAX_LANE_BYTES: usize = 8 * MAX_MESSAGE_BYTES;
 /// Bytes of the largest frame of a message: a chunk, its record and the header.
 const MAX_MESSAGE_FRAME_BYTES: usize = CHUNK_BYTES + 4_096 + HEADER_LEN;
 

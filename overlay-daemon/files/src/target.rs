@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use overlay_client::{ObjectName, Topic, TopicFilter, decode_claims};
-use overlay_core::grant::TARGET_PREFIX;
+use overlay_protocol::grant::TARGET_PREFIX;
 use serde::{Deserialize, Serialize};
 
 pub use crate::timing::{LAPSE, RENEWAL_INTERVAL};

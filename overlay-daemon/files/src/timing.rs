@@ -38,7 +38,7 @@ const _: () = {
 // Applying a version.
 
 /// The mesh promises that a daemon which lacks a write stops being current within this time.
-const CURRENT_WITHIN: Duration = Duration::from_millis(overlay_core::values::CURRENT_MS);
+const CURRENT_WITHIN: Duration = Duration::from_millis(overlay_protocol::values::CURRENT_MS);
 /// If a daemon lacks a write and stays current for this long, the mesh has lost the write.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(15);
 /// A failed download is not reported for this long. Its daemon may be a moment behind the watch's daemon, or ahead.

@@ -5,7 +5,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use overlay_client::{FixedToken, Token, decode_claims};
-use overlay_core::grant::Claims;
+use overlay_protocol::grant::Claims;
 
 use super::problem::Problem;
 

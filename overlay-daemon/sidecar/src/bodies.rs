@@ -7,7 +7,7 @@ use axum::extract::{FromRequest, Request};
 use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, StatusCode};
 use futures::TryStreamExt;
-use overlay_core::frame::MAX_MESSAGE_BYTES;
+use overlay_protocol::frame::MAX_MESSAGE_BYTES;
 use overlay_service::budget::{Budget, Priority};
 use overlay_sync::CountedBytes;
 use tokio::sync::{Semaphore, SemaphorePermit};

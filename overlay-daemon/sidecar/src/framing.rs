@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use overlay_core::subscriber::{Doubt, Position};
+use overlay_protocol::subscriber::{Doubt, Position};
 use serde_json::{Value, json};
 
 use super::chunks::Chunks;
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn doubt_is_told_so_that_no_program_takes_it_for_a_message() {
-        let doubt = Doubt { cause: overlay_core::counts::Cause::Disconnected, since_unix_ms: 0 };
+        let doubt = Doubt { cause: overlay_protocol::counts::Cause::Disconnected, since_unix_ms: 0 };
         let state =
             r#"{"current":false,"detail":"no daemon answers","reason":"disconnected","since":"1970-01-01T00:00:00Z"}"#;
         let told = |accept, positions, doubt| {

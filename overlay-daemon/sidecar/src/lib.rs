@@ -90,7 +90,7 @@ const LIMITS: Limits = Limits {
     total_timeout: None,
     max_headers: 100,
     max_head_bytes: 64 * 1_024,
-    max_body_bytes: overlay_core::frame::MAX_MESSAGE_BYTES,
+    max_body_bytes: overlay_protocol::frame::MAX_MESSAGE_BYTES,
     linger: Some(bodies::BODY_TIMEOUT),
     drain: DRAIN_TIMEOUT.saturating_add(CLOSE_TIMEOUT.saturating_mul(2)),
 };

@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use axum::routing::get;
 use overlay_client::Client;
-use overlay_core::counts::Cause;
+use overlay_protocol::counts::Cause;
 use overlay_service::budget::Budget;
 use overlay_service::stderr;
 use prometheus::core::Collector;

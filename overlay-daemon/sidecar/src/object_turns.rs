@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use overlay_client::{ObjectError, ObjectReader};
-use overlay_core::object::{PIECE_BYTES, WINDOW_PIECES};
+use overlay_protocol::object::{PIECE_BYTES, WINDOW_PIECES};
 use overlay_service::budget::{Budget, Priority};
 use overlay_sync::CountedBytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

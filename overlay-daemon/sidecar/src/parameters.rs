@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use overlay_client::TopicFilter;
-use overlay_core::subscriber::{Position, PositionError, Start};
+use overlay_protocol::subscriber::{Position, PositionError, Start};
 use overlay_service::excerpt::excerpt;
 use percent_encoding::percent_decode;
 

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use overlay_client::{Client, PublishError, Reservation};
-use overlay_core::identity::Topic;
+use overlay_protocol::identity::Topic;
 use overlay_service::budget::Priority;
 use overlay_service::excerpt::excerpt;
 use serde::Serialize;

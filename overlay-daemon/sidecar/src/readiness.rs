@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use overlay_core::counts::Cause;
-use overlay_core::subscriber::Doubt;
+use overlay_protocol::counts::Cause;
+use overlay_protocol::subscriber::Doubt;
 
 use super::metrics::Metrics;
 use super::problem::Problem;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use overlay_core::time::{Millis, Time};
+use overlay_protocol::time::{Millis, Time};
 use tokio::time::Instant;
 
 /// The time at which every clock starts, so that what happened up to a day before has a time too: a daemon gets

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::config::DaemonConfig;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::DaemonConfig;
+use overlay_protocol::transport::Transport;
 use tokio::sync::watch;
 
 /// The timeouts and limits of a transport (I-2).

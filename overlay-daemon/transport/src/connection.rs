@@ -1,7 +1,7 @@
 //! A connection after its handshake.
 
-use overlay_core::identity::SpiffeId;
-use overlay_core::transport::Transport;
+use overlay_protocol::identity::SpiffeId;
+use overlay_protocol::transport::Transport;
 use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
 use tokio::time::Instant;

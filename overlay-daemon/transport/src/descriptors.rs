@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use overlay_core::config::MAX_PEERS;
-use overlay_core::percent::utilization;
+use overlay_protocol::config::MAX_PEERS;
+use overlay_protocol::percent::utilization;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use overlay_core::config::is_onion;
-use overlay_core::memory::WRITE_BYTES;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::is_onion;
+use overlay_protocol::memory::WRITE_BYTES;
+use overlay_protocol::transport::Transport;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;

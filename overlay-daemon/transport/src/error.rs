@@ -2,7 +2,7 @@
 
 use std::io;
 
-use overlay_core::status::Reason;
+use overlay_protocol::status::Reason;
 use quinn::{ConnectionError, TransportErrorCode};
 
 use super::accept_backoff::is_connection_error;

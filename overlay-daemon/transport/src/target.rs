@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use overlay_core::config::is_onion;
+use overlay_protocol::config::is_onion;
 use rustls::pki_types::{DnsName, ServerName};
 
 /// What to dial.

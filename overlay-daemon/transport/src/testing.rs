@@ -11,7 +11,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey};
-use overlay_core::config::{KeyExchange, Tls, Token};
+use overlay_protocol::config::{KeyExchange, Tls, Token};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType,
     date_time_ymd,
@@ -32,7 +32,7 @@ pub const CONFIG: TransportConfig = TransportConfig {
     max_handshakes: 64,
     max_pending: 4_096,
     max_read_bytes: 32 << 20,
-    decompression_ratio: overlay_core::compress::MAX_RATIO,
+    decompression_ratio: overlay_protocol::compress::MAX_RATIO,
 };
 
 /// The keys of a daemon with a certificate from `ca`.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::config::KeyExchange;
-use overlay_core::status::Reason;
+use overlay_protocol::config::KeyExchange;
+use overlay_protocol::status::Reason;
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs;

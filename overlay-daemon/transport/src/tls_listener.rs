@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use overlay_core::transport::Transport;
+use overlay_protocol::transport::Transport;
 use overlay_service::listen;
 use rustls::server::Acceptor;
 use tokio::net::{TcpListener, TcpStream};

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use overlay_core::time::Millis;
-use overlay_core::transport::Transport;
+use overlay_protocol::time::Millis;
+use overlay_protocol::transport::Transport;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use overlay_core::config;
+use overlay_protocol::config;
 use overlay_tests::programs;
 use overlay_tests::wait;
 use serde_json::{Value, json};

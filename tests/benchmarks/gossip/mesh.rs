@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use bytes::Bytes;
-use overlay_core::control::Operation;
+use overlay_protocol::control::Operation;
 use overlay_tests::http;
 use overlay_tests::local_mesh::{self, Daemon};
 use overlay_tests::oap::LocalClient;

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use overlay_core::config::{DaemonConfig, Peer, PeersConfig, Profile};
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::network::{Host, Network};
 use overlay_tests::process::Process;

@@ -1,7 +1,7 @@
 //! Two short cases, which CI runs.
 
 use anyhow::{Result, ensure};
-use overlay_core::counts::Cause;
+use overlay_protocol::counts::Cause;
 use overlay_tests::http;
 use overlay_tests::network::Host;
 

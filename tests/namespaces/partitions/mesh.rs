@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{self, DaemonConfig, Peer, PeersConfig, Profile};
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{self, DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_protocol::transport::Transport;
 use overlay_tests::network::{Host, Network};
 use overlay_tests::process::Process;
 use overlay_tests::trust::{Authority, NODE};

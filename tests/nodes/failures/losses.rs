@@ -1,7 +1,7 @@
 //! What applications see while nodes are drained, cut off and lost, and while the daemons restart.
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::cluster::node::Node;
 use overlay_tests::cluster::world::{APPS, World};
 use overlay_tests::profile;

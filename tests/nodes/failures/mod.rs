@@ -13,7 +13,7 @@ mod status;
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use overlay_core::config::Profile::{Macronode, Micronode};
+use overlay_protocol::config::Profile::{Macronode, Micronode};
 use overlay_tests::cases::{Case, Suite};
 use overlay_tests::cluster::footprint::Footprint;
 use overlay_tests::cluster::world::{APPS, SYSTEM, World};

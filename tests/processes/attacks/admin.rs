@@ -5,11 +5,11 @@ use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{Flags, Frame};
-use overlay_core::identity::TenantId;
-use overlay_core::record::Publish;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{Flags, Frame};
+use overlay_protocol::identity::TenantId;
+use overlay_protocol::record::Publish;
 use overlay_tests::oap::{LocalClient, request, start};
 use overlay_tests::on_both_profiles;
 use overlay_tests::{http, profile, wait};

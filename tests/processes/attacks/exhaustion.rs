@@ -4,11 +4,11 @@ use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::codec;
-use overlay_core::config::{DaemonConfig, Profile};
-use overlay_core::control::Operation;
-use overlay_core::frame::{CHUNK_BYTES, Flags, MAX_MESSAGE_BYTES};
-use overlay_core::record::{Chunk, Publish};
+use overlay_protocol::codec;
+use overlay_protocol::config::{DaemonConfig, Profile};
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{CHUNK_BYTES, Flags, MAX_MESSAGE_BYTES};
+use overlay_protocol::record::{Chunk, Publish};
 use overlay_tests::oap::{LocalClient, request};
 use overlay_tests::{on_both_profiles, wait};
 

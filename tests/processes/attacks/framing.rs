@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
-use overlay_core::codec;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{AppProto, CHUNK_BYTES, Flags, Frame, MAX_MESSAGE_BYTES};
-use overlay_core::identity::TenantId;
-use overlay_core::record::{Chunk, Publish};
+use overlay_protocol::codec;
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{AppProto, CHUNK_BYTES, Flags, Frame, MAX_MESSAGE_BYTES};
+use overlay_protocol::identity::TenantId;
+use overlay_protocol::record::{Chunk, Publish};
 use overlay_tests::oap::{Client, LocalClient, request, start};
 use overlay_tests::on_both_profiles;
 use overlay_tests::wait::{self, DEADLINE, Poll, now};

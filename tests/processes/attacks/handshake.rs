@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::codec;
-use overlay_core::config::Profile;
+use overlay_protocol::codec;
+use overlay_protocol::config::Profile;
 use overlay_tests::oap::hello;
 use overlay_tests::tls_options::{TLS12_ONLY, TlsOptions, connect};
 use overlay_tests::trust::{NODE, ca_params, leaf_params};
@@ -51,7 +51,7 @@ fn t1_one_deadline_ends_silent_and_slow_handshakes(profile: Profile) -> Result<(
 
     let file = target.folder().join("overlay.toml");
     let mut config =
-        overlay_core::config::parse_daemon(&std::fs::read_to_string(&file)?).ok().context("its own file")?;
+        overlay_protocol::config::parse_daemon(&std::fs::read_to_string(&file)?).ok().context("its own file")?;
     config.overlay.handshake_timeout_ms = 3_000;
     overlay_tests::files::replace(&file, config.to_toml()?)?;
     wait::until_true("the timeout to change", || Ok(target.metric("overlay_config_reloads_total")? > 0.0))?;

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use overlay_core::control::Operation;
-use overlay_core::frame::{Flags, Frame};
-use overlay_core::identity::Topic;
-use overlay_core::record::{Publish, Record};
-use overlay_core::status::ErrorBody;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{Flags, Frame};
+use overlay_protocol::identity::Topic;
+use overlay_protocol::record::{Publish, Record};
+use overlay_protocol::status::ErrorBody;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{Received, TlsClient, request};
 use overlay_tests::wait::{self, DEADLINE, Poll, now};

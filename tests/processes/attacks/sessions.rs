@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use overlay_core::config::{DaemonConfig, Profile};
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::record::{Publish, Record};
+use overlay_protocol::config::{DaemonConfig, Profile};
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::record::{Publish, Record};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{LocalClient, TlsClient, hello, request};
 use overlay_tests::tls_options::{TlsOptions, connect};

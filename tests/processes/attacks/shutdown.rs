@@ -7,10 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use overlay_core::config::Profile;
-use overlay_core::control::Operation;
-use overlay_core::frame::{Flags, Frame};
-use overlay_core::record::{Publish, Record};
+use overlay_protocol::config::Profile;
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{Flags, Frame};
+use overlay_protocol::record::{Publish, Record};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{LocalClient, Received, request};
 use overlay_tests::{on_both_profiles, wait};

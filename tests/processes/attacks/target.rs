@@ -6,10 +6,10 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay_core::config::{DaemonConfig, Profile};
-use overlay_core::control::Operation;
-use overlay_core::identity::Topic;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{DaemonConfig, Profile};
+use overlay_protocol::control::Operation;
+use overlay_protocol::identity::Topic;
+use overlay_protocol::transport::Transport;
 use overlay_tests::daemon::{Daemon, raise_open_files_limit};
 use overlay_tests::oap::LocalClient;
 use overlay_tests::wait;

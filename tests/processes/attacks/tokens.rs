@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use overlay_core::control::Operation;
-use overlay_core::frame::{Flags, MAX_TOKEN_BYTES};
-use overlay_core::grant::{Claims, LOCAL_SUBJECT};
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::{Flags, MAX_TOKEN_BYTES};
+use overlay_protocol::grant::{Claims, LOCAL_SUBJECT};
 use overlay_tests::oap::{LocalClient, request};
 use overlay_tests::profile;
 use overlay_tests::trust::{Authority, forge};

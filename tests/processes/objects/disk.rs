@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use overlay_core::config::{Profile, Storage};
+use overlay_protocol::config::{Profile, Storage};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::process::Process;
 use overlay_tests::{objects, wait};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use overlay_core::config::{Peer, PeersConfig, Profile};
-use overlay_core::grant::Claims;
+use overlay_protocol::config::{Peer, PeersConfig, Profile};
+use overlay_protocol::grant::Claims;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::trust::{Authority, NODE};
 use overlay_tests::{daemon, http, objects, probe, profile, sanitizer, wait};

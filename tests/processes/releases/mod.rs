@@ -18,12 +18,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Bytes, BytesMut};
 use overlay_client::{Checkpoint, Position};
-use overlay_core::codec;
-use overlay_core::config::{KeyExchange, Tls, Token};
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::grant::{Action, Principal};
-use overlay_core::identity::{TenantId, TopicFilter};
-use overlay_core::time::{Millis, Time};
+use overlay_protocol::codec;
+use overlay_protocol::config::{KeyExchange, Tls, Token};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::grant::{Action, Principal};
+use overlay_protocol::identity::{TenantId, TopicFilter};
+use overlay_protocol::time::{Millis, Time};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::Mesh;
 use overlay_tests::oap::{Client, LocalClient};
@@ -284,8 +284,8 @@ fn the_allocator_has_its_settings() -> Result<()> {
 #[test]
 fn the_hash_of_the_first_release_is_known() -> Result<()> {
     let text = fs::read_to_string(programs::repository().join("tests/fixtures/releases/0.1.0+6432908/overlay.toml"))?;
-    let config = overlay_core::config::parse_daemon(&text).ok().context("not valid")?;
-    let digest = overlay_core::message::MessageId(overlay_core::gossip::digest(text.as_bytes()));
+    let config = overlay_protocol::config::parse_daemon(&text).ok().context("not valid")?;
+    let digest = overlay_protocol::message::MessageId(overlay_protocol::message::digest(text.as_bytes()));
     assert_eq!(config.first_release_hash()?, digest.to_string()[..16]);
     Ok(())
 }

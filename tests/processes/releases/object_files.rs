@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{Profile, Storage};
+use overlay_protocol::config::{Profile, Storage};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::objects;
 use overlay_tests::programs::recorded;

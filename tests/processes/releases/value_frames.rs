@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes};
-use overlay_core::frame::{AppProto, Flags, Frame};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_tests::local_mesh::{Mesh, runtime_folder};
 use overlay_tests::oap::{Client, LocalClient};
 use overlay_tests::programs::{self, recorded};

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use overlay_core::control::Operation;
-use overlay_core::frame::Flags;
-use overlay_core::identity::Topic;
-use overlay_core::record::{Publish, Record};
+use overlay_protocol::control::Operation;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::identity::Topic;
+use overlay_protocol::record::{Publish, Record};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::oap::{TlsClient, request};
 use overlay_tests::wait::now;

@@ -3,8 +3,8 @@
 use std::process::{Command, Stdio};
 
 use overlay_client::{Client, Endpoint, TokenFile, ValueError};
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::TenantId;
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::TenantId;
 use overlay_tests::files::replace;
 use overlay_tests::oap::LocalClient;
 use overlay_tests::{http, local_mesh};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use overlay_core::grant::Claims;
+use overlay_protocol::grant::Claims;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::http;
 use overlay_tests::trust::{Authority, leaf_params};

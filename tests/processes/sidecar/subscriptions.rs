@@ -1,6 +1,6 @@
 //! Subscriptions that share sessions with the mesh, and how they begin and end.
 
-use overlay_core::grant::Claims;
+use overlay_protocol::grant::Claims;
 use overlay_tests::daemon::{Daemon, raise_open_files_limit};
 use overlay_tests::status;
 use overlay_tests::trust::Authority;

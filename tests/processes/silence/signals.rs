@@ -1,7 +1,7 @@
 //! What an administrator would notice: lines of the log, and the metrics on which the chart's alerts fire.
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::counts::Cause;
+use overlay_protocol::counts::Cause;
 use overlay_tests::http;
 use overlay_tests::local_mesh::Daemon;
 use serde_json::Value;

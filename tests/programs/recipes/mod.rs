@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::Profile;
+use overlay_protocol::config::Profile;
 use overlay_tests::cases::{Case, Suite};
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::objects;

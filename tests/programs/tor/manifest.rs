@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{KeyExchange, Peer, Profile, Tls, Token};
+use overlay_protocol::config::{KeyExchange, Peer, Profile, Tls, Token};
 use overlay_tests::process::Process;
 use overlay_tests::programs;
 use overlay_tests::subscriber::Subscriber;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{Peer, Profile};
+use overlay_protocol::config::{Peer, Profile};
 use overlay_tests::tor::Stream;
 use overlay_tests::wait::{self, Poll};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use overlay_core::config::{LogLevel, Profile};
+use overlay_protocol::config::{LogLevel, Profile};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::wait::{self, Poll};

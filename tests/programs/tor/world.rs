@@ -8,9 +8,9 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use overlay_core::config::{DaemonConfig, Peer, PeersConfig, Profile};
-use overlay_core::identity::SpiffeId;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::{DaemonConfig, Peer, PeersConfig, Profile};
+use overlay_protocol::identity::SpiffeId;
+use overlay_protocol::transport::Transport;
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::programs;

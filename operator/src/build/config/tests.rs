@@ -1,7 +1,7 @@
 use std::path::{Path, PathBuf};
 
 use kube::core::ObjectMeta;
-use overlay_core::identity::TenantId;
+use overlay_protocol::identity::TenantId;
 
 use super::*;
 use crate::api::{Duration, Gossip, OverlayNodeSpec, PeerTransport, Quic, StaticPeer, Tor};

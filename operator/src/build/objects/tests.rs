@@ -1,6 +1,6 @@
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use overlay_core::config::{PeersConfig, parse_peers};
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_protocol::config::{PeersConfig, parse_peers};
+use overlay_protocol::identity::{SpiffeId, TenantId};
 use serde_json::{Value, json};
 
 use super::*;
@@ -91,7 +91,7 @@ fn every_object_is_named_labelled_and_owned() {
 #[test]
 fn the_stateful_set_is_the_expected_one() {
     let mut got = stateful_set(&node(|_| ()));
-    // The hash covers settings of overlay-core, which can change.
+    // The hash covers settings of overlay-protocol, which can change.
     got["spec"]["template"]["metadata"]["annotations"][labels::RESTART_HASH] = json!("HASH");
     let want: Value = serde_json::from_str(include_str!("stateful-set.json")).unwrap();
     assert_eq!(got, want, "got:\n{}", serde_json::to_string_pretty(&got).unwrap());
@@ -167,7 +167,7 @@ fn config_map_and_secrets_hold_the_daemons_files() {
     let peers = parse_peers(&files["peers-mesh-1.toml"]).unwrap();
     assert_eq!((peers.name.as_str(), peers.peers.len()), ("mesh-1", 1));
     assert_eq!(peers.peers[0].address, "mesh-0.mesh-peers.a.svc:9500");
-    let config = overlay_core::config::parse_daemon(&files["overlay.toml"]).unwrap();
+    let config = overlay_protocol::config::parse_daemon(&files["overlay.toml"]).unwrap();
     let template = o.stateful_set.spec.unwrap().template.metadata.unwrap().annotations.unwrap();
     assert_eq!(template[labels::RESTART_HASH], config.restart_hash().unwrap());
     let keys = |secret: &Secret| secret.data.as_ref().unwrap().keys().cloned().collect::<Vec<_>>();
@@ -207,7 +207,7 @@ fn with_pod_certificates_no_secret_holds_a_key() {
     assert!(mounts.contains(&json!({ "name": "tls", "mountPath": "/etc/overlay/tls", "readOnly": true })));
     let files = o.config.data.unwrap();
     assert_eq!(files["ca.crt"], "ca");
-    let tls = overlay_core::config::parse_daemon(&files["overlay.toml"]).unwrap().tls;
+    let tls = overlay_protocol::config::parse_daemon(&files["overlay.toml"]).unwrap().tls;
     assert_eq!((tls.certificate.to_str(), tls.key), (Some("/etc/overlay/tls/bundle.pem"), tls.certificate.clone()));
 
     let emptied = build_with(&node, TlsSecret::Cleared).unwrap().tls.unwrap();
@@ -411,7 +411,7 @@ fn configuration_too_large_for_a_config_map_is_an_error() {
 #[test]
 fn the_largest_mesh_with_the_longest_names_fits() {
     let mut node = node(|spec| {
-        spec.replicas = overlay_core::topology::MAX_MEMBERS.cast_signed();
+        spec.replicas = overlay_protocol::topology::MAX_MEMBERS.cast_signed();
         spec.gossip.fanout = 16;
         spec.peers.transport = crate::api::PeerTransport::Quic;
         spec.transports.quic.port = u16::MAX;

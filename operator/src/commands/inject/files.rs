@@ -8,7 +8,7 @@
 //! The admission policy in `charts/overlay-operator/templates/injection.yaml` adds the same: change both.
 
 use k8s_openapi::api::core::v1::VolumeMount;
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 use serde_json::Value;
 
 use super::pod::{Position, for_each_container, remove, upsert};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, LocalObjectReference, ServiceAccount};
 use kube::api::ListParams;
 use kube::{Api, Client};
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 use overlay_service::stderr::print_line;
 
 use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus};

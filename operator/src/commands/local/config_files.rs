@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use overlay_core::config::{DaemonConfig, parse_daemon};
+use overlay_protocol::config::{DaemonConfig, parse_daemon};
 
 use super::plan::Daemon;
 use super::runtime_dir::{RuntimeDirError, replace_private};

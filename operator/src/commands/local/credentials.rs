@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use overlay_core::grant::TOKEN_VERSION;
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_protocol::grant::TOKEN_VERSION;
+use overlay_protocol::identity::{SpiffeId, TenantId};
 
 use super::plan::{Daemon, Sidecar};
 use super::runtime_dir::{RuntimeDir, RuntimeDirError, create_storage, replace_private, replace_shared};

@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay_core::config::{Application, PeersConfig};
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_protocol::config::{Application, PeersConfig};
+use overlay_protocol::identity::{SpiffeId, TenantId};
 use serde::Deserialize;
 
 use super::growth::Growth;
@@ -304,7 +304,7 @@ fn plan_daemon(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use overlay_core::config;
+    use overlay_protocol::config;
     use std::collections::BTreeSet;
 
     const ROOT: &str = "/run/user/1000/overlay";

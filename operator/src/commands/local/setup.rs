@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
-use overlay_core::grant::VersionedClaims;
+use overlay_protocol::grant::VersionedClaims;
 use rustix::process::{Resource, getrlimit};
 
 use super::args::Args;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 
 use super::events::{ReadyDaemon, ReadySidecar};
 use super::members::Member;

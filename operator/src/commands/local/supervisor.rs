@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use futures::future::OptionFuture;
-use overlay_core::transfer::STOPPING_WITH_ONLY_COPIES;
 use overlay_files::Notice;
+use overlay_protocol::object::STOPPING_WITH_ONLY_COPIES;
 use overlay_service::restart;
 use overlay_service::signals::Signals;
 use rustix::process::Signal;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
 
 use crate::api;
 use crate::build::names;

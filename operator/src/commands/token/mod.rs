@@ -15,9 +15,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
-use overlay_core::frame::MAX_TOKEN_BYTES;
-use overlay_core::grant::{Claims, LOCAL_SUBJECT, MAX_CLAIM_ENTRIES};
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::frame::MAX_TOKEN_BYTES;
+use overlay_protocol::grant::{Claims, LOCAL_SUBJECT, MAX_CLAIM_ENTRIES};
+use overlay_protocol::identity::SpiffeId;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
@@ -188,7 +188,7 @@ fn sign(
         publish: args.publish.clone(),
         subscribe: args.subscribe.clone(),
         objects: crate::api::ObjectAction::rights(&args.objects),
-        values: overlay_core::grant::ValueRights { read: args.read.clone(), write: args.write.clone() },
+        values: overlay_protocol::grant::ValueRights { read: args.read.clone(), write: args.write.clone() },
         admin: args.admin,
         nbf: seconds(now),
         exp: seconds(now + args.ttl),

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
 use clap::Parser;
-use overlay_core::grant::{Action, Grant, Principal, SignedBy, TokenKey};
-use overlay_core::identity::TenantId;
+use overlay_protocol::grant::{Action, Grant, Principal, SignedBy, TokenKey};
+use overlay_protocol::identity::TenantId;
 
 use super::*;
 

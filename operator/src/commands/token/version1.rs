@@ -1,7 +1,7 @@
 //! `token create --topics --actions`: tokens of version 1, for clients and daemons that read no other.
 
-use overlay_core::grant::{Claims, LOCAL_SUBJECT, Version1Action, Version1Claims};
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::grant::{Claims, LOCAL_SUBJECT, Version1Action, Version1Claims};
+use overlay_protocol::identity::SpiffeId;
 
 use super::args::{ActionName, CreateArgs};
 use super::error::{TokenError, option};

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::identity::TopicFilter;
 
 use crate::api::{
     ConfigMapState, ConfigMapStatus, FileEntry, FileState, FileStatus, OverlayNode, OverlayNodeStatus, RolloutState,

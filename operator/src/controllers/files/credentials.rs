@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use overlay_client::{Client, Endpoint, KeyExchange, MeshEndpoint, Tls, TokenFile};
-use overlay_core::identity::{NameError, SpiffeId, TenantId};
+use overlay_protocol::identity::{NameError, SpiffeId, TenantId};
 use tempfile::{NamedTempFile, TempDir};
 use zeroize::Zeroizing;
 

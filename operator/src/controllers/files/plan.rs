@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
-use overlay_core::identity::{TenantId, Topic, TopicFilter};
 use overlay_files::target::TargetKeys;
+use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 
 use super::mounts::set_mounted_config_maps;
 use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, Rollout, SidecarStatus, Takeover};

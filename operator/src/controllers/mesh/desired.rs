@@ -4,7 +4,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use overlay_core::config::DaemonConfig;
+use overlay_protocol::config::DaemonConfig;
 
 use super::context::Context;
 use super::dereferenced::Dereferenced;

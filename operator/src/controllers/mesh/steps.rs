@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 
 use super::apply::{PodReport, apply_objects};
 use super::context::Context;

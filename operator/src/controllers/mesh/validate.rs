@@ -3,8 +3,8 @@
 //! The API server has checked the spec already, but perhaps with an older CRD. Without this check,
 //! pods would restart with a configuration that they reject.
 
-use overlay_core::config::{self, DaemonConfig, PeersConfig};
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::config::{self, DaemonConfig, PeersConfig};
+use overlay_protocol::identity::SpiffeId;
 
 use super::dereferenced::Dereferenced;
 use super::rolling::earlier_daemons;

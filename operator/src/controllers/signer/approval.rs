@@ -17,7 +17,7 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Resource, ResourceExt};
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 
 use crate::api::{CertificateSource, GROUP, KIND, OverlayNode, TlsSource};
 use crate::build::{names, tls_source_of};

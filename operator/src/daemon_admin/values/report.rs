@@ -4,7 +4,7 @@
 //! - A source writes the keys under its prefix again after a loss. Until it has done so, the prefix is *unknown*.
 //! - The operator writes its [targets](overlay_files::target) again.
 
-use overlay_core::values::ValueStats;
+use overlay_protocol::values::ValueStats;
 
 use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use futures::StreamExt;
-use overlay_core::control::{Operation, START_DELAY_MS};
-use overlay_core::frame::{Flags, Frame};
-use overlay_core::record::{COUNTS_SINCE, Publish};
-use overlay_core::status::{self, Status};
+use overlay_protocol::control::{Operation, START_DELAY_MS};
+use overlay_protocol::frame::{Flags, Frame};
+use overlay_protocol::record::{COUNTS_SINCE, Publish};
+use overlay_protocol::status::{self, Status};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 

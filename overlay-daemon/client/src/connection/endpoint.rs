@@ -8,9 +8,9 @@ use std::sync::{Mutex, PoisonError};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use overlay_core::compress::MAX_RATIO;
-use overlay_core::config::Tls;
-use overlay_core::identity::{Incarnation, SpiffeId};
+use overlay_protocol::compress::MAX_RATIO;
+use overlay_protocol::config::Tls;
+use overlay_protocol::identity::{Incarnation, SpiffeId};
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{ClientKeyReader, ClientKeys, KmsError};
 use overlay_transport::{
@@ -379,7 +379,7 @@ async fn establish(connection: Box<dyn ByteStream>, address: String) -> Result<A
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::config::KeyExchange;
+    use overlay_protocol::config::KeyExchange;
     use overlay_transport::testing::{DAEMON, KeyVolume, LeafOptions, TestCa, TokenIssuer};
     use tokio::net::TcpListener;
 

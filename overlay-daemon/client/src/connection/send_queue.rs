@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
-use overlay_core::codec;
-use overlay_core::frame::{CHUNK_BYTES, Frame, MAX_MESSAGE_BYTES};
+use overlay_protocol::codec;
+use overlay_protocol::frame::{CHUNK_BYTES, Frame, MAX_MESSAGE_BYTES};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::error::SessionError;

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use overlay_core::codec;
-use overlay_core::control::{Hello, HelloReply, Operation, USER_AGENT, json, parse};
-use overlay_core::frame::{AppProto, Flags, Frame, HEADER_LEN};
-use overlay_core::identity::{Incarnation, TenantId};
-use overlay_core::record::{MAX_PUBLISH_BYTES, VERSION};
-use overlay_core::session::MAX_PING_BYTES;
+use overlay_protocol::codec;
+use overlay_protocol::control::{Hello, HelloReply, Operation, USER_AGENT, json, parse};
+use overlay_protocol::frame::{AppProto, Flags, Frame, HEADER_LEN};
+use overlay_protocol::identity::{Incarnation, TenantId};
+use overlay_protocol::record::{MAX_PUBLISH_BYTES, VERSION};
+use overlay_protocol::session::MAX_PING_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -146,7 +146,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         if self.received.is_empty() { self.last_written } else { self.last_progress() }
     }
 
-    /// Pings the daemon from now on as [`overlay_core::freshness`] says, even while frames arrive. Call it together with
+    /// Pings the daemon from now on as [`overlay_protocol::freshness`] says, even while frames arrive. Call it together with
     /// the START, which is the first question.
     pub(crate) fn keep_fresh(&mut self) {
         self.asked_at = Some(Instant::now());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::identity::TenantId;
+use overlay_protocol::identity::TenantId;
 
 use crate::connection::endpoint::Connector;
 use crate::timeouts;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use overlay_core::control::{LaterOperation, Operation, json};
-use overlay_core::object::{Holding, LEASE_MS, ObjectName, ObjectRecord};
+use overlay_protocol::control::{LaterOperation, Operation, json};
+use overlay_protocol::object::{Holding, LEASE_MS, ObjectName, ObjectRecord};
 
 use super::handle::Objects;
 use super::request::Start;

@@ -6,8 +6,8 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use overlay_core::control::{Operation, json};
-use overlay_core::object::{Layout, ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
+use overlay_protocol::control::{Operation, json};
+use overlay_protocol::object::{Layout, ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
 use tokio::io::AsyncBufRead;
 use tokio_util::io::StreamReader;
 

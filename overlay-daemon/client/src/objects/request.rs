@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use overlay_core::control::{LaterOperation, json};
-use overlay_core::frame::{AppProto, Flags};
-use overlay_core::object::ObjectRecord;
-use overlay_core::record::LEASES_SINCE;
+use overlay_protocol::control::{LaterOperation, json};
+use overlay_protocol::frame::{AppProto, Flags};
+use overlay_protocol::object::ObjectRecord;
+use overlay_protocol::record::LEASES_SINCE;
 use tokio::time::{Instant, timeout};
 
 use super::handle::Objects;

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::{Duration, SystemTime};
 
-use overlay_core::control::Put;
-use overlay_core::object::{ObjectName, ObjectRecord, Offer};
+use overlay_protocol::control::Put;
+use overlay_protocol::object::{ObjectName, ObjectRecord, Offer};
 
 use crate::error::{Rejection, SessionError, SpecialRejection};
 

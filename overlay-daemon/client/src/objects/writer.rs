@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream;
-use overlay_core::control::{LaterOperation, Operation, Put, json};
-use overlay_core::frame::CHUNK_BYTES;
-use overlay_core::object::{LEASE_MS, ObjectName, ObjectRecord, WINDOW_PIECES};
+use overlay_protocol::control::{LaterOperation, Operation, Put, json};
+use overlay_protocol::frame::CHUNK_BYTES;
+use overlay_protocol::object::{LEASE_MS, ObjectName, ObjectRecord, WINDOW_PIECES};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use overlay_core::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
-use overlay_core::identity::Topic;
-use overlay_core::message::MAX_HEADERS_BYTES;
-use overlay_core::record::{Publish, split_chunks};
+use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
+use overlay_protocol::identity::Topic;
+use overlay_protocol::message::MAX_HEADERS_BYTES;
+use overlay_protocol::record::{Publish, split_chunks};
 
 use crate::error::PublishError;
 

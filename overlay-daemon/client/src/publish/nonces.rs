@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use overlay_core::message::PublisherNonce;
+use overlay_protocol::message::PublisherNonce;
 
 /// Counts up from a random number. Each message needs a nonce, in case it begins a new publisher.
 #[derive(Default)]

@@ -7,7 +7,7 @@
 //! includes the first chunk: the window then shows whether the daemon has kept it.
 
 use bytes::Bytes;
-use overlay_core::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
+use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 
 /// The code of the answer to ACK_REQ.
 pub(super) const WINDOW_CODE: u16 = 206;

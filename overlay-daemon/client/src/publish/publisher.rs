@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use lru::LruCache;
-use overlay_core::frame::{AppProto, Flags, Frame};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_core::status::Status;
+use overlay_protocol::status::Status;
 use tokio::time::Instant;
 
 use crate::error::Rejection;

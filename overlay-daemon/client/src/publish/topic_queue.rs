@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use overlay_core::control::{LastMessage, Operation};
-use overlay_core::frame::{Flags, Frame};
-use overlay_core::identity::Topic;
-use overlay_core::message::{MessageId, PublisherNonce};
+use overlay_protocol::control::{LastMessage, Operation};
+use overlay_protocol::frame::{Flags, Frame};
+use overlay_protocol::identity::Topic;
+use overlay_protocol::message::{MessageId, PublisherNonce};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

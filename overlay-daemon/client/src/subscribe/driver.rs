@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::{Incarnation, TenantId, TopicFilter};
-use overlay_core::subscriber::{self, Doubt, Position, Start, SubscriptionState};
-use overlay_core::time::Time;
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::{Incarnation, TenantId, TopicFilter};
+use overlay_protocol::subscriber::{self, Doubt, Position, Start, SubscriptionState};
+use overlay_protocol::time::Time;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connection::endpoint::{AnySession, ConnectError, Connector};

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use overlay_core::identity::Incarnation;
-use overlay_core::message::MessageId;
-use overlay_core::subscriber;
+use overlay_protocol::identity::Incarnation;
+use overlay_protocol::message::MessageId;
+use overlay_protocol::subscriber;
 
 /// A place in what a subscription delivers, for [`Client::resume`](crate::Client::resume). Its text can be saved, and
 /// read in another process. It has at most 2 KiB.
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_position_reads_the_time_of_a_checkpoint() {
-        let counts = [overlay_core::counts::Serial { origin: Incarnation(7), number: 3 }].into_iter().collect();
+        let counts = [overlay_protocol::counts::Serial { origin: Incarnation(7), number: 3 }].into_iter().collect();
         let last = Some((Incarnation(7), MessageId([9; 32])));
         let checkpoint = Checkpoint(subscriber::Position { unix_ms: 5, last, counts: Some(counts), is_exact: false });
         let text = checkpoint.to_string();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_core::application::ApplicationName;
-use overlay_core::message::{Envelope, Origin};
+use overlay_protocol::application::ApplicationName;
+use overlay_protocol::message::{Envelope, Origin};
 
 /// A message with its payload, which matches the envelope's size and hash.
 #[derive(Clone, Debug, PartialEq, Eq)]

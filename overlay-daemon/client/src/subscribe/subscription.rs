@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use overlay_core::counts::Serial;
-use overlay_core::identity::{Topic, TopicFilter};
-use overlay_core::subscriber::{self, Message, Start};
+use overlay_protocol::counts::Serial;
+use overlay_protocol::identity::{Topic, TopicFilter};
+use overlay_protocol::subscriber::{self, Message, Start};
 
 use super::driver::{Driver, Outcome, SubscribeError};
 use super::position::{Checkpoint, Position};

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures::FutureExt;
-use overlay_core::identity::{TenantId, TopicFilter};
-use overlay_core::time::{Millis, Time};
-use overlay_core::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, StaleSession, Update, View};
+use overlay_protocol::identity::{TenantId, TopicFilter};
+use overlay_protocol::time::{Millis, Time};
+use overlay_protocol::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, StaleSession, Update, View};
 use overlay_service::restart::catch_panic;
 use overlay_transport::clock::Clock;
 use tokio::sync::Notify;

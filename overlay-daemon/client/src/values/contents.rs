@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use overlay_core::object::ObjectName;
+use overlay_protocol::object::ObjectName;
 use tokio::io::AsyncRead;
 
 use super::error::ValueError;

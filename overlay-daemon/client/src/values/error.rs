@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_core::values::{StaleSession, WriteError};
+use overlay_protocol::values::{StaleSession, WriteError};
 
 use crate::error::{Rejection, SessionError, SpecialRejection};
 use crate::objects::ObjectError;

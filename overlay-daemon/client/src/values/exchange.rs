@@ -6,13 +6,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use overlay_core::control::json;
-use overlay_core::counts::Cause;
-use overlay_core::frame::Flags;
-use overlay_core::identity::{Incarnation, Topic, TopicFilter};
-use overlay_core::record::COMMITS_SINCE;
-use overlay_core::time::Time;
-use overlay_core::values::{self, Drafts, Entry, Request, Scope, Update, Version, View, Write, WriteError, WriteId};
+use overlay_protocol::control::json;
+use overlay_protocol::counts::Cause;
+use overlay_protocol::frame::Flags;
+use overlay_protocol::identity::{Incarnation, Topic, TopicFilter};
+use overlay_protocol::record::COMMITS_SINCE;
+use overlay_protocol::time::Time;
+use overlay_protocol::values::{
+    self, Drafts, Entry, Request, Scope, Update, Version, View, Write, WriteError, WriteId,
+};
 use tokio::time::{Instant, timeout};
 
 use super::error::{MALFORMED, ValueError};

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::control::MAX_TOPICS;
-use overlay_core::identity::{Topic, TopicFilter};
-use overlay_core::values::{Answer, Unknown};
+use overlay_protocol::control::MAX_TOPICS;
+use overlay_protocol::identity::{Topic, TopicFilter};
+use overlay_protocol::values::{Answer, Unknown};
 use tokio::time::{Instant, timeout};
 
 use super::cache::CopyRoom;

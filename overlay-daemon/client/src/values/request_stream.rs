@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::{Incarnation, TenantId};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::{Incarnation, TenantId};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -140,7 +140,7 @@ async fn within_silence<T>(sending: impl Future<Output = Result<T, SessionError>
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::codec;
+    use overlay_protocol::codec;
     use tokio::time::sleep;
 
     use super::*;

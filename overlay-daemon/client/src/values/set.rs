@@ -1,7 +1,7 @@
 //! Collects many values for one request, already in the compact form in which they are sent.
 
-use overlay_core::identity::Topic;
-use overlay_core::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES};
+use overlay_protocol::identity::Topic;
+use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES};
 
 use super::error::ValueError;
 use crate::objects::ObjectInfo;

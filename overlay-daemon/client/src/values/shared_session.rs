@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::{Incarnation, TenantId};
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::{Incarnation, TenantId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::connection::endpoint::AnySession;

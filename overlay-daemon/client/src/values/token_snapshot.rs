@@ -5,8 +5,8 @@
 //! any time, so these checks work on a snapshot.
 
 use bytes::Bytes;
-use overlay_core::grant::Claims;
-use overlay_core::identity::TopicFilter;
+use overlay_protocol::grant::Claims;
+use overlay_protocol::identity::TopicFilter;
 
 use super::error::ValueError;
 use crate::token::{Token, decode_claims};

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use overlay_core::object::ObjectName;
-use overlay_core::values::{self, Entry, NEVER, Unknown, Version, WriteId};
+use overlay_protocol::object::ObjectName;
+use overlay_protocol::values::{self, Entry, NEVER, Unknown, Version, WriteId};
 
 use crate::doubt::Doubt;
 

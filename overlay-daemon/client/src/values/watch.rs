@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use overlay_core::time::Time;
-use overlay_core::values::{self, Answer, Kind, Mirror, ReadError, Reader};
+use overlay_protocol::time::Time;
+use overlay_protocol::values::{self, Answer, Kind, Mirror, ReadError, Reader};
 use tokio::sync::{Notify, watch};
 
 use super::cache::{Feed, OpenedReader};

@@ -5,9 +5,9 @@
 
 use std::pin::pin;
 
-use overlay_core::identity::{MAX_TOPIC_BYTES, Topic, TopicFilter};
-use overlay_core::object::ObjectName;
-use overlay_core::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES, Scope, Version, Write};
+use overlay_protocol::identity::{MAX_TOPIC_BYTES, Topic, TopicFilter};
+use overlay_protocol::object::ObjectName;
+use overlay_protocol::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES, Scope, Version, Write};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::error::{MALFORMED, ValueError};

@@ -34,7 +34,6 @@
 //! | requests for objects, and capacity for them | `transfer/client.rs`, `transfer/copies/capacity.rs` |
 //! | capacity for values, and their pending writes | `values/storage/capacity.rs`, `values/writes/` |
 
-mod token_bucket;
 pub(crate) mod request_kind;
 mod quota;
 pub(crate) mod volume;
@@ -44,4 +43,3 @@ pub(crate) mod window;
 pub(crate) mod throttle;
 
 pub use quota::{Quota, Scope};
-pub use token_bucket::TokenBucket;

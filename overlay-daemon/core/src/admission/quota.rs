@@ -1,10 +1,10 @@
 //! Limits on rates and on requests in flight (I-9). Checked before a request costs anything.
 
-use super::token_bucket::TokenBucket;
 use crate::config::Overlay;
 use crate::percent::utilization;
 use crate::status::{Rejection, Status};
 use crate::time::Millis;
+use crate::token_bucket::TokenBucket;
 
 pub(crate) const RETRY_SOON_MS: u64 = 50;
 

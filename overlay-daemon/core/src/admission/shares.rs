@@ -16,7 +16,6 @@
 
 use super::quota::{Quota, RETRY_SOON_MS, Scope, Stalls};
 use super::throttle::Usages;
-use super::token_bucket::TokenBucket;
 use super::volume::Volume;
 use crate::application::ApplicationName;
 use crate::config::{Application, DaemonConfig};
@@ -24,6 +23,7 @@ use crate::grant::Principal;
 use crate::identity::SpiffeId;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
+use crate::token_bucket::TokenBucket;
 
 /// Borrowing is allowed only while the daemon's *utilization* is below this. That is the higher of two percentages: the
 /// slots that are taken, and the fill of the least full outbox of a peer.

@@ -2,11 +2,12 @@
 
 use super::congestion::{Congestion, max_lead_bytes};
 use super::delivery::receive::choose_lane;
-use super::push::confirmations::{CONFIRM_MS, Confirmations};
+use super::push::confirmations::Confirmations;
 use super::state::context::Context;
 use crate::admission::throttle::{Bottleneck, Path};
 use crate::admission::window::Ceiling;
 use crate::identity::TenantId;
+use crate::limits::CONFIRM_MS;
 use crate::message::Envelope;
 
 /// The path of a message. None for a repetition that would meet a bottleneck, since it adds no traffic.

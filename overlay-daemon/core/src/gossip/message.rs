@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::admission::usage::Usage;
 use crate::footprint::{allocation, in_arc};
 use crate::identity::TenantId;
-use crate::message::{Digest, Envelope, MessageId, Origin};
+use crate::message::{Envelope, MessageId, Origin};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::Label;
 use crate::time::Millis;
@@ -92,10 +92,4 @@ impl Message {
 /// Narrows an age or a count to its field in a record.
 pub(super) fn saturating_u32(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
-}
-
-/// The BLAKE3-256 of a payload.
-#[must_use]
-pub fn digest(payload: &[u8]) -> Digest {
-    blake3::hash(payload).into()
 }

@@ -124,10 +124,10 @@ use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::transfer::{Event, Naming};
 
-pub use crate::admission::request_kind::Route;
 pub use crate::admission::shares::ApplicationStats;
 pub use crate::admission::throttle::throttling_advice;
 pub use crate::admission::volume::Volume;
+pub use crate::route::Route;
 pub use crate::routine::STOPPING;
 pub use members::Overload;
 pub use model::events::{Arrival, CredentialExpiry, GossipFrames, NewSession, Output, SessionId};

@@ -124,7 +124,7 @@ fn one_mebibyte_arrives_complete_in_chunks() {
     let subscribers: Vec<_> = (0..3).map(|node| sim.subscriber(node)).collect();
     let publisher = sim.publisher(0);
     let payload: Bytes = (0..1_048_576_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>().into();
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     publish(&mut sim, 0, publisher, 1, &begin(1_048_576, hash));
     for piece in split_chunks(&payload, hash) {
         publish(&mut sim, 0, publisher, 1, &Publish::Chunk(piece));
@@ -464,7 +464,7 @@ fn the_smallest_lane_takes_the_largest_message() {
     let subscriber = sim.subscriber(1);
     let publisher = sim.publisher(0);
     let payload = Bytes::from(vec![5; 1_048_576]);
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     publish(&mut sim, 0, publisher, 1, &begin(1_048_576, hash));
     for piece in split_chunks(&payload, hash) {
         publish(&mut sim, 0, publisher, 1, &Publish::Chunk(piece));

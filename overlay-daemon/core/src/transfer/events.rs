@@ -109,9 +109,6 @@ pub enum Command {
     Reject(StreamId, Rejection, String),
 }
 
-/// The last warning of a daemon that has [unpaired](ObjectStats::unpaired) objects.
-pub const STOPPING_WITH_ONLY_COPIES: &str = "stopping with objects that no peer keeps";
-
 /// A problem for the log. No warning contains the name of an object, since the name is all that it takes to read it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Warning {

@@ -50,7 +50,7 @@ mod engine;
 
 pub use copies::{Disk, LaterFormat};
 pub use engine::{Engine, Outcome};
-pub use events::{Command, Event, Naming, ObjectStats, Peers, Purpose, STOPPING_WITH_ONLY_COPIES, StreamId, Warning};
+pub use events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
 pub(crate) use pieces::to_ranges;
 
 #[cfg(test)]

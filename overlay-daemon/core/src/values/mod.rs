@@ -16,7 +16,7 @@
 //!   object any more (`server::objects`).
 //! - A *source* is a program that has the authoritative data of a prefix. It writes all its keys at once, with a *fill*
 //!   or a *replace* (`records::client_record`). That leaves a *mark*, an entry which says that the prefix is complete:
-//!   a key without a value there is really absent, and not lost (`storage::marks`). A prefix that is not complete is
+//!   a key without a value there is really absent, and not lost (`model::marks`). A prefix that is not complete is
 //!   *unknown*.
 //! - A replace also leaves a *cutoff*, which deletes all older keys of its prefix (`storage::notes`).
 //! - A *purge* removes tombstones early, to free capacity. Its *fence* is a time. Writes with a version up to that time
@@ -27,7 +27,7 @@
 //! - The *time of the mesh* is the median of the clocks of a daemon and its peers (`freshness::clock`).
 //! - A write is *confirmed* once a peer of the accepting daemon has it too (`replication`).
 //! - A daemon's *standing* tells readers how far to trust it (`records::standing`). Its *horizon* is the part that says
-//!   since when the mesh has lost no write. Values are only in memory, so older ones may be gone (`storage::horizon`).
+//!   since when the mesh has lost no write. Values are only in memory, so older ones may be gone (`model::horizon`).
 //! - The operator tells file followers in a *target* which version to have, and each says in a *report* which version
 //!   it has applied. Both are values under reserved prefixes (`model::targets`, `model::reports`).
 //!
@@ -35,7 +35,8 @@
 //! a [`View`], with everything that it knows of the values. The view's `Mirror`s are copies of the keys that the client
 //! uses, which a daemon keeps up to date. Both sides are state machines without I/O.
 //!
-//! Each folder is a layer, which uses only the layers before it:
+//! Each folder is a layer, which uses only the layers before it. Those that a client needs are in `overlay-protocol`:
+//! `model`, `cache`, `client`, and half of `records`.
 //!
 //! | Layer | Subject |
 //! | --- | --- |
@@ -49,36 +50,16 @@
 //! | `cache` | A client's copy of the keys that it uses |
 //! | `client` | How a client answers the reads of its application, and how it writes |
 
-mod model;
 mod storage;
+#[allow(hidden_glob_reexports, reason = "it adds the records of peers to those of clients")]
 mod records;
 mod freshness;
 mod replication;
 mod writes;
 mod server;
-mod cache;
-mod client;
 
-pub use cache::interests::{MAX_WATCHED_KEYS, ReadError, ReaderId};
-pub use cache::mirror::reading::Reader;
-pub use cache::mirror::{MOVE_MS, Mirror, StaleSession};
-pub use cache::selection::{Mode, Step};
-pub use cache::state::{Answer, Change, State};
-pub use client::drafts::Drafts;
-pub use client::view::{MirrorId, View};
-pub use client::write::{Write, WriteError, WriteId, begin, handle_begun};
-pub use freshness::promise::CURRENT_MS;
-pub use model::entry::{Entry, InvalidVersion, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
-pub use model::wire::{Batch, BatchContents};
-pub use records::client_record::{KeyChange, Request, Scope, Update};
+pub use overlay_protocol::values::*;
 pub use records::peer_record::RECORD_KIND;
-pub use records::standing::{ClientVersion, Standing, Unknown};
 pub use server::engine::Engine;
-pub use server::stats::ValueStats;
 pub use server::tenant::Caller;
 pub use server::watchers::Outboxes;
-pub use storage::horizon::Horizon;
-pub use storage::marks::Unfilled;
-pub use writes::writer::UNCONFIRMED;
-
-pub use crate::object::LEASE_MS;

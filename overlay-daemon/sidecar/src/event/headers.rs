@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use overlay_client::Headers;
-use overlay_core::application;
-pub(crate) use overlay_core::message::MAX_HEADERS_BYTES;
+use overlay_protocol::application;
+pub(crate) use overlay_protocol::message::MAX_HEADERS_BYTES;
 
 /// What is left for the headers of a message if the daemon adds the longest name of an application.
 pub(crate) const MAX_NAMED_HEADERS_BYTES: usize = MAX_HEADERS_BYTES - application::MAX_HEADER_BYTES;

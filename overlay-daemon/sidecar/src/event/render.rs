@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use overlay_client::{Headers, ReceivedMessage, Topic};
-use overlay_core::application::ApplicationName;
-use overlay_core::message::{Envelope, MessageId};
+use overlay_protocol::application::ApplicationName;
+use overlay_protocol::message::{Envelope, MessageId};
 use serde_json::Value;
 
 use super::attributes::{self, Attributes, CARRIED, EVENT_ID, Notice, POSITION};

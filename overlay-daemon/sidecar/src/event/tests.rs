@@ -6,7 +6,7 @@ use axum::http::HeaderValue;
 use bytes::Bytes;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{ReceivedMessage, TenantId};
-use overlay_core::application::{HEADER, NAMED};
+use overlay_protocol::application::{HEADER, NAMED};
 use serde_json::{Value, json};
 
 use super::*;
@@ -272,7 +272,7 @@ fn a_publisher_cannot_name_its_application() {
 
     let mut envelope = envelope(1, forged.len(), blake3::hash(&forged).into());
     let named = Arc::make_mut(&mut envelope);
-    named.attributes = overlay_core::application::NAMED;
+    named.attributes = overlay_protocol::application::NAMED;
     named.headers = Value::from_iter([STRUCTURED, ("overlay-application", "cart")]).to_string().into();
     let line = message(&ReceivedMessage { origin: ORIGIN, envelope, payload: forged.into() }, OctetStream::Base64);
     assert!(line.contains(r#""overlayapplication":"cart""#), "{line}");
@@ -281,7 +281,7 @@ fn a_publisher_cannot_name_its_application() {
 #[test]
 fn an_event_has_nothing_of_the_message_before_it() {
     let named = r#"{"overlay-application":"shop","traceparent":"00-1"}"#;
-    let is_named = overlay_core::application::NAMED;
+    let is_named = overlay_protocol::application::NAMED;
     let large = "x".repeat(20_000);
     let mut renderer = Renderer::new(OctetStream::Base64);
     for (headers, attributes, time_ms, payload) in
@@ -291,7 +291,7 @@ fn an_event_has_nothing_of_the_message_before_it() {
         Arc::make_mut(&mut envelope).headers = headers.into();
         Arc::make_mut(&mut envelope).attributes = attributes;
         let id = envelope.id(TenantId(0));
-        let origin = overlay_core::message::Origin { time_ms, ..ORIGIN };
+        let origin = overlay_protocol::message::Origin { time_ms, ..ORIGIN };
         let received = ReceivedMessage { origin, envelope, payload: payload.to_owned().into() };
         assert_eq!(renderer.message(&received, id), message(&received, OctetStream::Base64));
     }

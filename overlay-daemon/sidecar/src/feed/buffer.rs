@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use overlay_core::subscriber::{self, Cursor, Doubt, Position, Read, Reader};
+use overlay_protocol::subscriber::{self, Cursor, Doubt, Position, Read, Reader};
 use overlay_sync::ByteCounter;
 
 use super::topics::Topics;
@@ -138,9 +138,9 @@ impl Buffer {
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::counts::Cause;
-    use overlay_core::identity::Incarnation;
-    use overlay_core::message::{MessageId, PublisherId};
+    use overlay_protocol::counts::Cause;
+    use overlay_protocol::identity::Incarnation;
+    use overlay_protocol::message::{MessageId, PublisherId};
 
     use super::*;
 

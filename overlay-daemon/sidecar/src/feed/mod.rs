@@ -12,7 +12,7 @@
 //! to the newest live feed of its token once that misses and repeats nothing, and a feed ends with its last reader.
 //! If the task of a feed panics, its readers resume in a replay, and are not current until that has caught up.
 //!
-//! [`overlay_core::subscriber`] decides where a reader may join a feed, and what it gets. The tasks and wakers are here.
+//! [`overlay_protocol::subscriber`] decides where a reader may join a feed, and what it gets. The tasks and wakers are here.
 
 mod topics;
 mod buffer;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use overlay_core::subscriber::{self, Doubt, Position, Start};
+use overlay_protocol::subscriber::{self, Doubt, Position, Start};
 use overlay_sync::CountedBytes;
 use tokio::time::{Instant, timeout};
 

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use axum::http::StatusCode;
 use overlay_client::Client;
-use overlay_core::counts::Cause;
-use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_protocol::counts::Cause;
+use overlay_protocol::subscriber::{Doubt, JoinPoint, Position, Start};
 use overlay_service::budget::Budget;
 
 use super::topics::Topics;

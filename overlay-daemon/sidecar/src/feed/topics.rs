@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use overlay_client::{Topic, TopicFilter};
-use overlay_core::control::{MAX_CONTROL_BYTES, MAX_TOPICS};
+use overlay_protocol::control::{MAX_CONTROL_BYTES, MAX_TOPICS};
 
 /// So many filters of this length fit into a START, even if JSON escapes each byte.
 const SHORT_BYTES: usize = MAX_CONTROL_BYTES / MAX_TOPICS / 2 - 8;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update};
-use overlay_core::counts::Cause;
-use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_protocol::counts::Cause;
+use overlay_protocol::subscriber::{Doubt, JoinPoint, Position, Start};
 use overlay_service::budget::{Budget, Priority};
 use overlay_service::restart::{self, Panicked, catch_panic};
 use overlay_sync::CountedBytes;

@@ -1,7 +1,7 @@
 //! How the sidecar and `sub` say whether a subscription or a value is current.
 
 use axum::http::HeaderName;
-use overlay_core::subscriber::Doubt;
+use overlay_protocol::subscriber::Doubt;
 use serde::Serialize;
 
 use crate::format::time::rfc3339;

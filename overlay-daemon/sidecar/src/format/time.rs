@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_core::object::TTL_MS;
+use overlay_protocol::object::TTL_MS;
 pub use overlay_service::duration::parse as parse_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -5,7 +5,7 @@ use std::io::Write;
 use base64::engine::general_purpose::STANDARD;
 use base64::write::EncoderWriter;
 use encoding_rs::UTF_8;
-use overlay_core::values::{Change, Entry, Kind, NEVER, State};
+use overlay_protocol::values::{Change, Entry, Kind, NEVER, State};
 use overlay_service::excerpt::excerpt;
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_core::counts::Cause;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::freshness::FRESH_MS;
-use overlay_core::values::Request;
+use overlay_protocol::counts::Cause;
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::freshness::FRESH_MS;
+use overlay_protocol::values::Request;
 use tokio::time::Instant;
 
 /// A later answer to a ping does not keep a client current.

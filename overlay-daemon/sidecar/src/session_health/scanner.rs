@@ -1,8 +1,8 @@
 //! Finds the frames in one direction of a session, and keeps only their first bytes.
 
 use bytes::BytesMut;
-use overlay_core::codec::{self, FrameError};
-use overlay_core::frame::{Frame, HEADER_LEN};
+use overlay_protocol::codec::{self, FrameError};
+use overlay_protocol::frame::{Frame, HEADER_LEN};
 
 /// Splits bytes into frames, and truncates each of them.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use overlay_core::codec;
-use overlay_core::counts::Cause;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::TenantId;
+use overlay_protocol::codec;
+use overlay_protocol::counts::Cause;
+use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_protocol::identity::TenantId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::advance;
 

@@ -23,7 +23,7 @@ use std::time::Duration;
 use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use overlay_client::{ValueState, Values};
-use overlay_core::values::Entry;
+use overlay_protocol::values::Entry;
 
 use super::Sidecar;
 use super::authorization::BearerToken;

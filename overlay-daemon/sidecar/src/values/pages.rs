@@ -7,7 +7,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use overlay_core::values::{Entry, Version};
+use overlay_protocol::values::{Entry, Version};
 use overlay_service::budget::{Budget, Priority};
 use overlay_sync::CountedBytes;
 
@@ -105,7 +105,7 @@ fn hash(key: &str) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::values::Kind;
+    use overlay_protocol::values::Kind;
     use overlay_sync::ByteCounter;
 
     use super::*;

@@ -7,8 +7,8 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use overlay_client::{ObjectName, Topic, Value, ValueError, ValueState};
-use overlay_core::counts::Cause;
-use overlay_core::values::NEVER;
+use overlay_protocol::counts::Cause;
+use overlay_protocol::values::NEVER;
 use overlay_service::budget::Priority;
 use tokio::time::timeout;
 

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use overlay_client::{TopicFilter, Watch};
-use overlay_core::values::Change;
+use overlay_protocol::values::Change;
 use overlay_service::excerpt::excerpt;
 use overlay_sync::CountedBytes;
 use serde_json::json;

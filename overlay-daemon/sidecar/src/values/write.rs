@@ -8,7 +8,7 @@ use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::TryStreamExt;
-use overlay_core::values::MAX_CONTENT_BYTES;
+use overlay_protocol::values::MAX_CONTENT_BYTES;
 use tokio_util::io::StreamReader;
 
 use super::parameters::Parameters;

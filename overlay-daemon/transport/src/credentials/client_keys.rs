@@ -4,8 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use overlay_core::config;
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::config;
+use overlay_protocol::identity::SpiffeId;
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::{ClientConfig, Side};
 

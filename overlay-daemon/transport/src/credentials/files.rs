@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use overlay_core::config;
-use overlay_core::frame::MAX_TOKEN_BYTES;
+use overlay_protocol::config;
+use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use zeroize::Zeroizing;
 
 use super::text::decode_text;

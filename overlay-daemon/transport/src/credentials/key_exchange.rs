@@ -1,6 +1,6 @@
 //! The key exchange of a TLS handshake: what a policy allows, and what a handshake agreed on.
 
-use overlay_core::config::KeyExchange;
+use overlay_protocol::config::KeyExchange;
 use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{CommonState, NamedGroup};

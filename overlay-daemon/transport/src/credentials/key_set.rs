@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use overlay_core::grant::{PeerTokens, TokenKey, VersionedClaims};
-use overlay_core::identity::SpiffeId;
-use overlay_core::status::Rejection;
+use overlay_protocol::grant::{PeerTokens, TokenKey, VersionedClaims};
+use overlay_protocol::identity::SpiffeId;
+use overlay_protocol::status::Rejection;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig, Side};
 

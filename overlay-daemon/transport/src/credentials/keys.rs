@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use overlay_core::config::{KeyExchange, Peer, Tls, Token};
-use overlay_core::identity::{SpiffeId, TenantId};
-use overlay_core::time::Millis;
+use overlay_protocol::config::{KeyExchange, Peer, Tls, Token};
+use overlay_protocol::identity::{SpiffeId, TenantId};
+use overlay_protocol::time::Millis;
 use tokio::sync::watch;
 
 use super::files::{Contents, KeyFiles, KmsError};

@@ -1,6 +1,6 @@
 //! The identity and expiry of a certificate. Signatures are checked elsewhere.
 
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 

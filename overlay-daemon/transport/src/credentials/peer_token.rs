@@ -1,8 +1,8 @@
 //! Checks the token that a daemon presents to its peers, as they do.
 
-use overlay_core::grant::{Action, Grant, PeerTokens, Principal, SignedBy};
-use overlay_core::identity::{SpiffeId, TenantId};
-use overlay_core::status::Rejection;
+use overlay_protocol::grant::{Action, Grant, PeerTokens, Principal, SignedBy};
+use overlay_protocol::identity::{SpiffeId, TenantId};
+use overlay_protocol::status::Rejection;
 
 use super::key_set::KeySet;
 

@@ -1,6 +1,6 @@
-use overlay_core::config::KeyExchange;
-use overlay_core::grant::Principal;
-use overlay_core::time::{Millis, Time};
+use overlay_protocol::config::KeyExchange;
+use overlay_protocol::grant::Principal;
+use overlay_protocol::time::{Millis, Time};
 
 use super::*;
 use crate::testing::{KeyVolume, NOW_MS};

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use overlay_core::config::KeyExchange;
+use overlay_protocol::config::KeyExchange;
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;

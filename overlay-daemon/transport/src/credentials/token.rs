@@ -1,13 +1,13 @@
 //! The public keys of capability tokens, and the check of a token's signature. What a token allows is
-//! decided by `overlay_core::grant`. A daemon cannot issue tokens.
+//! decided by `overlay_protocol::grant`. A daemon cannot issue tokens.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
-use overlay_core::grant::{Claims, TokenKey, VersionedClaims};
-use overlay_core::status::{Rejection, Status};
+use overlay_protocol::grant::{Claims, TokenKey, VersionedClaims};
+use overlay_protocol::status::{Rejection, Status};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

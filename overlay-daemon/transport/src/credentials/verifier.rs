@@ -3,10 +3,10 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use overlay_core::frame::MAX_TOKEN_BYTES;
-use overlay_core::grant::{Grant, Principal, SignedBy};
-use overlay_core::status::{Rejection, Status};
-use overlay_core::time::{Millis, Time};
+use overlay_protocol::frame::MAX_TOKEN_BYTES;
+use overlay_protocol::grant::{Grant, Principal, SignedBy};
+use overlay_protocol::status::{Rejection, Status};
+use overlay_protocol::time::{Millis, Time};
 use overlay_sync::GenerationCache;
 use tokio::sync::watch;
 

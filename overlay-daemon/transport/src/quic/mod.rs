@@ -3,12 +3,12 @@
 //!
 //! quinn does not report the key exchange, so QUIC requires a policy that allows only the hybrid one.
 //! Data in flight is buffered in this process instead of the kernel, and bounded by flow control
-//! ([`QUIC_WINDOW_BYTES`] each way at first: see [`overlay_core::quic_window`]).
+//! ([`QUIC_WINDOW_BYTES`] each way at first: see [`overlay_protocol::quic_window`]).
 
 use std::sync::Arc;
 
-use overlay_core::memory::QUIC_WINDOW_BYTES;
-use overlay_core::quic_window::MAX_WINDOW_BYTES;
+use overlay_protocol::memory::QUIC_WINDOW_BYTES;
+use overlay_protocol::quic_window::MAX_WINDOW_BYTES;
 use quinn::{IdleTimeout, VarInt};
 
 mod endpoints;

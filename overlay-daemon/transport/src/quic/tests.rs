@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_core::config::KeyExchange;
-use overlay_core::quic_window::Borrower;
-use overlay_core::status::Reason;
-use overlay_core::transport::Transport;
+use overlay_protocol::config::KeyExchange;
+use overlay_protocol::quic_window::Borrower;
+use overlay_protocol::status::Reason;
+use overlay_protocol::transport::Transport;
 use quinn::crypto::rustls::QuicClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;

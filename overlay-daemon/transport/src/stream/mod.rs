@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use overlay_core::quic_window::Borrower;
+use overlay_protocol::quic_window::Borrower;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 mod windows;

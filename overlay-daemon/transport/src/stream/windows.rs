@@ -1,9 +1,9 @@
-//! Gives a QUIC connection the windows that [`overlay_core::quic_window`] chooses.
+//! Gives a QUIC connection the windows that [`overlay_protocol::quic_window`] chooses.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use overlay_core::quic_window::{Borrower, ReceiveWindow, SendWindow, WindowPool, WindowPools};
-use overlay_core::time::Millis;
+use overlay_protocol::quic_window::{Borrower, ReceiveWindow, SendWindow, WindowPool, WindowPools};
+use overlay_protocol::time::Millis;
 use quinn::VarInt;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_core::config::KeyExchange;
-use overlay_core::status::Reason;
+use overlay_protocol::config::KeyExchange;
+use overlay_protocol::status::Reason;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpListener;
 

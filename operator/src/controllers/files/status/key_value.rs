@@ -7,8 +7,8 @@
 //! the key, but that is about the old version. So no report counts until the survey shows the written version.
 
 use overlay_client::TopicFilter;
-use overlay_core::counts::Cause;
 use overlay_files::status::KeyStatus;
+use overlay_protocol::counts::Cause;
 
 use crate::controllers::files::observed::Observed;
 use crate::controllers::files::plan::{Plan, PlannedConfigMap};

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_core::config::MAX_PEERS;
-use overlay_core::counts::Cause;
+use overlay_protocol::config::MAX_PEERS;
+use overlay_protocol::counts::Cause;
 
 use crate::controllers::problem::truncate;
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;

@@ -14,7 +14,7 @@
 //! An image's name doesn't tell which release it contains. So `config_check.rs` asks the daemons when it checks that they
 //! have loaded their configuration, and `status.oldestDaemon` keeps the answer.
 
-use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
+use overlay_protocol::config::{DaemonConfig, MAX_PEERS, bounds};
 
 use crate::api::{MAX_SMALL_MESH, OverlayNode, Release};
 use crate::build::names;

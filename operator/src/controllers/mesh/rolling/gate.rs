@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use overlay_core::topology;
+use overlay_protocol::topology;
 
 use super::survey::Member;
 use super::value_gate::Risk;

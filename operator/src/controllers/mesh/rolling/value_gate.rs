@@ -20,7 +20,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use overlay_core::config::ValueLimits;
+use overlay_protocol::config::ValueLimits;
 
 use super::survey::Member;
 use crate::api::{OverlayNode, TlsSource};

@@ -18,7 +18,7 @@ mod stored;
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
-use overlay_core::grant::TOKEN_VERSION;
+use overlay_protocol::grant::TOKEN_VERSION;
 use serde_json::Value;
 
 pub(crate) use self::profile::MeshProfile;

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::{Resource, ResourceExt};
-use overlay_core::identity::NameError;
+use overlay_protocol::identity::NameError;
 use serde_json::json;
 
 use super::credentials::{MeshProfile, clients};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 
 use crate::api::OverlayNode;
 use crate::build::{self, names};

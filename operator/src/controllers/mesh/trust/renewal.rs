@@ -8,7 +8,7 @@
 use std::time::SystemTime;
 
 use kube::ResourceExt;
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_protocol::identity::{SpiffeId, TenantId};
 
 use super::credentials::{MeshProfile, ValidCredentials, reuse_or_issue};
 use super::distributed::Distributed;

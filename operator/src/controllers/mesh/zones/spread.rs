@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_core::topology;
+use overlay_protocol::topology;
 
 use super::survey::{Daemon, ZoneSurvey};
 use crate::api::OverlayNode;

@@ -1,6 +1,6 @@
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::Timestamp;
-use overlay_core::topology;
+use overlay_protocol::topology;
 use serde_json::json;
 
 use super::survey::Daemon;

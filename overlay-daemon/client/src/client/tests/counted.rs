@@ -1,8 +1,8 @@
 //! Subscriptions at a daemon that counts.
 
-use overlay_core::control::{Follow, LaterOperation, parse};
-use overlay_core::counts::{Cause, Counts, Serial};
-use overlay_core::record::{Label, Progress, Reached, Record};
+use overlay_protocol::control::{Follow, LaterOperation, parse};
+use overlay_protocol::counts::{Cause, Counts, Serial};
+use overlay_protocol::record::{Label, Progress, Reached, Record};
 
 use super::*;
 use crate::Update;

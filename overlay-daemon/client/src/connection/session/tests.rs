@@ -1,7 +1,7 @@
 //! Sessions with a scripted daemon.
 
-use overlay_core::frame::CHUNK_BYTES;
-use overlay_core::status::{self, Status};
+use overlay_protocol::frame::CHUNK_BYTES;
+use overlay_protocol::status::{self, Status};
 use tokio::time::advance;
 
 use super::*;

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
-use overlay_core::frame::AppProto;
-use overlay_core::identity::TenantId;
-use overlay_core::status::{self, Status};
+use overlay_protocol::frame::AppProto;
+use overlay_protocol::identity::TenantId;
+use overlay_protocol::status::{self, Status};
 
 use super::*;
 use crate::publish::backlog::{Backlog, WhenThrottled};

@@ -11,10 +11,10 @@ use crate::gossip::links::Link;
 use crate::gossip::repair::announce;
 use crate::gossip::repair::fetch::Fetcher;
 use crate::gossip::repair::overdue::review_deadlines;
-use crate::gossip::state::announce_timer::ANNOUNCE_MS;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
+use crate::limits::ANNOUNCE_MS;
 use crate::record::{Contact, Name, Stage};
 use crate::time::Millis;
 

@@ -18,13 +18,12 @@ use crate::gossip::links::LinkId;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::log;
 use crate::identity::TenantId;
+use crate::limits::CONFIRM_MS;
 use crate::message::MessageId;
 use crate::outbox::TrafficClass;
 use crate::record::Stage;
 use crate::time::Millis;
 
-/// How long a peer may take to confirm a message. The time begins anew whenever the queue before it advances.
-pub const CONFIRM_MS: u64 = 3_000;
 /// How long it may take in all, so that a peer that trickles can't hold a publisher for ever.
 const MAX_CONFIRM_MS: u64 = 30_000;
 /// How long the links count as full after a confirmation has waited in a queue even on the best one.

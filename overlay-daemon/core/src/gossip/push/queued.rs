@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::confirmations::CONFIRM_MS;
 use super::quiet;
 use crate::admission::usage::Usage;
 use crate::counts::Serial;
@@ -14,6 +13,7 @@ use crate::gossip::message::Message;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
+use crate::limits::CONFIRM_MS;
 use crate::message::Digest;
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{PageEntry, Range, Record};

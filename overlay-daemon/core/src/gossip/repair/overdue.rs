@@ -5,10 +5,11 @@
 use crate::counts::Serial;
 use crate::freshness::PONG_TIMEOUT_MS;
 use crate::gossip::links::{Exchange, LinkId};
-use crate::gossip::state::announce_timer::{ANNOUNCE_MS, MAX_ANNOUNCE_MS};
+use crate::gossip::state::announce_timer::MAX_ANNOUNCE_MS;
 use crate::gossip::state::context::Context;
 use crate::gossip::state::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
+use crate::limits::ANNOUNCE_MS;
 use crate::record::{Count, MAX_OVERDUE_SERIALS, Overdue, Record, Series};
 use crate::time::Millis;
 

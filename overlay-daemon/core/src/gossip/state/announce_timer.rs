@@ -3,13 +3,9 @@
 //!
 //! The price is a later first repair when a peer stops forwarding but keeps its connections open.
 
+use crate::limits::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
 use crate::time::{Deadline, Millis};
 
-/// How long a daemon collects changes before it announces them.
-pub const ANNOUNCE_MS: u64 = 100;
-/// How long it collects them in a calm mesh. Two announcements are at least twice as far apart there. A message that a
-/// peer asks for after that is still new enough to be pushed on, and is still in every log.
-pub const CALM_ANNOUNCE_MS: u64 = 300;
 /// The longest time for which a change waits for its announcement.
 pub(crate) const MAX_ANNOUNCE_MS: u64 = 2 * CALM_ANNOUNCE_MS;
 /// How long after the last disturbance a mesh is calm again.

@@ -3,6 +3,7 @@
 use super::scripted::*;
 use super::*;
 use crate::counts::Serial;
+use crate::limits::CONFIRM_MS;
 use crate::record::{Count, Item, Lag, LagReport, PageEntry, Range, Trace};
 
 fn publish(test: &mut Scripted, (envelope, payload): &Published) {

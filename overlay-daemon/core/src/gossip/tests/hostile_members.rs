@@ -2,6 +2,7 @@
 //! cause a loss. The honest ones must still deliver nothing twice, and report what they lose.
 
 use super::*;
+use crate::message::digest;
 use crate::record::{Count, Item, Label, Page, PageEntry, Range, Retirement, Table};
 
 /// A kind of false record.

@@ -3,6 +3,7 @@
 use super::scripted::*;
 use super::*;
 use crate::counts::Cause;
+use crate::message::digest;
 use crate::record::{LogFrame, LogPage, Next};
 
 fn frame(message: &Published) -> LogFrame {

@@ -4,6 +4,7 @@ use super::scripted::*;
 use super::*;
 use crate::counts::Cause;
 use crate::freshness::Freshness;
+use crate::limits::ANNOUNCE_MS;
 use crate::record::{Contact, Item, Label, Name, Overdue, Row, Series};
 
 fn cause(test: &Scripted) -> Option<Cause> {

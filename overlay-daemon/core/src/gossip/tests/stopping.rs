@@ -2,6 +2,7 @@
 
 use super::scripted::*;
 use super::*;
+use crate::limits::ANNOUNCE_MS;
 use crate::record::{Contact, Item, Row, Stage};
 
 /// A link tells its new row. It has live sessions with the engine, and with the peers of these other links.

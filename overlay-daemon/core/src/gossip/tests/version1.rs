@@ -1,5 +1,6 @@
 //! One engine with a link to a daemon of version 1.
 
+use crate::message::digest;
 use bytes::BufMut;
 
 use super::older::among_older;

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::peer_problem::PeerProblem;
-use crate::admission::request_kind::Route;
 use crate::config::PeerIndex;
 use crate::counts::Cause;
 use crate::gossip::Bottleneck;
 use crate::grant::Principal;
 use crate::identity::Incarnation;
 use crate::memory::QUIC_BYTES;
+use crate::route::Route;
 use crate::status::Reason;
 use crate::time::{Millis, Time};
 use crate::transport::Transport;

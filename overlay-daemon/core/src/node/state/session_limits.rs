@@ -3,13 +3,13 @@
 //! Two of them limit the other end: its [useless frames](crate::flood), and its gossip if it is a peer. The third is
 //! this daemon's own backoff after the peer has rejected a stream.
 
-use crate::admission::TokenBucket;
 use crate::admission::throttle::Usages;
 use crate::backoff::{Backoff, Jitter, MAX_DELAY_MS};
 use crate::flood::{FloodGuard, FloodVerdict};
 use crate::record::Record;
 use crate::session::State;
 use crate::time::Millis;
+use crate::token_bucket::TokenBucket;
 
 /// Gossip records per second that a peer may send besides messages and chunks.
 const RECORDS_PER_SECOND: u32 = 1_000;

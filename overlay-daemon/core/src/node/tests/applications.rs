@@ -73,7 +73,7 @@ fn each_chunk_counts_for_an_application_even_beyond_its_rate() {
     let mut sim = mesh(1, Some(1));
     let loud = publisher(&mut sim, "loud");
     let payload = Bytes::from(vec![7; 1 << 20]);
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     // The rejected attempts in between cost nothing.
     for (pause_ms, accepted) in [(1_000, 1), (8_000, 1), (7_000, 1), (1_000, 2), (8_000, 2), (7_000, 2), (1_000, 3)] {
         sim.run(pause_ms);
@@ -89,7 +89,7 @@ fn each_chunk_counts_for_an_application_even_beyond_its_rate() {
 /// Begins an upload of 1 MiB in each session, calls `meanwhile`, and then completes them.
 fn upload_together(sim: &mut Sim, sessions: &[SessionId], meanwhile: impl FnOnce(&mut Sim)) {
     let payload = Bytes::from(vec![7; 1 << 20]);
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     for id in sessions {
         publish(sim, 0, *id, 3, &begin(payload.len(), hash));
     }

@@ -38,7 +38,7 @@ fn a_compressed_message_is_delivered_uncompressed() {
     let event = sim.client_frames(0, subscriber).pop().unwrap();
     assert!(event.flags.has(Flags::APP_E2E) && !event.flags.has(Flags::COMP));
     let [Record::Message { envelope, .. }] = &delivered(&[event])[..] else { panic!("no message") };
-    assert_eq!((envelope.attributes, envelope.hash), (1, crate::gossip::digest(text.as_bytes())));
+    assert_eq!((envelope.attributes, envelope.hash), (1, crate::message::digest(text.as_bytes())));
 }
 
 /// Z3, Z1: a payload that cannot be decompressed is rejected on its stream, together with the upload it
@@ -48,7 +48,7 @@ fn z1_z3_a_corrupt_payload_is_rejected_once() {
     let mut sim = Sim::new(1);
     let publisher = sim.publisher(0);
     let payload: Bytes = vec![9; CHUNK_BYTES + 1].into();
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     publish(&mut sim, 0, publisher, 1, &Publish::begin(65_537, hash));
     sim.client_sends(0, publisher, request(Flags::COMP, Bytes::from_static(b"broken")));
     for chunk in split_chunks(&payload, hash) {
@@ -108,7 +108,7 @@ fn ack_req_is_answered_with_the_window() {
     let mut sim = Sim::new(1);
     let publisher = sim.publisher(0);
     let payload: Bytes = vec![9; CHUNK_BYTES + 1].into();
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     let mut records = split_chunks(&payload, hash).map(Publish::Chunk).collect::<Vec<_>>();
     records.insert(0, Publish::begin(65_537, hash));
     records.insert(0, message("small"));

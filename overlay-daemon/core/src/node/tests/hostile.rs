@@ -311,7 +311,7 @@ fn g1_a_flooding_peer_leaves_room_for_local_messages() {
                 previous,
                 headers: Bytes::new(),
                 size: 5,
-                hash: crate::gossip::digest(&payload),
+                hash: crate::message::digest(&payload),
             };
             previous = envelope.id(TenantId(0));
             let origin = Origin { daemon: Incarnation(77), time_ms: 0 };

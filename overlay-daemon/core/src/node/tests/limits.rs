@@ -258,7 +258,7 @@ fn s5_a_subscription_ends_after_its_messages() {
     let publisher = sim.publisher(0);
     sim.stall(0, subscriber, true);
     let payload = Bytes::from(vec![3; MAX_MESSAGE_BYTES]);
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     for n in 0..100 {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         if n % 5 == 0 {

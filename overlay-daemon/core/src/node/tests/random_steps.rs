@@ -110,7 +110,7 @@ fn frames_of(size: usize, n: usize, comp: bool, ack: bool) -> Vec<Frame> {
     let mut bytes = vec![0; size];
     blake3::Hasher::new().update(&n.to_be_bytes()).finalize_xof().fill(&mut bytes);
     let payload = Bytes::from(bytes);
-    let hash = crate::gossip::digest(&payload);
+    let hash = crate::message::digest(&payload);
     let records: Vec<Publish> = if size <= crate::frame::CHUNK_BYTES {
         vec![message(payload)]
     } else {

@@ -200,7 +200,7 @@ fn latency_includes_the_wait_for_a_peer() {
     for (route, requests) in [(Route::Publish, 2), (Route::ValueReport, 1)] {
         let latencies = sim.latencies_ms(0, route);
         assert_eq!(latencies.len(), requests, "{route:?}");
-        assert!(latencies[requests - 1] >= crate::gossip::CONFIRM_MS, "{route:?}: {latencies:?}");
+        assert!(latencies[requests - 1] >= crate::limits::CONFIRM_MS, "{route:?}: {latencies:?}");
     }
     assert_eq!(sim.rejected(0, Reason::Degraded), 2);
 }

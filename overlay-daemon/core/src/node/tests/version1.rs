@@ -85,7 +85,7 @@ fn a_client_of_version_1_is_served_as_before() {
     assert_eq!(payload[..], zeros);
 
     let large = Bytes::from(vec![7; CHUNK_BYTES + 1]);
-    let hash = crate::gossip::digest(&large);
+    let hash = crate::message::digest(&large);
     send(&mut sim, publisher, 3, &[&[1][..], &65_537_u32.to_be_bytes(), &hash].concat());
     for chunk in split_chunks(&large, hash) {
         send(&mut sim, publisher, 3, &Publish::Chunk(chunk).encode());

@@ -13,9 +13,8 @@
 //! 3. While `MeshClock::is_unsure_of` a peer, it requests further comparisons from that peer.
 
 use crate::time::{Millis, Time};
+use crate::values::model::bounds::MAX_SKEW_MS;
 
-/// Clocks that differ by more than this are far apart. A daemon that is far from most of its peers refuses writes.
-pub(crate) const MAX_SKEW_MS: u64 = 30_000;
 /// Clocks that differ by no more than this agree. If this daemon's clock jumps by more, each peer gets a
 /// record with the new time.
 pub(crate) const TOLERANCE_MS: u64 = 1_000;

@@ -19,9 +19,8 @@ use crate::freshness::FRESH_MS;
 use crate::gossip::{MAX_ANNOUNCE_MS, MAX_LAG_MS};
 use crate::subscriber::GRACE_MS;
 use crate::time::TICK_MS;
+use crate::values::model::bounds::CURRENT_MS;
 
-/// The promise: a reader that is current has every write that was confirmed this long ago.
-pub const CURRENT_MS: u64 = 10_000;
 /// The part of `CURRENT_MS` that is left for news to cross the mesh and reach the client.
 const TRANSIT_MS: u64 = 1_000;
 

@@ -12,9 +12,9 @@ use super::hop_countdown::HopCountdown;
 use super::offer::{Offer, Want};
 use crate::counts::Serial;
 use crate::values::model::entry::Entry;
+use crate::values::model::horizon::Horizon;
 use crate::values::model::wire::{Batch, pack, unpack};
 use crate::values::storage::accounting::{BUCKETS, MAX_BUCKETS};
-use crate::values::storage::horizon::Horizon;
 use crate::values::storage::notes::Note;
 use crate::values::storage::purge::PurgeAgreement;
 

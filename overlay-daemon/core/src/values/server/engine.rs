@@ -8,7 +8,7 @@
 
 use super::objects::NamedObjects;
 use super::report_eviction;
-use super::stats::ValueStats;
+use super::stats::add_tenant;
 use super::tenant::{Caller, Tenant};
 use super::tenants::Tenants;
 use super::watchers::Outboxes;
@@ -22,6 +22,7 @@ use crate::time::{Millis, Time};
 use crate::transfer::{Command, Event, Naming, StreamId};
 use crate::values::freshness::promise::PAUSE_MS;
 use crate::values::model::entry::Entry;
+use crate::values::model::stats::ValueStats;
 use crate::values::records::client_record::{KeyChange, Request};
 use crate::values::records::peer_record::PeerRecord;
 use crate::values::replication::purging;
@@ -496,7 +497,7 @@ impl Engine {
             ..ValueStats::default()
         };
         for tenant in self.tenants.by_id.values() {
-            stats.add(&tenant.replica, limits);
+            add_tenant(&mut stats, &tenant.replica, limits);
             stats.watchers += tenant.watchers.len() as u64;
         }
         stats

@@ -18,12 +18,13 @@ use crate::values::model::wire::Batch;
 use crate::values::records::client_record::{CopyProgress, KeyChange, Request, Scope, UpdateHead};
 use crate::values::records::standing::ClientVersion;
 use crate::values::records::write_record::Offer;
+use crate::values::records::write_record::UNCONFIRMED;
 use crate::values::replication::admission;
 use crate::values::replication::replica::Replica;
 use crate::values::storage::table::TableContext;
 use crate::values::writes::versioning::Versioning;
 use crate::values::writes::write_rights::WriteRights;
-use crate::values::writes::writer::{UNCONFIRMED, WriteProtocol, WriteResult, WriteStart, Writer};
+use crate::values::writes::writer::{WriteProtocol, WriteResult, WriteStart, Writer};
 
 const NO_KEYS: Rejection = Rejection::new(Status::BadRequest, "a watch has 1 to 64 keys or prefixes");
 const NO_PREFIX: Rejection =

@@ -12,18 +12,14 @@
 //!
 //! | Module | Subject |
 //! | --- | --- |
-//! | `horizon` | The time since which the mesh has lost no write, to tell a deleted key from a lost one |
 //! | `notes` | Receipts and cutoffs: the effects of a request that its entries don't show |
-//! | `marks` | Whether a prefix with a source is complete |
 //! | `purge` | The agreement among daemons to remove tombstones early |
 //! | `capacity` | Whether a write fits, and which tombstones to purge if not |
 //! | `report_shares` | Shares the capacity for reports among applications |
 //! | `accounting` | Digests, totals and indexes, updated with each entry |
 //! | `table` | The values of one tenant at one daemon |
 
-pub(super) mod horizon;
 pub(super) mod notes;
-pub(super) mod marks;
 pub(super) mod purge;
 pub(super) mod capacity;
 pub(super) mod report_shares;

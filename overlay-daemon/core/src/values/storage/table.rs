@@ -10,14 +10,14 @@ use lru::LruCache;
 
 use super::accounting::{Accounting, BUCKETS, TableStats, compute_digests};
 use super::capacity::{Growth, Usage};
-use super::horizon::Horizon;
-use super::marks::{self, FillState, Unfilled};
 use super::notes::{Note, Notes, PrefixClocks};
 use super::purge::{PurgeAgreement, Watermark};
 use super::report_shares::ReportShares;
 use crate::config::ValueLimits;
 use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind, NEVER, Version};
+use crate::values::model::horizon::Horizon;
+use crate::values::model::marks::{self, FillState, Unfilled};
 use crate::values::model::reports::is_report;
 use crate::values::model::store::Store;
 

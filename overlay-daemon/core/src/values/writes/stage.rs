@@ -5,11 +5,11 @@
 
 use crate::identity::TopicFilter;
 use crate::values::model::entry::{Entry, Kind, Version};
+use crate::values::model::marks;
 use crate::values::model::reports::{WrittenKeys, is_report};
 use crate::values::records::client_record::Scope;
 use crate::values::records::write_record::{Stamping, Tagger};
 use crate::values::storage::capacity::{Growth, Usage};
-use crate::values::storage::marks;
 use crate::values::storage::notes::{Note, PrefixClocks};
 use crate::values::storage::table::{TableContext, ValueTable};
 

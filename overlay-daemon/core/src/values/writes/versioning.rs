@@ -17,7 +17,7 @@
 use super::stage::{StagedWrite, WriteClocks};
 use crate::identity::TopicFilter;
 use crate::status::{Refusal, Rejection, Status};
-use crate::values::freshness::clock::MAX_SKEW_MS;
+use crate::values::model::bounds::MAX_SKEW_MS;
 use crate::values::model::entry::{Entry, Kind, Version};
 use crate::values::model::filters::overlap;
 use crate::values::records::client_record::Scope;

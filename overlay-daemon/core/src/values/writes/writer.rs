@@ -15,7 +15,7 @@ use super::legacy_write::{self, LegacyWrite};
 use super::stage::StagedWrite;
 use super::write_rights::{MALFORMED, WriteRights};
 use crate::counts::Serial;
-use crate::gossip::CONFIRM_MS;
+use crate::limits::CONFIRM_MS;
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 use crate::values::model::entry::{Entry, MAX_CONTENT_BYTES};
@@ -50,8 +50,6 @@ const BUSY: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
 const PURGING: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
-/// The client recognises this exact text, and concludes that the write may have taken effect.
-pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
 
 /// What a client has asked for in its START.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ mod lines;
 use std::hash::{BuildHasher, RandomState};
 
 use overlay_client::{Topic, TopicFilter, ValueError, ValueSet, Values};
-use overlay_core::grant::{TARGET_PREFIX, is_target};
+use overlay_protocol::grant::{TARGET_PREFIX, is_target};
 use tokio::task::yield_now;
 
 use member::{Content, Member};

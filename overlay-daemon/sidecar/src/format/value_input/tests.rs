@@ -1,4 +1,4 @@
-use overlay_core::values::{Entry, Kind};
+use overlay_protocol::values::{Entry, Kind};
 
 use super::*;
 use crate::format::value_json::Encoder;

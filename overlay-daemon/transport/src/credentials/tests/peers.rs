@@ -1,7 +1,7 @@
 //! What a daemon presents to its peers, as they see it.
 
-use overlay_core::config::Peer;
-use overlay_core::identity::TenantId;
+use overlay_protocol::config::Peer;
+use overlay_protocol::identity::TenantId;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Verifying capability tokens.
 
-use overlay_core::status::Status;
+use overlay_protocol::status::Status;
 use serde_json::{Value, json};
 
 use super::*;
@@ -199,7 +199,7 @@ fn k6_a_token_that_is_too_long_is_not_parsed() {
         issuer.sign(&issuer.header().to_string(), &deep),
         "a".repeat(65_535),
     ] {
-        assert!(long.len() > overlay_core::frame::MAX_TOKEN_BYTES);
+        assert!(long.len() > overlay_protocol::frame::MAX_TOKEN_BYTES);
         assert_eq!(verify(&long).unwrap_err(), "the token is too long");
     }
     // The deepest and the widest claims that fit into 2,048 bytes.

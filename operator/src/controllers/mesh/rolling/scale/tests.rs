@@ -169,7 +169,7 @@ fn a_step_waits_for_a_missing_peer_of_a_removed_daemon() {
         TO_THREE.goes_on(&[up, up, up, missing, up]);
     }
     let ring = Shrinking { target: 4, fanout: 2, ..TO_THREE };
-    let peers_of_removed = &overlay_core::topology::plan(5, 2)[4];
+    let peers_of_removed = &overlay_protocol::topology::plan(5, 2)[4];
     for missing in 0..4 {
         let mut daemons = [ready().sessions(2); 5];
         daemons[missing as usize] = down();

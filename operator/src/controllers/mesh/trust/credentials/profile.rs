@@ -2,7 +2,7 @@
 //!
 //! This is unrelated to `spec.profile` of an OverlayNode.
 
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_protocol::identity::{SpiffeId, TenantId};
 
 use crate::build::MeshClient;
 use crate::controllers::mesh::trust::tls_source::CertificateMode;

@@ -6,7 +6,7 @@
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
-use overlay_core::identity::SpiffeId;
+use overlay_protocol::identity::SpiffeId;
 
 use crate::build;
 use crate::key_secrets::InstallationKeys;

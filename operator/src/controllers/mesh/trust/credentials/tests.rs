@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_protocol::identity::{SpiffeId, TenantId, TopicFilter};
 
 use super::*;
 use crate::api::Permissions;

@@ -1,6 +1,6 @@
 //! Large messages after a 429.
 
-use overlay_core::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
+use overlay_protocol::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 
 use super::*;
 

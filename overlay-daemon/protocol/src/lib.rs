@@ -1,0 +1,54 @@
+//! What both ends of a session need: formats, configuration, limits, and the state machines of a client. It has no
+//! sockets, clocks or randomness. The daemon's own engines are in `overlay-core`.
+//!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`, which exposes some of these
+//! types. Their members that only the daemon needs are `#[doc(hidden)]`, and so no part of the library's interface.
+//!
+//! The modules, in the order in which they build on each other:
+//!
+//! | modules | what they have |
+//! | --- | --- |
+//! | [`time`], [`identity`], [`transport`], [`status`], [`route`], [`counts`] | values that all others use |
+//! | [`frame`], [`limits`], [`codec`], [`message`], [`object`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
+//! | [`grant`], [`application`] | what a capability token allows; the names of applications |
+//! | [`percent`], [`footprint`], [`memory`] | the memory budget |
+//! | [`config`] | configuration files |
+//! | [`token_bucket`], [`backoff`], [`flood`], [`quic_window`] | rates and windows |
+//! | [`freshness`], [`session`] | one session: its pings and its streams |
+//! | [`topology`] | which daemons are peers |
+//! | [`subscriber`] | the client's end of a subscription: positions, repeats, gaps, and whether it is current |
+//! | [`values`] | the entries of the key-value store, and a client's copy of them |
+
+pub mod time;
+pub mod identity;
+pub mod transport;
+pub mod status;
+pub mod route;
+pub mod counts;
+
+pub mod frame;
+pub mod limits;
+pub mod codec;
+pub mod message;
+pub mod object;
+pub mod control;
+pub mod record;
+pub mod compress;
+
+pub mod grant;
+pub mod application;
+pub mod percent;
+pub mod footprint;
+pub mod memory;
+pub mod config;
+
+pub mod token_bucket;
+pub mod backoff;
+pub mod flood;
+pub mod quic_window;
+
+pub mod freshness;
+pub mod session;
+pub mod topology;
+pub mod subscriber;
+pub mod values;

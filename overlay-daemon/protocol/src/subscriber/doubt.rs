@@ -1,0 +1,92 @@
+//! An application must be told when its subscription is not current. But every restart of a daemon interrupts
+//! subscriptions for a moment, and warnings about that would be noise. So a doubt that a restart may cause is reported
+//! only if it lasts for [`GRACE_MS`]. Any other is reported at once.
+
+use crate::counts::Cause;
+use crate::freshness::FRESH_MS;
+use crate::time::{Millis, Time};
+
+/// After this many milliseconds without any frame, a client no longer trusts its session, and begins a new one.
+pub const SILENCE_MS: u64 = FRESH_MS;
+/// For this many milliseconds, a subscription keeps quiet about a doubt that a restart of its daemon may cause.
+pub const GRACE_MS: u64 = 1_500;
+
+/// Why a subscription may lack messages that were accepted more than 10 s ago.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Doubt {
+    /// The present cause.
+    pub cause: Cause,
+    /// Since when it has not been current, in milliseconds since 1970.
+    pub since_unix_ms: u64,
+}
+
+/// The doubt that a subscription has, and the one that it reports.
+#[derive(Debug)]
+pub(super) struct DoubtReporter {
+    actual: Option<Doubt>,
+    reported: Option<Doubt>,
+    /// When the grace period ends, if one is running.
+    report_at: Option<Millis>,
+}
+
+impl DoubtReporter {
+    /// The state of a subscription that no daemon has accepted yet.
+    pub(super) fn new(time: Time) -> Self {
+        let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: time.unix_ms });
+        Self { actual: doubt, reported: doubt, report_at: None }
+    }
+
+    pub(super) fn actual_cause(&self) -> Option<Cause> {
+        self.actual.map(|doubt| doubt.cause)
+    }
+
+    pub(super) fn reported(&self) -> Option<Doubt> {
+        self.reported
+    }
+
+    /// The subscription is current.
+    pub(super) fn clear(&mut self) {
+        self.actual = None;
+        self.report_now();
+    }
+
+    /// The subscription is not current, and this cause has held for `age_ms`.
+    pub(super) fn set(&mut self, cause: Cause, age_ms: u64, time: Time) {
+        let cause_since = time.unix_ms.saturating_sub(age_ms);
+        let since_unix_ms = match self.actual {
+            None => cause_since,
+            Some(before) if before.cause == cause => before.since_unix_ms,
+            // An upgrade may last for days. Trouble during it must not look as old as that.
+            Some(before) if before.cause == Cause::OlderPeer => cause_since,
+            Some(before) => before.since_unix_ms.min(cause_since),
+        };
+        self.actual = Some(Doubt { cause, since_unix_ms });
+
+        let may_be_restart =
+            matches!(cause, Cause::Disconnected | Cause::Behind | Cause::Starting | Cause::UnknownPosition);
+        // `OlderPeer` does not count as trouble, because it is the normal state in a mesh with older daemons.
+        let has_reported_trouble = self.reported.is_some_and(|doubt| doubt.cause != Cause::OlderPeer);
+        if may_be_restart && !has_reported_trouble {
+            self.report_at.get_or_insert(time.now.after(GRACE_MS));
+            self.handle_timeout(time.now);
+        } else {
+            self.report_now();
+        }
+    }
+
+    /// Reports the actual doubt without further delay.
+    pub(super) fn report_now(&mut self) {
+        self.reported = self.actual;
+        self.report_at = None;
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.report_at
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Millis) {
+        if self.report_at.is_some_and(|at| at <= now) {
+            self.report_now();
+        }
+    }
+}

@@ -1,0 +1,321 @@
+use super::*;
+use crate::counts::Cause;
+use crate::identity::Incarnation;
+use crate::subscriber::{Doubt, SILENCE_MS};
+use crate::values::cache::interests::IDLE_MS;
+use crate::values::model::entry::{Kind, NEVER, Stamp, Version};
+use crate::values::model::horizon::Horizon;
+use crate::values::records::client_record::{CopyProgress, KeyChange, Request};
+use crate::values::{Change, Mode, ReadError, Step};
+
+const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };
+const DAEMON: Option<Incarnation> = Some(Incarnation(1));
+/// The position of every update.
+const POSITION: u64 = 7;
+
+fn filters(texts: &[&str]) -> Vec<TopicFilter> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
+}
+
+/// A value that was written at `unix_ms`, and never expires.
+fn value(key: &str, unix_ms: u64) -> Entry {
+    let stamp = Stamp { version: Version { clock: Version::clock_at(unix_ms), tag: 0 }, at_ms: NEVER };
+    Entry::new(Kind::Bytes, key, "", b"1", None).unwrap().stamped(stamp)
+}
+
+/// An update with these entries, from a daemon that is current and whose mesh began at 1 s.
+fn update(entries: &[Entry]) -> Update {
+    let horizon = Horizon { began_ms: 1_000, lost_ms: 0, purged_ms: 0 };
+    let standing = Standing { doubt: None, is_full: false, horizon, sources: Vec::new() };
+    let progress = CopyProgress { follows_change: true, position: Some(POSITION) };
+    Update { is_drained: true, standing: Some(standing), progress, entries: entries.to_vec() }
+}
+
+fn with_standing(mut update: Update, change: impl FnOnce(&mut Standing)) -> Update {
+    change(update.standing.as_mut().unwrap());
+    update
+}
+
+/// Reads the key `a` from a daemon that gives this answer. Returns the values that the application gets.
+fn read_a(view: &mut View, answer: &Update) -> Vec<Entry> {
+    view.handle_read(&"a".parse().unwrap(), answer, TIME).unwrap().values
+}
+
+/// Adds a mirror whose daemon has accepted a token that may read these keys.
+fn add_accepted_mirror(view: &mut View, readable: &[&str], daemon: Option<Incarnation>) -> MirrorId {
+    let id = view.add_mirror(TIME.now);
+    view.mirror(id).unwrap().handle_rights(&filters(readable));
+    view.mirror(id).unwrap().handle_start(daemon, Mode::Changing, TIME.now);
+    view.handle_update(id, update(&[]), TIME).unwrap();
+    id
+}
+
+/// Takes the change of keys that a mirror sends to its daemon next.
+fn next_change(view: &mut View, id: MirrorId) -> KeyChange {
+    let Some(Step::Send(change)) = view.mirror(id).unwrap().poll_step() else { panic!("there is no change") };
+    change
+}
+
+/// Watches keys, for which the daemon sends these entries.
+fn watch(view: &mut View, id: MirrorId, keys: &[&str], entries: &[Entry]) -> Reader {
+    let reader = view.open(id, filters(keys), TIME.now).unwrap();
+    next_change(view, id);
+    view.handle_update(id, update(entries), TIME).unwrap();
+    reader
+}
+
+/// Brings keys into a mirror with a watch, and closes that watch.
+fn load(view: &mut View, id: MirrorId, keys: &[&str], entries: &[Entry]) {
+    let reader = watch(view, id, keys, entries);
+    view.mirror(id).unwrap().close(&reader, TIME.now);
+}
+
+/// Reads a key from a mirror alone. Returns None if the mirror has no answer.
+fn get(view: &mut View, id: MirrorId, key: &str) -> Option<Vec<Entry>> {
+    view.get(id, &key.parse().unwrap(), TIME).map(|answer| answer.values)
+}
+
+/// Takes the entries that a watch has not read yet.
+fn take_entries(view: &mut View, id: MirrorId, reader: &mut Reader) -> Vec<Change> {
+    let mut changes = view.mirror(id).unwrap().read(reader, usize::MAX).unwrap();
+    changes.retain(|change| matches!(change, Change::Entry(_)));
+    changes
+}
+
+#[test]
+fn a_value_whose_tombstone_is_purged_does_not_return_with_a_doubt() {
+    let mut view = View::default();
+    let behind = |purged_ms| {
+        with_standing(update(&[]), |standing| {
+            standing.doubt = Some(Doubt { cause: Cause::Behind, since_unix_ms: 0 });
+            standing.horizon.purged_ms = purged_ms;
+        })
+    };
+    view.learn(&value("a", 2_000));
+    assert_eq!(read_a(&mut view, &behind(0)), [value("a", 2_000)], "it may be on its way");
+    assert_eq!(read_a(&mut view, &behind(3_000)), []);
+}
+
+#[test]
+fn a_read_is_not_older_than_an_earlier_list() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["*"], &[value("a", 3_000)]);
+    view.remove_mirror(id);
+    assert_eq!(read_a(&mut view, &update(&[value("a", 2_000)])), [value("a", 3_000)]);
+}
+
+#[test]
+fn a_forgotten_value_is_hidden_from_all_but_open_watches_until_a_daemon_has_it_again() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let mut early_watch = watch(&mut view, id, &["*"], &[value("a", 2_000)]);
+    assert_eq!(take_entries(&mut view, id, &mut early_watch).len(), 1);
+
+    // This daemon belongs to a mesh that began after the value was written, and so has lost it.
+    let forgetful = |entries| with_standing(update(entries), |standing| standing.horizon.began_ms = 5_000);
+    view.mirror(id).unwrap().handle_start(Some(Incarnation(2)), Mode::Fixed, TIME.now);
+    view.handle_update(id, forgetful(&[]), TIME).unwrap();
+    view.mirror(id).unwrap().handle_start(Some(Incarnation(3)), Mode::Fixed, TIME.now);
+    let mut late_watch = view.open(id, filters(&["a"]), TIME.now).unwrap();
+    assert_eq!(take_entries(&mut view, id, &mut late_watch), []);
+    assert_eq!(view.mirror(id).unwrap().list(&filters(&["*"]), TIME).unwrap().values, []);
+    assert_eq!(get(&mut view, id, "a"), Some(vec![]));
+    assert_eq!(read_a(&mut view, &forgetful(&[])), []);
+
+    view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
+    assert_eq!(take_entries(&mut view, id, &mut late_watch), [Change::Entry(value("a", 2_000))]);
+    assert_eq!(take_entries(&mut view, id, &mut early_watch), []);
+}
+
+#[test]
+fn a_frame_after_a_long_silence_does_not_end_the_doubt() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["a"], &[]);
+    let late = Time { now: TIME.now.after(SILENCE_MS), ..TIME };
+    assert_eq!(view.mirror(id).unwrap().handle_pong(late.now, late), Err(StaleSession));
+    assert_eq!(view.handle_update(id, update(&[]), late), Err(StaleSession));
+    assert!(view.get(id, &"a".parse().unwrap(), late).unwrap().state.doubt.is_some());
+}
+
+#[test]
+fn only_a_timely_answer_keeps_a_mirror_current() {
+    let at = |ms| Time { now: TIME.now.after(ms), ..TIME };
+    let cause_at = |view: &mut View, id, ms| {
+        view.get(id, &"a".parse().unwrap(), at(ms)).unwrap().state.doubt.map(|doubt| doubt.cause)
+    };
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["a"], &[]);
+    for ms in (1_000..12_000).step_by(1_000) {
+        view.handle_update(id, update(&[value("a", ms)]), at(ms)).unwrap();
+        assert_eq!(cause_at(&mut view, id, ms), (ms > 7_500).then_some(Cause::Behind), "at {ms}");
+    }
+    view.mirror(id).unwrap().handle_pong(at(7_000).now, at(12_000)).unwrap();
+    assert_eq!(cause_at(&mut view, id, 12_000), Some(Cause::Behind));
+    view.mirror(id).unwrap().handle_pong(at(12_000).now, at(13_000)).unwrap();
+    assert_eq!(cause_at(&mut view, id, 19_499), None);
+    assert_eq!(cause_at(&mut view, id, 19_500), Some(Cause::Disconnected));
+}
+
+#[test]
+fn a_new_token_inherits_what_it_may_read_and_resumes_that_only_at_the_same_daemon() {
+    let other_daemon = Some(Incarnation(2));
+    for (daemon, after) in [(DAEMON, Some(POSITION)), (other_daemon, None)] {
+        let mut view = View::default();
+        let old = add_accepted_mirror(&mut view, &["*"], DAEMON);
+        load(&mut view, old, &["a*", "secret"], &[value("a", 2_000), value("secret", 2_000)]);
+        let new = add_accepted_mirror(&mut view, &["a*"], daemon);
+        view.inherit(new, old, TIME.now);
+        assert_eq!(get(&mut view, new, "a"), None, "no daemon has said yet whether that is current");
+        assert_eq!(next_change(&mut view, new), KeyChange { after, added: filters(&["a*"]), removed: Vec::new() });
+        view.handle_update(new, update(&[]), TIME).unwrap();
+        assert_eq!(get(&mut view, new, "a"), Some(vec![value("a", 2_000)]));
+        assert_eq!(get(&mut view, new, "secret"), None);
+    }
+}
+
+#[test]
+fn a_new_token_keeps_what_the_earlier_one_watches_for_as_long_as_that_lasts() {
+    let mut view = View::default();
+    let old = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let reader = watch(&mut view, old, &["a*"], &[value("a", 2_000)]);
+    load(&mut view, old, &["read"], &[value("read", 2_000)]);
+    let new = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    view.inherit(new, old, TIME.now);
+    let entries_after = |view: &mut View, ms| {
+        view.keep_watched(new, old, TIME.now.after(ms));
+        view.mirror(new).unwrap().evict_idle(TIME.now.after(ms));
+        view.mirror(new).unwrap().store().len()
+    };
+    assert_eq!(entries_after(&mut view, 1), 2);
+    assert_eq!(entries_after(&mut view, 2 * IDLE_MS), 1);
+    view.mirror(old).unwrap().close(&reader, TIME.now.after(2 * IDLE_MS));
+    assert_eq!(entries_after(&mut view, 3 * IDLE_MS), 0);
+}
+
+#[test]
+fn a_mirror_learns_nothing_until_a_daemon_has_accepted_its_token() {
+    let mut view = View::default();
+    let id = view.add_mirror(TIME.now);
+    let _reader = view.open(id, filters(&["a"]), TIME.now);
+    view.learn(&value("a", 2_000));
+    assert_eq!(view.mirrored_entries(), 0);
+}
+
+#[test]
+fn reads_make_way_before_any_watch_ends_and_then_only_the_largest_does() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["r"], &[value("r", 2_000)]);
+    let small = watch(&mut view, id, &["s"], &[value("s", 2_000)]);
+    let large = watch(&mut view, id, &["l*"], &[value("l", 2_000), value("l2", 2_000)]);
+    let watched_bytes = view.mirrored_bytes() - value("r", 2_000).memory();
+    for (max_bytes, error) in [(watched_bytes, None), (watched_bytes - 1, Some(ReadError::TooLarge))] {
+        view.make_room(id, max_bytes, TIME.now);
+        assert_eq!(get(&mut view, id, "r"), None);
+        assert_eq!(view.mirror(id).unwrap().error(&small), None);
+        assert_eq!(view.mirror(id).unwrap().error(&large), error);
+    }
+    assert_eq!(next_change(&mut view, id).removed, filters(&["l*", "r"]));
+}
+
+#[test]
+fn a_change_wakes_only_the_readers_of_its_key() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let reader_of_a = watch(&mut view, id, &["a"], &[]);
+    let _reader_of_b = watch(&mut view, id, &["b"], &[]);
+    // The readers were woken when they began, which does not count.
+    view.take_woken().for_each(drop);
+    view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
+    assert_eq!(Vec::from_iter(view.take_woken()), [reader_of_a.id()]);
+}
+
+#[test]
+fn an_older_daemon_is_asked_for_the_prefixes_of_the_token_if_the_keys_are_too_many() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["a/*", "b/*"], DAEMON);
+    for number in 0..65 {
+        view.open(id, filters(&[&format!("a/{number}")]), TIME.now);
+    }
+    let request = view.mirror(id).unwrap().handle_start(DAEMON, Mode::Fixed, TIME.now);
+    assert_eq!(request, Request::Watch { keys: filters(&["a/*"]) });
+    view.handle_update(id, update(&[value("a/1", 2_000), value("a/unwanted", 2_000)]), TIME).unwrap();
+    assert_eq!(view.mirrored_entries(), 1);
+    view.open(id, filters(&["b/1"]), TIME.now);
+    assert_eq!(view.mirror(id).unwrap().poll_step(), Some(Step::Restart));
+}
+
+#[test]
+fn what_is_unused_leaves_unless_the_mesh_is_away() {
+    for is_away in [false, true] {
+        let mut view = View::default();
+        let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+        load(&mut view, id, &["a"], &[value("a", 2_000)]);
+        let later = Time { now: TIME.now.after(IDLE_MS), ..TIME };
+        if is_away {
+            view.mirror(id).unwrap().handle_timeout(later);
+        }
+        view.mirror(id).unwrap().evict_idle(later.now);
+        let expected_entries = if is_away { 1 } else { 0 };
+        assert_eq!(view.mirrored_entries(), expected_entries);
+    }
+}
+
+#[test]
+fn a_key_that_the_daemon_was_not_asked_for_yet_is_not_taken_for_deleted() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let _first = view.open(id, filters(&["b"]), TIME.now);
+    next_change(&mut view, id);
+    let _second = view.open(id, filters(&["a"]), TIME.now);
+    let purged = |entries| with_standing(update(entries), |standing| standing.horizon.purged_ms = 3_000);
+    let old = [value("a", 2_000)];
+    assert_eq!(read_a(&mut view, &purged(&old)), old);
+    view.handle_update(id, purged(&[]), TIME).unwrap();
+    next_change(&mut view, id);
+    view.handle_update(id, purged(&old), TIME).unwrap();
+    assert_eq!(get(&mut view, id, "a").unwrap(), old);
+}
+
+#[test]
+fn a_list_that_does_not_fit_ends_no_watch() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let watch = watch(&mut view, id, &["w*"], &[value("w", 2_000), value("w2", 2_000)]);
+    let list = view.open(id, filters(&["l*"]), TIME.now).unwrap();
+    next_change(&mut view, id);
+    view.handle_update(id, Update { is_drained: false, ..update(&[value("l", 2_000)]) }, TIME).unwrap();
+    view.make_room(id, view.mirrored_bytes() - 1, TIME.now);
+    let mirror = view.mirror(id).unwrap();
+    assert_eq!(mirror.error(&watch), None);
+    assert_eq!(mirror.error(&list), Some(ReadError::TooLarge));
+}
+
+#[test]
+fn reads_of_a_few_keys_do_not_keep_a_prefix_that_was_listed_once() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["*"], &[value("a", 2_000), value("b", 2_000)]);
+    let soon = Time { now: TIME.now.after(1), ..TIME };
+    view.get(id, &"a".parse().unwrap(), soon).unwrap();
+    view.mirror(id).unwrap().evict_idle(TIME.now.after(IDLE_MS));
+    assert_eq!(view.mirrored_entries(), 1);
+    assert_eq!(next_change(&mut view, id), KeyChange { after: None, added: filters(&["a"]), removed: filters(&["*"]) });
+}
+
+#[test]
+fn a_first_read_waits_only_while_single_keys_arrive() {
+    for (other, is_drained, silent_ms, waits) in
+        [("b", false, 499, true), ("b", false, 500, false), ("b", true, 0, false), ("b/*", false, 0, false)]
+    {
+        let mut view = View::default();
+        let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+        let _reader = view.open(id, filters(&["a", other]), TIME.now).unwrap();
+        next_change(&mut view, id);
+        view.handle_update(id, Update { is_drained, ..update(&[value("a", 2_000)]) }, TIME).unwrap();
+        assert_eq!(view.mirror(id).unwrap().is_receiving_keys(500, Millis(silent_ms)), waits);
+    }
+}

@@ -1,0 +1,65 @@
+//! Recognises reports, and limits their size.
+//!
+//! The operator reads the reports to count the pods that have a version.
+//!
+//! Every such pod may write reports, and they must not crowd out other values. So there are three limits:
+//!
+//! - A report is small, which `check_size` enforces.
+//! - A token that allows only reports may write one key in each request.
+//! - Reports have a memory limit of their own. `storage/capacity.rs` calls `is_report` to count them separately.
+//!
+//! Otherwise reports are ordinary values under `.overlay/reports/`, whose content the daemon never reads.
+
+use super::entry::{Entry, Kind};
+use crate::grant::REPORT_PREFIX;
+use crate::status::{Rejection, Status};
+
+/// The most bytes of a report's content.
+const MAX_REPORT_BYTES: usize = 2_048;
+
+const TOO_LARGE: Rejection = Rejection::new(
+    Status::BadRequest,
+    "keys under .overlay/reports/ are for the reports of followers, which have at most 2 KiB: choose another key",
+);
+/// The answer to a write of several keys, if the client's token allows only reports.
+pub const ONE_AT_A_TIME: Rejection =
+    Rejection::new(Status::Forbidden, "the token only allows reporting, with one key in a request");
+
+/// Whether an entry is a report, or the tombstone that a deleted report leaves.
+///
+/// A mark is neither, even under the reports' prefix.
+pub fn is_report(entry: &Entry) -> bool {
+    entry.key_bytes().starts_with(REPORT_PREFIX.as_bytes()) && !entry.is_mark()
+}
+
+/// How many keys the clients of a daemon have set or deleted, for the daemon's statistics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WrittenKeys {
+    /// The keys of every kind.
+    pub all: u64,
+    /// Those of them that are reports.
+    pub reports: u64,
+}
+
+impl WrittenKeys {
+    /// Counts a written entry.
+    pub fn count(&mut self, entry: &Entry) {
+        self.all += 1;
+        self.reports += u64::from(is_report(entry));
+    }
+
+    /// Adds the counts of another write.
+    pub fn add(&mut self, other: Self) {
+        self.all += other.all;
+        self.reports += other.reports;
+    }
+}
+
+/// Refuses a report that is too large. Other keys pass.
+///
+/// An entry of `Kind::Object` only names a blob in the object store, so its own length says nothing about the value's
+/// size. Such a report is always refused.
+pub fn check_size(draft: &Entry) -> Result<(), Rejection> {
+    let is_large = draft.kind() == Kind::Object || draft.content().len() > MAX_REPORT_BYTES;
+    if is_report(draft) && is_large { Err(TOO_LARGE) } else { Ok(()) }
+}

@@ -1,0 +1,223 @@
+//! A reader that gets no value for a key must know whether the key is really absent. So each answer carries the
+//! daemon's *standing*: whether it is current, how far back it remembers, and which prefixes with a source are
+//! complete.
+//!
+//! A client also uses the standing to judge an entry that it has and the daemon lacks. The entry was deleted, or the
+//! mesh has lost it, or it has not reached this daemon yet. Two times of the daemon's horizon tell these cases apart:
+//!
+//! - Since `remembers_since_ms`, the mesh has lost no write. Values are only in memory, so older ones may be lost.
+//! - Up to `purged_ms`, tombstones may have been purged, so that a deletion leaves no trace. The deletion of a newer
+//!   entry would still have its tombstone.
+
+use bytes::{Buf, BufMut};
+
+use crate::counts::Cause;
+use crate::identity::{Topic, TopicFilter};
+use crate::subscriber::Doubt;
+use crate::values::model::entry::{Entry, Kind};
+use crate::values::model::filters::overlap;
+use crate::values::model::horizon::Horizon;
+use crate::values::model::marks::{FillState, Unfilled};
+use crate::values::model::store::Store;
+use crate::values::model::wire::{decode_filter, encode_filter, pack, unpack};
+
+/// What a client understands of a daemon's updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientVersion {
+    /// Version 0.3, from before writes had a commit record. It is sent neither the causes of unknown prefixes nor
+    /// cutoffs.
+    BeforeCommits,
+    /// It understands everything.
+    Current,
+}
+
+/// Whether a prefix with a source is complete.
+///
+/// A key whose content is lost is sent in this form too, as a source that has not filled that one key. Clients of
+/// version 0.3 then take it for unknown without knowing about lost contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceState {
+    /// The source's prefix, or the single key whose content is lost.
+    keys: TopicFilter,
+    /// When it was last marked as complete. None while it is unknown.
+    filled_ms: Option<u64>,
+    /// Why it is unknown, if the daemon says so.
+    cause: Option<Unfilled>,
+}
+
+impl SourceState {
+    /// Describes a prefix for readers.
+    pub fn new(prefix: &TopicFilter, fill: FillState) -> Self {
+        let keys = prefix.clone();
+        match fill {
+            FillState::Complete { since_ms } => Self { keys, filled_ms: Some(since_ms), cause: None },
+            FillState::Unknown { cause, .. } => Self { keys, filled_ms: None, cause: Some(cause) },
+        }
+    }
+
+    fn of_lost_content(key: TopicFilter) -> Self {
+        Self { keys: key, filled_ms: None, cause: None }
+    }
+}
+
+/// How far a daemon's values can be trusted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Standing {
+    /// Why the daemon may lack writes that were accepted more than 10 s ago. None if the daemon is current.
+    pub doubt: Option<Doubt>,
+    /// The daemon has dropped values for lack of memory.
+    pub is_full: bool,
+    /// How far back its values go.
+    pub horizon: Horizon,
+    /// The sources that overlap with what the client has asked for.
+    pub sources: Vec<SourceState>,
+}
+
+/// Why a daemon can't tell an absent key from one that it has lost.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unknown {
+    /// This prefix has a source, which has not filled it since the mesh lost its memory.
+    #[error("the keys {0} are unknown until their source fills them and marks them as complete")]
+    Unfilled(TopicFilter),
+    /// The daemon has dropped values.
+    #[error("the daemon has more values than it can hold: raise values.memory and values.maxKeys")]
+    Full,
+    /// No daemon has the object of this key's large value any more.
+    #[error("the content of {0} is lost or was removed: set the key again, or delete it")]
+    LostContent(Topic),
+}
+
+impl Standing {
+    /// Why the client may lack keys although the daemon is current.
+    #[must_use]
+    pub fn unknown(&self) -> Option<Unknown> {
+        if self.is_full {
+            return Some(Unknown::Full);
+        }
+        let keys = &self.first_unfilled()?.keys;
+        // A real source always has a prefix. So a single key stands for lost content: see `SourceState`.
+        match keys.topic() {
+            Some(key) => Some(Unknown::LostContent(key)),
+            None => Some(Unknown::Unfilled(keys.clone())),
+        }
+    }
+
+    fn first_unfilled(&self) -> Option<&SourceState> {
+        self.sources.iter().find(|source| source.filled_ms.is_none())
+    }
+
+    /// Why the prefix of [`Unknown::Unfilled`] waits for its source. None for a full daemon, because `unknown` then
+    /// reports `Full` and no prefix.
+    pub(crate) fn unfilled_cause(&self) -> Option<Unfilled> {
+        if self.is_full {
+            return None;
+        }
+        self.first_unfilled()?.cause
+    }
+
+    /// The real sources, without the keys whose content is lost.
+    fn prefixes(&self) -> impl Iterator<Item = &SourceState> {
+        self.sources.iter().filter(|source| source.keys.prefix().is_some())
+    }
+
+    /// Whether any of the client's keys has a source.
+    #[must_use]
+    pub fn has_source(&self) -> bool {
+        self.prefixes().next().is_some()
+    }
+
+    /// The part that concerns a client that asks for these keys. `lost` has the keys whose content is lost.
+    pub fn for_client(&self, keys: &[TopicFilter], lost: &Store, version: ClientVersion) -> Self {
+        let mut sources = Vec::new();
+        // One lost key is enough, because `unknown` reports only the first entry of `sources` that is not filled.
+        let first_lost_key = keys.iter().find_map(|filter| lost.matching(filter).next()?.key().parse().ok());
+        if let Some(key) = first_lost_key {
+            sources.push(SourceState::of_lost_content(key));
+        }
+        for source in &self.sources {
+            if keys.iter().any(|filter| overlap(filter, &source.keys)) {
+                let cause = if version == ClientVersion::Current { source.cause } else { None };
+                sources.push(SourceState { cause, ..source.clone() });
+            }
+        }
+        Self { sources, ..*self }
+    }
+
+    /// A copy that has only the wanted prefixes, and none of the keys whose content is lost. This is the form for a
+    /// client that mirrors its keys, because such a client finds the lost ones among its own entries.
+    pub fn with_sources(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Self {
+        let sources = self.prefixes().filter(|source| is_wanted(&source.keys)).cloned().collect();
+        Self { sources, ..*self }
+    }
+
+    /// Whether an entry that the client has, and the daemon lacks, must have been deleted.
+    pub(crate) fn proves_deletion(&self, entry: &Entry) -> bool {
+        // Such a daemon may lack any entry.
+        if self.doubt.is_some() || self.is_full {
+            return false;
+        }
+        let Some(source) = self.prefixes().find(|source| entry.matches(&source.keys)) else {
+            // The key has no source. If the entry is neither lost nor on its way, its tombstone was purged.
+            return self.remembers(entry) && !self.may_be_on_its_way(entry);
+        };
+        // While the prefix is unknown, the source may still write the key again.
+        let Some(filled_ms) = source.filled_ms else { return false };
+        if entry.kind() == Kind::Forgotten {
+            // The source has filled the prefix since the key was forgotten, and has left the key out.
+            return entry.stamp().at_ms < filled_ms;
+        }
+        // The prefix is complete, so a lost key that the source still has would have been written again. But a fill
+        // replaces only what the mesh has lost. Any other key may still arrive, even if it is older than the fill.
+        !self.may_be_on_its_way(entry)
+    }
+
+    /// Whether the mesh has lost no write since this entry was written.
+    pub(crate) fn remembers(&self, entry: &Entry) -> bool {
+        entry.version().unix_ms() >= self.horizon.remembers_since_ms()
+    }
+
+    /// Whether an entry that the daemon lacks may simply not have arrived yet. The mesh can't have lost it, and
+    /// can't have purged a tombstone for it.
+    pub(crate) fn may_be_on_its_way(&self, entry: &Entry) -> bool {
+        self.remembers(entry) && entry.version().unix_ms() > self.horizon.purged_ms
+    }
+
+    /// Appends the flags, the doubt, the horizon and the sources. 0 stands for None in each field. The sources have a
+    /// byte for their cause only if a flag says so, because clients of version 0.3 expect no such byte.
+    pub(crate) fn encode(&self, to: &mut Vec<u8>) {
+        let has_causes = self.sources.iter().any(|source| source.cause.is_some());
+        to.put_u8(pack([self.is_full, has_causes]));
+        to.put_u8(self.doubt.map_or(0, |doubt| doubt.cause as u8));
+        to.put_u64(self.doubt.map_or(0, |doubt| doubt.since_unix_ms));
+        self.horizon.encode(to);
+        to.put_u8(u8::try_from(self.sources.len()).unwrap_or(u8::MAX));
+        for source in &self.sources {
+            to.put_u64(source.filled_ms.unwrap_or(0));
+            encode_filter(&source.keys, to);
+            if has_causes {
+                to.put_u8(source.cause.map_or(0, |cause| cause as u8));
+            }
+        }
+    }
+
+    pub(crate) fn decode(from: &mut &[u8]) -> Option<Self> {
+        let [is_full, has_causes] = unpack(from)?;
+        let cause_code = from.try_get_u8().ok()?;
+        let since_unix_ms = from.try_get_u64().ok()?;
+        // A later version may know more causes. An unknown one must still count as a doubt, so it becomes `Behind`.
+        let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == cause_code).unwrap_or(Cause::Behind);
+        let doubt = (cause_code != 0).then_some(Doubt { cause, since_unix_ms });
+        let horizon = Horizon::decode(from)?;
+        let source_count = from.try_get_u8().ok()?;
+        let mut sources = Vec::new();
+        for _ in 0..source_count {
+            let filled_ms = from.try_get_u64().ok()?;
+            let keys = decode_filter(from)?;
+            let cause_code = if has_causes { from.try_get_u8().ok()? } else { 0 };
+            let cause = Unfilled::ALL.into_iter().find(|cause| *cause as u8 == cause_code);
+            sources.push(SourceState { keys, filled_ms: (filled_ms > 0).then_some(filled_ms), cause });
+        }
+        Some(Self { doubt, is_full, horizon, sources })
+    }
+}

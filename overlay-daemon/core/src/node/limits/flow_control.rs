@@ -53,7 +53,7 @@ pub(in crate::node) fn acknowledge(cx: &mut Context, id: SessionId, request: &Fr
         return;
     }
     let buffered = match &stream.kind {
-        StreamKind::Publish { upload: Upload::Open(upload), .. } => upload.received_bytes,
+        StreamKind::Publish { upload: Upload::Open(upload), .. } => upload.received_bytes(),
         // A publisher between two messages, or a peer's gossip: no chunks are held for the stream.
         StreamKind::Publish { .. } | StreamKind::GossipIn => 0,
         // The protocol defines no window for subscriptions, objects and values.

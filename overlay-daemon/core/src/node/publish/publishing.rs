@@ -191,7 +191,7 @@ impl Publishing {
             uploads::replace_upload(cx, id, frame.corr_id, Upload::Rejected { hash });
             return Err(WRONG_CHUNK);
         }
-        upload.push_chunk(chunk.bytes, arrival.time.now);
+        upload.push_chunk(&chunk.bytes, arrival.time.now);
         if upload.is_complete() {
             return self.publish_upload(cx, id, frame, upload, arrival.time);
         }
@@ -205,11 +205,11 @@ impl Publishing {
         cx: &mut Context,
         id: SessionId,
         frame: &Frame,
-        upload: OpenUpload,
+        mut upload: OpenUpload,
         time: Time,
     ) -> Result<(), Rejection> {
         cx.sessions.finish_upload(id, upload.announcement.size);
-        let Some(payload) = upload.verified_payload() else {
+        let Some(payload) = upload.take_verified_payload() else {
             cx.sessions.end_request(id, upload.request);
             return Err(WRONG_HASH);
         };

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::publisher::Publisher;
 use super::session_limits::SessionLimits;
@@ -204,47 +204,45 @@ pub(in crate::node) struct OpenUpload {
     /// The admitted request, which counts as in flight until the upload ends.
     pub(in crate::node) request: Request,
     pub(in crate::node) announcement: Announcement,
-    pub(in crate::node) received_bytes: usize,
     /// When the upload began, or its latest chunk arrived. An upload without progress times out.
     pub(in crate::node) progress_at: Millis,
-    chunks: Vec<Bytes>,
+    /// A copy of the chunks. Each chunk itself would pin a whole read buffer, which the budget does not count.
+    payload: Vec<u8>,
     hasher: Box<blake3::Hasher>,
 }
 
 impl OpenUpload {
     pub(in crate::node) fn new(request: Request, announcement: Announcement, now: Millis) -> Self {
-        Self { request, announcement, received_bytes: 0, progress_at: now, chunks: Vec::new(), hasher: Box::default() }
+        let payload = Vec::with_capacity(announcement.size as usize);
+        Self { request, announcement, progress_at: now, payload, hasher: Box::default() }
+    }
+
+    pub(in crate::node) fn received_bytes(&self) -> usize {
+        self.payload.len()
     }
 
     /// Whether a chunk belongs to this message, and has the expected index and length.
     pub(in crate::node) fn is_next_chunk(&self, chunk: &Chunk) -> bool {
-        let missing_bytes = self.announcement.size as usize - self.received_bytes;
+        let missing_bytes = self.announcement.size as usize - self.received_bytes();
         chunk.hash == self.announcement.hash
-            && chunk.index as usize == self.chunks.len()
+            && chunk.index as usize == self.received_bytes() / CHUNK_BYTES
             && chunk.bytes.len() == missing_bytes.min(CHUNK_BYTES)
     }
 
-    pub(in crate::node) fn push_chunk(&mut self, bytes: Bytes, now: Millis) {
-        self.hasher.update(&bytes);
-        self.received_bytes += bytes.len();
-        self.chunks.push(bytes);
+    pub(in crate::node) fn push_chunk(&mut self, bytes: &[u8], now: Millis) {
+        self.hasher.update(bytes);
+        self.payload.extend_from_slice(bytes);
         self.progress_at = now;
     }
 
     pub(in crate::node) fn is_complete(&self) -> bool {
-        self.received_bytes >= self.announcement.size as usize
+        self.received_bytes() >= self.announcement.size as usize
     }
 
-    /// Joins the chunks. Returns None if they don't have the announced hash.
-    pub(in crate::node) fn verified_payload(&self) -> Option<Bytes> {
-        if self.hasher.finalize() != self.announcement.hash {
-            return None;
-        }
-        let mut payload = BytesMut::with_capacity(self.received_bytes);
-        for chunk in &self.chunks {
-            payload.extend_from_slice(chunk);
-        }
-        Some(payload.freeze())
+    /// Returns None if the chunks don't have the announced hash.
+    pub(in crate::node) fn take_verified_payload(&mut self) -> Option<Bytes> {
+        let payload = std::mem::take(&mut self.payload);
+        (self.hasher.finalize() == self.announcement.hash).then(|| payload.into())
     }
 }
 

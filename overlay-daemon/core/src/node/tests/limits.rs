@@ -187,6 +187,18 @@ fn m1_an_upload_reserves_its_size_at_begin() {
     assert!(sim.nodes[0].memory_utilization() < 10, "memory is released when the streams end");
 }
 
+#[test]
+fn an_open_upload_pins_no_read_buffer() {
+    let mut sim = Sim::with(1, small_memory);
+    let client = sim.publisher(0);
+    let hash = [1; 32];
+    publish(&mut sim, 0, client, 1, &Publish::begin(MAX_MESSAGE_BYTES as u32, hash));
+    let read_buffer = Publish::Chunk(Chunk { hash, index: 0, bytes: vec![0; CHUNK_BYTES].into() }).encode();
+    sim.client_sends(0, client, Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(0), 1, read_buffer.clone()));
+    assert!(sim.nodes[0].memory_used() > MIB, "the upload is still open");
+    assert!(read_buffer.is_unique());
+}
+
 fn opening(of: &str, dialed: Option<PeerIndex>) -> NewSession {
     let principal = Principal::Certificate(of.parse().unwrap());
     NewSession {

@@ -230,6 +230,10 @@ impl Client for Upload {
         match stream.conn.write_tls(&mut stream.sock) {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.has_waited = true,
+            // A refused session is read for only a moment longer. The case still requires its refusal.
+            Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
+                stream.conn.write_tls(&mut std::io::sink())?;
+            }
             Err(error) => return Err(error).context("sending a message"),
         }
         Ok(())

@@ -38,6 +38,8 @@ const MIN_UNREAD_BYTES: usize = 32 * 1024;
 const PROMPT_UNREAD_BYTES: usize = 2 * MAX_RECORD_FRAME_BYTES;
 /// What all sessions together may always have unread. Even the smallest budget must let a few clients send at full speed.
 const MIN_TOTAL_UNREAD_BYTES: u64 = 16 << 20;
+/// What TLS holds of a client that is ahead of its reader: one record as it has arrived, and one that is decrypted.
+const TLS_BUFFER_BYTES: usize = 36 * 1024;
 /// The most that is read from a closed session.
 pub(super) const MAX_DISCARDED_BYTES: usize = 1024 * 1024;
 
@@ -119,13 +121,13 @@ impl Reader {
             } else {
                 buffer.reserve(SMALL_READ_BYTES);
             }
-            memory.set(buffer.capacity() + self.bytes_in_kernel());
+            memory.set(buffer.capacity() + self.bytes_in_transport());
             let space = SMALL_READ_BYTES.max(buffer.capacity() - buffer.len());
             match self.read_some(read, &mut buffer, deadline).await {
                 Ok(bytes) => is_busy = bytes == space,
                 Err(end) => return ReadEnd::Task(end),
             }
-            memory.set(buffer.capacity() + self.bytes_in_kernel());
+            memory.set(buffer.capacity() + self.bytes_in_transport());
         }
     }
 
@@ -135,8 +137,10 @@ impl Reader {
         (until > Millis(0) && until > self.context.clock.now()).then_some(until)
     }
 
-    fn bytes_in_kernel(&self) -> usize {
-        self.receive_queue.as_ref().map_or(0, |queue| queue.bytes())
+    /// The memory for what a client has sent, and this reader has not read yet.
+    fn bytes_in_transport(&self) -> usize {
+        let in_kernel = self.receive_queue.as_ref().map_or(0, |queue| queue.bytes());
+        if in_kernel == 0 { 0 } else { in_kernel + TLS_BUFFER_BYTES }
     }
 
     fn has_too_large_frame(&self, buffered_bytes: usize) -> bool {

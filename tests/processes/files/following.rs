@@ -60,7 +60,9 @@ fn a_follower_that_is_killed_before_the_programs_verdict_asks_again() -> Result<
 
     // A start script runs this first. It must not answer for the program.
     site.run("follow edge/file pod/live --once")?;
-    let _follower = site.follow("pod", "edge/file", &["--exec", "grep -q good live"])?;
+    let _follower = site.follow("pod", "edge/file", &["--exec", "cat live >> loads; grep -q good live"])?;
+    // The program may have been down all along, so the version gets a second attempt after the first rollback.
+    wait::until_text("badgoodbadgood", || Ok(site.read("pod/loads").unwrap_or_default()))?;
     site.wait_for_followers("edge/file", "refused", 1)?;
     ensure!(site.read("pod/live")? == "good");
     Ok(())

@@ -1,4 +1,6 @@
 //! Which names of a folder are no part of an input.
+//!
+//! The crate `ignore` would change the meaning of released patterns: it gives `#`, `\` and braces a role.
 
 use std::path::Path;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! Many applications: thousands of sidecars on a small mesh, and many subscriptions in one sidecar.
 //!
 //! Both are measured idle, with one message at a time, and at a steady rate. The run fails unless every subscriber gets
-//! every message once and in order. All programs share all cores.
+//! every message once and in order, also when a daemon restarts. All programs share all cores.
 
 mod usage;
 mod subscribers;
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::value_parser;
 use overlay_protocol::config::{DEFAULT_LISTEN, Overlay, Profile};
+use overlay_tests::local_mesh;
 use overlay_tests::wait::now;
 
 use crate::Scale;
@@ -121,10 +122,11 @@ fn run(Population { processes, subscriptions_each, clients }: Population, scale:
         run.steady(scale.count(STEADY_MESSAGES))?,
     ];
     Table { processes, over_http, total, alone, columns }.print();
+    let rejections = run.fleet.metric("overlay_rejected_total")?;
+    println!("after a daemon was killed, the next message reached all in {:.1?}", run.outlast_restart()?);
     println!(
-        "all {total} subscribers got all {} messages once and in order; rejections by the daemons: {}",
-        run.published.len(),
-        run.fleet.metric("overlay_rejected_total")?
+        "all {total} subscribers got all {} messages once and in order; rejections by the daemons before that: {rejections}",
+        run.published.len()
     );
     Ok(())
 }
@@ -144,6 +146,15 @@ impl Run {
             sleep(span);
             Ok(())
         })
+    }
+
+    /// Kills a daemon, so that its subscribers move over. Returns the time until all have a further message.
+    fn outlast_restart(&mut self) -> Result<Duration> {
+        let began = now();
+        local_mesh::kill(self.fleet.mesh().process_of(&self.fleet.daemons()[DAEMONS - 1])?)?;
+        self.publish()?;
+        self.subscribers.wait_for(self.published.len())?;
+        Ok(began.elapsed())
     }
 
     fn one_at_a_time(&mut self, messages: u32) -> Result<Column> {

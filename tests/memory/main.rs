@@ -14,6 +14,7 @@ mod programs;
 mod stored;
 mod bystander;
 mod daemon;
+mod many_sidecars;
 mod sidecar;
 mod footprints;
 

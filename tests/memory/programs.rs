@@ -37,7 +37,19 @@ pub(crate) fn recommended_container(profile: Profile) -> Result<usize> {
 
 /// Starts a daemon in a container.
 pub(crate) fn confined_daemon(container: &Container, profile: Profile) -> Result<Daemon> {
-    let daemon = Daemon::start_through(profile, &container.cgroup.launcher(), remove_time_from_limits)?;
+    confined_daemon_with(container, profile, |_| ())
+}
+
+/// Starts a daemon with other limits in a container.
+pub(crate) fn confined_daemon_with(
+    container: &Container,
+    profile: Profile,
+    limits: impl FnOnce(&mut DaemonConfig),
+) -> Result<Daemon> {
+    let daemon = Daemon::start_through(profile, &container.cgroup.launcher(), |config| {
+        remove_time_from_limits(config);
+        limits(config);
+    })?;
     container.cgroup.ensure_confines(daemon.process.id())?;
     Ok(daemon)
 }

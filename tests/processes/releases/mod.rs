@@ -50,10 +50,16 @@ fn configuration_files_and_manifests_are_valid() -> Result<()> {
         check.arg("check").arg("--config").arg(&config);
         run(check.arg("--peers").arg(config.with_file_name("peers.toml")))?;
     }
+    // Most manifests are the same in many releases.
+    let mut checked = std::collections::BTreeSet::new();
     for folder in recorded("manifests")? {
         for manifest in fs::read_dir(folder)? {
-            let mut local = Command::new(programs::built("overlay-operator")?);
-            run(local.args(["local", "--dry-run"]).arg(manifest?.path()))?;
+            let path = manifest?.path();
+            let is_new = checked.insert(fs::read(&path)?);
+            if is_new {
+                let mut local = Command::new(programs::built("overlay-operator")?);
+                run(local.args(["local", "--dry-run"]).arg(path))?;
+            }
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ released_libraries=(f94c602 e0edebb 28129b68 a2dc74e4 d4a72918 234da0cd ca208f0b
 
 ## Unit tests
 
-tier cargo-test ci "plain cargo test, as in the README; cores, processes and releases then run only the rest"
+tier cargo-test ci "plain cargo test, as in the README; processes and releases then run only the rest"
 # It must need no other program, so each that the ignored tests use is replaced by one that fails.
 tier_cargo_test() {
     local absent=$work/absent program
@@ -15,26 +15,32 @@ tier_cargo_test() {
     for program in curl go haproxy nginx node openssl prometheus promtool python3 unshare; do
         ln -s /bin/false "$absent/$program"
     done
-    PATH=$absent:$PATH cargo_test
+    PATH=$absent:$PATH run_tests env --unset=OVERLAY_SEEDS cargo test --no-fail-fast
 }
 
 # Prints the option that selects the ignored tests, and the others too unless the tier cargo-test runs them.
 remaining_tests() { if is_chosen cargo-test; then say --ignored; else say --include-ignored; fi; }
 
-tier cores default,release "unit, property and documentation tests; concurrency models (loom)"
+# These take minutes.
+long_simulations=(a_position_from_before_the_oldest_retirement publishers_in_a_mesh_of_100_daemons)
+# All other unit tests. `tests/bench scale` runs large_meshes.
+unit_tests=(--include-ignored --skip=scale::large_meshes "${long_simulations[@]/#/--skip=}")
+
+tier cores default,release "unit, property and documentation tests, with all seeds; concurrency models (loom)"
 tier_cores() {
     need_rust || return
     if ! is_chosen cargo-test; then
-        cargo_test --workspace --exclude overlay-core --lib --bin picture --test core --test completion --test settings
+        cargo_test --workspace --bin picture --test completion --test settings
+        cargo_test --workspace --doc
     fi
-    # Plain `cargo test` leaves out those of overlay-core.
-    cargo_test --workspace --doc
+    cargo_test --workspace --exclude overlay-core --lib -- "${unit_tests[@]}"
+    cargo_test "${optimised_core[@]}" -- "${unit_tests[@]}"
     # Other compiler flags need a target folder of their own.
     RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=$builds/loom cargo_test -p overlay-sync --lib
 }
 
-tier long-simulations on-demand,release "the simulator's cases that cargo test ignores for their length"
-start_long_simulations() { start_tests_in core simulator:: --ignored; }
+tier long-simulations on-demand,release "the simulator's cases that take minutes"
+start_long_simulations() { start_tests_in core "${long_simulations[@]}" --ignored; }
 tier_long_simulations() { limit=2h await_tests; }
 
 ## processes/
@@ -286,7 +292,7 @@ tier_soak_attacks() {
 
 tier soak-objects soak "1 GiB reaches twelve daemons, while ten of them are killed"
 tier_soak_objects() {
-    need_optimised_programs && soak --test processes an_object_beyond_memory -- --nocapture
+    need_optimised_programs && soak --test processes an_object_beyond_memory -- --include-ignored --nocapture
 }
 
 tier soak-faults soak "every fault at every call of the operator, and extreme values of every field"
@@ -303,6 +309,6 @@ tier_soak_simulator() {
     local first
     first=$(new_seed)
     say "-- the seeds begin at $first"
-    PROPTEST_RNG_SEED=$first OVERLAY_SEEDS=$first..$((first + (100 + shares - 1) / shares)) soak --lib -- --skip=simulator
-    OVERLAY_SEEDS=$first..$((first + (5000 + shares - 1) / shares)) soak --lib simulator
+    PROPTEST_RNG_SEED=$first OVERLAY_SEEDS=$first..$((first + (100 + shares - 1) / shares)) soak --lib -- --skip=simulator "${unit_tests[@]}"
+    OVERLAY_SEEDS=$first..$((first + (5000 + shares - 1) / shares)) soak --lib -- simulator "${unit_tests[@]}"
 }

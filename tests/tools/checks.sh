@@ -1,9 +1,8 @@
 # shellcheck shell=bash disable=SC2154
 # Formatters, linters and other checks of the source, for the tiers in tests/tiers.sh.
 
-# The code of overlay-core-tests is that of overlay-core.
 lint_workspace() {
-    lint clippy --quiet --workspace --exclude overlay-core-tests --all-targets "${as_in_images[@]}" -- -D warnings
+    lint clippy --quiet --workspace --all-targets "${as_in_images[@]}" -- -D warnings
 }
 document() { RUSTDOCFLAGS="-D warnings" lint doc --quiet --workspace --no-deps; }
 

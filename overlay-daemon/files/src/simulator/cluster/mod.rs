@@ -33,7 +33,7 @@ const SEEDS: Range<u64> = 0..60;
 
 /// Fails if a run has a violation, if too many are excused, or if no run comes to one of the expected situations.
 fn simulate(run: impl Fn(u64) -> Checker, expected: &[Situation]) {
-    let seeds = super::seeds_from_environment().unwrap_or(SEEDS);
+    let seeds = super::chosen_seeds(SEEDS);
     let mut failures = Vec::new();
     let mut runs = BTreeMap::<Situation, usize>::new();
     let mut exempt_runs = 0;

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | `spec` | the resource, and the top level of its spec |
 //! | `pod` to `logging` | the sections of the spec |
-//! | `duration`, `size`, `quantity` | amounts with units |
+//! | `duration`, `size`, `quantity`, `timestamp` | amounts with units, and times |
 //! | `trust`, `file_status`, `availability`, `status` | the status |
 //! | `generation` | whether the status is about the latest spec |
 //! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
@@ -39,6 +39,7 @@ mod logging;
 mod duration;
 mod size;
 mod quantity;
+mod timestamp;
 mod trust;
 mod file_status;
 mod availability;

@@ -9,6 +9,7 @@ use super::availability::{DaemonLoss, ZoneStatus};
 use super::file_status::{ConfigMapStatus, FileEntry, FileStatus, SignalSender, Takeover};
 use super::files::FileMount;
 use super::security::KeyExchange;
+use super::timestamp::time;
 use super::trust::TrustStatus;
 
 /// `observedGeneration` in the CRD's default status.
@@ -442,10 +443,6 @@ fn kubernetes_object(_: &mut SchemaGenerator) -> Schema {
 
 fn kubernetes_objects(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "array", "items": kubernetes_object(generator) })
-}
-
-pub(super) fn time(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "type": "string", "format": "date-time" })
 }
 
 /// The schema of Kubernetes' standard conditions, with bounds.

@@ -191,7 +191,7 @@ pub fn pod_address(node: &OverlayNode, ordinal: u32) -> String {
     format!("{}.{}.{}.svc:{port}", daemon(node, ordinal), peers_service(node), namespace(node))
 }
 
-/// The ConfigMap with the stable content of the ConfigMap `config_map`, which is rolled out to `key`.
+/// The ConfigMap with the stable version of the ConfigMap `config_map`, which is rolled out to `key`.
 #[must_use]
 pub fn stable_copy(mesh: &str, config_map: &str, key: &str) -> String {
     format!("{mesh}-stable-{}", rollout_hash(config_map, key))

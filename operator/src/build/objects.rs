@@ -164,10 +164,16 @@ fn tls_secret(node: &OverlayNode, credentials: &Credentials) -> Option<Secret> {
 
 fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     let mut data = BTreeMap::new();
-    data.insert(names::CONFIG_FILE.to_owned(), inputs.earlier_config.to_toml().map_err(|e| toml_error(&e))?);
-    let versions = [inputs.earlier_config, &inputs.config.for_version_0_2(), inputs.config];
-    for (pair, suffix) in versions.windows(2).zip(NEWER_FILE_SUFFIXES).filter(|(pair, _)| pair[0] != pair[1]) {
-        data.insert(format!("{}{suffix}", names::CONFIG_FILE), pair[1].to_toml().map_err(|e| toml_error(&e))?);
+    let to_toml = |config: &DaemonConfig| config.to_toml().map_err(|error| toml_error(&error));
+    data.insert(names::CONFIG_FILE.to_owned(), to_toml(inputs.earlier_config)?);
+    // Older daemons refuse unknown keys, so newer settings go into files that only newer daemons read.
+    let [since_0_2, since_0_3] = NEWER_FILE_SUFFIXES;
+    let config_for_0_2 = inputs.config.for_version_0_2();
+    if config_for_0_2 != *inputs.earlier_config {
+        data.insert(format!("{}{since_0_2}", names::CONFIG_FILE), to_toml(&config_for_0_2)?);
+    }
+    if *inputs.config != config_for_0_2 {
+        data.insert(format!("{}{since_0_3}", names::CONFIG_FILE), to_toml(inputs.config)?);
     }
     let is_large = names::replicas(inputs.node) > MAX_SMALL_MESH;
     for peers in inputs.peers {

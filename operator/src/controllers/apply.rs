@@ -14,7 +14,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::dereference::{ExistingSecrets, PodCounts, Reader};
-use super::diff::{Change, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed};
+use super::diff::{
+    Change, DesiredObject, Owner, change_after_admission, changed_in_spec, conflict_problem, diff, differing_field,
+    removed,
+};
 use super::problem::Problem;
 use super::writer::Writer;
 use crate::api::OverlayNode;
@@ -74,7 +77,9 @@ pub(crate) async fn apply_changes(
     }
     for change in changes {
         let object = change.object;
-        let applied = apply_change(writer, node, change).await.map_err(|error| request_failed(object, &error))?;
+        let failed = |error| request_failed(object, &error);
+        let Some(change) = confirm_change(writer, namespace, change).await.map_err(failed)? else { continue };
+        let applied = apply_change(writer, node, change).await.map_err(failed)?;
         update_pod_counts(node, object.kind, Some(&applied), pods);
     }
     Ok(())
@@ -109,9 +114,24 @@ async fn read_existing(
     futures::future::try_join_all(reads).await
 }
 
+/// Checks with a dry run whether a seeming edit is the work of an admission policy. None if nothing is left to write.
+pub(crate) async fn confirm_change<'a>(
+    writer: &Writer,
+    namespace: &str,
+    change: Change<'a>,
+) -> Result<Option<Change<'a>>, kube::Error> {
+    match change.existing {
+        Some(existing) if change.reverted_field.is_some() => {
+            let admitted = writer.dry_run(namespace, change.object).await?;
+            Ok(change_after_admission(change.object, &admitted, existing))
+        }
+        _ => Ok(Some(change)),
+    }
+}
+
 /// Writes one object, and reports if that has undone somebody's edit. Returns the object as it is stored.
 async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -> Result<Value, kube::Error> {
-    let Change { object, reverted_field, with_foreign_fields } = change;
+    let Change { object, reverted_field, with_foreign_fields, .. } = change;
     let namespace = names::namespace(node);
     // Server-side apply removes fields that somebody has added only after the operator has become their manager.
     if let Some(existing) = with_foreign_fields {
@@ -128,10 +148,10 @@ async fn apply_change(writer: &Writer, node: &OverlayNode, change: Change<'_>) -
         reverted_field,
         "applied"
     );
-    // Tell the user in an event that the edit was undone, but only if the stored object now matches the manifest. If it
-    // still differs, the API server changes the field at each write, and no person has edited it.
+    // Tell the user in an event that the edit was undone. If the field still differs from the manifest, an admission
+    // policy sets it, and perhaps no person has edited it.
     if let Some(field) = &reverted_field
-        && is_subset(&object.manifest, &applied)
+        && differing_field(&object.manifest, &applied).as_ref() != Some(field)
     {
         writer.report_reverted(node, object, field).await;
     }

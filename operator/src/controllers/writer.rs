@@ -56,6 +56,13 @@ impl Writer {
         serde_json::to_value(stored).map_err(kube::Error::SerdeError)
     }
 
+    /// Returns the object as [`Self::apply`] would store it, and writes nothing.
+    pub(super) async fn dry_run(&self, namespace: &str, object: &DesiredObject) -> Result<Value, kube::Error> {
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
+        let admitted = api.patch(&object.name, &apply_params().dry_run(), &apply_patch(&object.manifest)?).await?;
+        serde_json::to_value(admitted).map_err(kube::Error::SerdeError)
+    }
+
     /// Makes the operator the manager of the [fields of others](foreign_fields) in `existing`. Does nothing if the
     /// object has changed since, which starts another reconciliation.
     ///

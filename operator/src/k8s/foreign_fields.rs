@@ -25,6 +25,14 @@ pub(crate) fn may_have_foreign_fields(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() != Some(OPERATOR) && entry.fields_v1.as_ref().is_some_and(|f| f.0.get("f:spec").is_some())
 }
 
+/// Whether this entry of a StatefulSet's `managedFields` shows that somebody has edited the spec of its pods. A change
+/// by an admission policy has no such entry.
+#[must_use]
+pub(crate) fn is_edit_of_pods(entry: &ManagedFieldsEntry) -> bool {
+    let pod_fields = entry.fields_v1.as_ref().and_then(|fields| fields.0.pointer("/f:spec/f:template/f:spec"));
+    may_have_foreign_fields(entry) && pod_fields.is_some()
+}
+
 /// The `managedFields` of `object` with the operator as the manager of the foreign fields. None if it has none.
 ///
 /// This function sends no request. `Writer::take_over_fields` patches the result into the object. The diff and the

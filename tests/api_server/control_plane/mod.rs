@@ -1,6 +1,7 @@
 //! The operator with a real etcd, API server and controller manager, and with the permissions of its
 //! chart. All cases share one control plane, and each uses its own namespaces.
 
+mod admission;
 mod applications;
 mod chart;
 mod chart_values;
@@ -168,6 +169,11 @@ const CASES: &[Case<World>] = &[
         faults::renewal_needs_no_configuration_and_says_when_it_stops,
     ),
     ("restarts_unready_daemons_are_replaced_one_at_a_time", restarts::unready_daemons_are_replaced_one_at_a_time),
+    ("admission_a_rewritten_image_blocks_no_upgrade", admission::a_rewritten_image_blocks_no_upgrade),
+    (
+        "admission_a_rewritten_image_hides_no_edit_and_causes_no_writes",
+        admission::a_rewritten_image_hides_no_edit_and_causes_no_writes,
+    ),
     ("check_needs_only_the_role_view", check::needs_only_the_role_view),
     (
         "check_calls_a_mesh_unmanaged_only_if_it_sees_all_operators",
@@ -233,6 +239,7 @@ const CASES: &[Case<World>] = &[
 
 /// The beginnings of cases that need admission policies or pod certificates, which the oldest Kubernetes lacks.
 const NEWEST_ONLY: &[&str] = &[
+    "admission_",
     "pod_certificates_",
     "sidecars_pods_",
     "sidecars_inject_",

@@ -9,6 +9,8 @@
 //!
 //! The digest also tells who has caused a difference. If it has changed, the operator wants something new. If it is the
 //! same, somebody has edited the object, as with `kubectl scale`. Applying then *reverts* the edit, and warns the user.
+//! Or an admission policy has rewritten the field, and would do so again. A dry run tells these two cases apart: see
+//! [`change_after_admission`].
 
 use kube::ResourceExt;
 use serde::Serialize;
@@ -116,6 +118,8 @@ pub(crate) enum Conflict {
 /// An object that has to be applied.
 pub(crate) struct Change<'a> {
     pub object: &'a DesiredObject,
+    /// None if the object has to be created.
+    pub existing: Option<&'a Value>,
     /// The path of a field that somebody else has changed since the operator applied the same manifest.
     pub reverted_field: Option<String>,
     /// The existing object, if it has [foreign fields](foreign_fields) to remove.
@@ -137,7 +141,12 @@ pub(crate) fn diff<'a>(
     let mut conflicts = Vec::new();
     for (desired, existing) in desired.iter().zip(existing) {
         match existing {
-            None => changed.push(Change { object: desired, reverted_field: None, with_foreign_fields: None }),
+            None => changed.push(Change {
+                object: desired,
+                existing: None,
+                reverted_field: None,
+                with_foreign_fields: None,
+            }),
             Some(existing) => match check_owner(desired, existing, owner) {
                 Err(conflict) => conflicts.push(conflict),
                 Ok(()) => changed.extend(change(desired, existing)),
@@ -148,19 +157,42 @@ pub(crate) fn diff<'a>(
 }
 
 /// Compares one object that belongs to the OverlayNode. None if it needs no write.
-fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
-    let path = difference(&object.manifest, existing, "", "");
-    if let Some(path) = path {
+pub(crate) fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
+    compare(object, &object.manifest, existing)
+}
+
+/// Like [`change`], but expects the values of `admitted`, which is the result of a dry run of `object`.
+pub(crate) fn change_after_admission<'a>(
+    object: &'a DesiredObject,
+    admitted: &Value,
+    existing: &'a Value,
+) -> Option<Change<'a>> {
+    compare(object, &desired_fields(&object.manifest, admitted), existing)
+}
+
+/// The part of `admitted` that `manifest` sets. The rest, such as the status, may change at any time.
+fn desired_fields(manifest: &Value, admitted: &Value) -> Value {
+    let Value::Object(fields) = manifest else { return admitted.clone() };
+    fields.iter().filter_map(|(key, field)| Some((key.clone(), desired_fields(field, admitted.get(key)?)))).collect()
+}
+
+fn compare<'a>(object: &'a DesiredObject, expected: &Value, existing: &'a Value) -> Option<Change<'a>> {
+    if let Some(path) = differing_field(expected, existing) {
         // A difference despite the same digest is somebody's edit. The exception is the partition, which the digest
         // leaves out: the operator itself changes it at each step of a rolling restart.
         let is_reverted = !path.ends_with(".partition") && was_applied(object, existing);
-        let reverted_field = is_reverted.then(|| path.trim_start_matches('.').to_owned());
-        return Some(Change { object, reverted_field, with_foreign_fields: None });
+        let reverted_field = is_reverted.then_some(path);
+        return Some(Change { object, existing: Some(existing), reverted_field, with_foreign_fields: None });
     }
     // Foreign fields are removed only once nothing else differs. Comparing the object before and after that write then
     // shows which field somebody had set: see `changed_in_spec`.
     let has_foreign_fields = foreign_fields::taken_over(object.kind, existing).is_some();
-    has_foreign_fields.then_some(Change { object, reverted_field: None, with_foreign_fields: Some(existing) })
+    has_foreign_fields.then_some(Change {
+        object,
+        existing: Some(existing),
+        reverted_field: None,
+        with_foreign_fields: Some(existing),
+    })
 }
 
 /// Finds objects that the spec no longer has. The operator may not list Secrets, so the mesh's ConfigMap names the
@@ -265,6 +297,12 @@ pub(crate) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
 #[must_use]
 pub(crate) fn changed_in_spec(before: &Value, after: &Value) -> Option<String> {
     difference(&before["spec"], &after["spec"], "spec", "").map(|path| format!("spec{path}"))
+}
+
+/// The path of the first field of `desired` that `existing` lacks or that has another value there.
+#[must_use]
+pub(crate) fn differing_field(desired: &Value, existing: &Value) -> Option<String> {
+    difference(desired, existing, "", "").map(|path| path.trim_start_matches('.').to_owned())
 }
 
 /// Whether `existing` has every field of `desired`, with the same value.

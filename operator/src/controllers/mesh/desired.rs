@@ -11,6 +11,7 @@ use super::dereferenced::Dereferenced;
 use super::facts::Built;
 use super::rolling::config_check::TargetConfig;
 use super::rolling::{earlier_daemons, growth};
+use super::template_record;
 use super::trust::credentials::{MeshProfile, ValidCredentials};
 use super::trust::renewal::credentials_for;
 use super::validate::ValidatedNode;
@@ -108,6 +109,7 @@ impl<'a> DesiredMesh<'a> {
         // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
         self.mesh.zone_rule.annotate(&mut objects.stateful_set);
+        template_record::annotate(&mut objects.stateful_set);
         Ok(objects)
     }
 }

@@ -47,6 +47,7 @@ mod conditions;
 mod status;
 mod report;
 mod stateful_set;
+mod template_record;
 mod daemons;
 mod poll;
 mod values;

@@ -11,10 +11,10 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::context::Context;
 use super::rolling::upgrade;
+use super::template_record;
 use super::trust::tls_source;
 use crate::api::{CertificateSource, OverlayNode, TlsSource};
 use crate::build::{self, Layout};
-use crate::controllers::diff::is_subset;
 use crate::controllers::problem::{Problem, Reason};
 use crate::k8s::client_error::describe;
 
@@ -89,11 +89,6 @@ impl<'a> TemplateChoice<'a> {
         let pull_policy = build::pull_policy(node, self.context.daemon_pull_policy);
         let template = build::pod_template(node, &config, image, pull_policy, source, self.cluster_assigns_user);
         // If the template cannot be built, nothing is applied.
-        let (Ok(desired), Some(spec)) = (template.map(serde_json::to_value), &set.spec) else { return false };
-        // The API server adds defaults to the stored template, so only the fields that the operator sets are compared.
-        match (desired, serde_json::to_value(&spec.template)) {
-            (Ok(desired), Ok(existing)) => !is_subset(&desired, &existing),
-            _ => false,
-        }
+        template.is_ok_and(|template| !template_record::has_template(set, &template))
     }
 }

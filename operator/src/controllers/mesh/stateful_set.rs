@@ -27,13 +27,6 @@ pub(super) fn partition(set: &StatefulSet) -> usize {
     usize::try_from(partition.unwrap_or(0)).unwrap_or(0)
 }
 
-/// The daemon's image in the pod template.
-pub(super) fn image(set: &StatefulSet) -> Option<&str> {
-    let pod = set.spec.as_ref()?.template.spec.as_ref()?;
-    let daemon = pod.containers.iter().find(|container| container.name == names::CONTAINER)?;
-    daemon.image.as_deref()
-}
-
 /// The revision of the pod template, by which a restart tells outdated pods from updated ones.
 ///
 /// None until the StatefulSet's controller has seen the latest spec, because `updateRevision` may still name the

@@ -21,7 +21,7 @@ use crate::api::OverlayNode;
 use crate::build::{has_room_for_newcomers, names};
 use crate::controllers::dereference::Reader;
 use crate::controllers::mesh::daemons;
-use crate::controllers::mesh::stateful_set;
+use crate::controllers::mesh::{stateful_set, template_record};
 use crate::controllers::problem::Problem;
 use crate::k8s::pods::is_ready;
 
@@ -49,7 +49,7 @@ pub(crate) async fn first_newcomer(
     // A new mesh has no running daemons to keep current.
     let Some(set) = set else { return Ok(None) };
     // The daemons in another image may be too old to know newcomers, and none of them can be asked yet.
-    if stateful_set::image(set) != Some(image) {
+    if template_record::image(set) != Some(image) {
         return Ok(None);
     }
     let current = u32::try_from(stateful_set::replicas(set)).unwrap_or(u32::MAX);

@@ -38,9 +38,8 @@ use super::value_gate::ValueSettings;
 use crate::api::OverlayNode;
 use crate::build::{Objects, labels};
 use crate::controllers::dereference::{PodCounts, Reader};
-use crate::controllers::diff::digest;
 use crate::controllers::mesh::poll::Answers;
-use crate::controllers::mesh::stateful_set;
+use crate::controllers::mesh::{stateful_set, template_record};
 use crate::controllers::problem::Problem;
 use crate::k8s::foreign_fields;
 use crate::k8s::kind::ObjectKind;
@@ -48,8 +47,6 @@ use crate::key_secrets::CaRenewal;
 
 mod order;
 
-/// The annotation of a StatefulSet with the digest of the pod template that the operator wrote.
-const TEMPLATE_DIGEST: &str = "overlay.rustyonions.io/template";
 /// The annotation of a StatefulSet during a foreign restart.
 const FOREIGN_RESTART: &str = "overlay.rustyonions.io/foreign-restart";
 /// How often the operator checks a restart, or a mesh of one daemon, while the StatefulSet doesn't change.
@@ -79,7 +76,7 @@ pub(crate) async fn pace(
         reader,
         node,
         desired_replicas: stateful_set::replicas(&objects.stateful_set),
-        template_digest: template_digest(&objects.stateful_set)?,
+        template_digest: template_record::digest(&objects.stateful_set).unwrap_or_default().to_owned(),
         renewal,
         values,
         value_settings: ValueSettings::of(node),
@@ -188,7 +185,7 @@ impl Pacer<'_> {
     /// Whether applying the desired StatefulSet may change the pod template of `set`. That includes the removal of fields
     /// which somebody else has added.
     fn will_change_template(&self, set: &StatefulSet) -> bool {
-        if set.annotations().get(TEMPLATE_DIGEST) != Some(&self.template_digest) {
+        if template_record::digest(set) != Some(self.template_digest.as_str()) {
             return true;
         }
         let object = json!({ "metadata": set.metadata });
@@ -225,7 +222,6 @@ impl Pacer<'_> {
     /// Sets the partition, and the annotations that later reconciliations read. Sends no request.
     fn write_stateful_set(&self, plan: &Plan, set: &mut StatefulSet) {
         let annotations = set.annotations_mut();
-        annotations.insert(TEMPLATE_DIGEST.to_owned(), self.template_digest.clone());
         // The operator's own restarts begin with a raised partition, so outdated pods at partition 0 show a foreign
         // restart. The annotation remembers that while the operator has raised the partition.
         if plan.is_foreign {
@@ -283,12 +279,6 @@ fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
         is_complete: next.is_done && restart.members.iter().all(|member| member.pod.is_some()),
         step: Step { delete, notes },
     }
-}
-
-fn template_digest(set: &StatefulSet) -> Result<String, Problem> {
-    let template = set.spec.as_ref().map(|spec| &spec.template);
-    let template = serde_json::to_value(template).map_err(|error| Problem::invalid_spec(&error))?;
-    Ok(digest(&template))
 }
 
 /// Whether `budget` has the block that `write_budget` sets.

@@ -28,7 +28,7 @@ use super::notes::Notes;
 use crate::api::{OverlayNode, Upgrade, UpgradePhase};
 use crate::build::{self, names};
 use crate::controllers::dereference::PodCounts;
-use crate::controllers::mesh::stateful_set;
+use crate::controllers::mesh::template_record;
 
 /// How often the first meshes in the queue check for their turn. Those further back check less often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ pub(crate) fn decide(
     // A mesh without a StatefulSet has no pods to restart.
     let Some(set) = set else { return Decision::without_queueing(node, new_image) };
     // The image is applied already. A mesh keeps its turn until all pods are ready, so a bad image halts the queue.
-    if stateful_set::image(set) == Some(new_image.as_str()) {
+    if template_record::image(set) == Some(new_image.as_str()) {
         if is_fully_updated(node, set) {
             return Decision::without_turn(new_image);
         }

@@ -18,8 +18,9 @@ use super::credentials::{MeshProfile, clients};
 use super::distributed::Exported;
 use crate::api::OverlayNode;
 use crate::build::{self, SidecarUser, labels, names};
+use crate::controllers::apply::confirm_change;
 use crate::controllers::dereference::Reader;
-use crate::controllers::diff::{DesiredObject, is_subset};
+use crate::controllers::diff::{self, DesiredObject};
 use crate::controllers::mesh::context::Context;
 use crate::controllers::problem::{Problem, quote};
 use crate::k8s::cache::Unseen;
@@ -213,14 +214,16 @@ fn build_secret(
     DesiredObject::new(ObjectKind::Secret, &secret).map_err(ExportError::Manifest)
 }
 
-/// Writes the Secret, unless `existing` already has all fields of `desired`.
+/// Writes the Secret, unless that would leave `existing` as it is.
 async fn apply_if_changed(
     context: &Context,
     namespace: &str,
     desired: &DesiredObject,
     existing: Option<&Secret>,
 ) -> Result<(), kube::Error> {
-    if !is_subset(&desired.manifest, &json!(existing)) {
+    let existing = json!(existing);
+    let Some(change) = diff::change(desired, &existing) else { return Ok(()) };
+    if confirm_change(&context.writer, namespace, change).await?.is_some() {
         context.writer.apply(namespace, desired).await?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use super::spread::{Spread, replicas};
 use super::survey::{Daemon, MIN_REPLICAS, ZoneSurvey};
 use crate::api::OverlayNode;
-use crate::controllers::mesh::stateful_set;
+use crate::controllers::mesh::{stateful_set, template_record};
 
 /// The annotation of a StatefulSet that holds its [`ZoneRule`].
 const ANNOTATION: &str = "overlay.rustyonions.io/exclude-own-zone";
@@ -78,5 +78,5 @@ fn is_proven(set: &StatefulSet, image: &str, survey: &ZoneSurvey) -> bool {
     let Some(latest) = stateful_set::latest_revision(set) else { return false };
     let revisions: BTreeSet<&str> =
         survey.daemons.values().map(|daemon| daemon.revision.as_str()).chain([latest]).collect();
-    stateful_set::image(set) == Some(image) && revisions.iter().all(|revision| survey.is_supported_by(revision))
+    template_record::image(set) == Some(image) && revisions.iter().all(|revision| survey.is_supported_by(revision))
 }

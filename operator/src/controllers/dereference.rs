@@ -379,6 +379,9 @@ pub(crate) struct PodCounts {
     /// Whether the StatefulSet's controller has seen the latest spec and no rolling update is in
     /// progress.
     pub settled: bool,
+    /// Whether no rolling restart is under way. Unlike `settled`, it outlasts a change of the partition. The planner of
+    /// restarts clears it for a restart that the revisions don't show.
+    pub is_at_rest: bool,
     /// Whether a pod of the latest revision is known to be ready. That proves a new image, which is given to the
     /// applications' sidecars only then.
     pub has_ready_update: bool,
@@ -394,7 +397,8 @@ impl PodCounts {
             ready: status.ready_replicas,
             updated: status.updated_replicas,
             // Otherwise a loss of daemons would pass for a rolling update, and the mesh would be `Reconciling`.
-            settled: status.is("Degraded"),
+            is_at_rest: status.is("Degraded"),
+            settled: false,
             has_ready_update: false,
         }
     }
@@ -425,6 +429,7 @@ impl PodCounts {
             // If more pods are ready than are outdated, at least one ready pod is updated.
             has_ready_update: observed && ready > status.replicas - updated,
             settled: observed && status.current_revision == status.update_revision,
+            is_at_rest: status.update_revision.is_some() && status.current_revision == status.update_revision,
         }
     }
 }
@@ -451,11 +456,18 @@ mod tests {
             }),
             ..Default::default()
         };
-        let counts = |settled| PodCounts { existing: 3, ready: 2, updated: 1, settled, has_ready_update: false };
-        assert_eq!(PodCounts::of(&set(2, Some(2), "a", "a")), counts(true));
-        assert_eq!(PodCounts::of(&set(2, Some(1), "a", "a")), counts(false), "an older generation was observed");
-        assert_eq!(PodCounts::of(&set(2, None, "a", "a")), counts(false), "no generation was observed");
-        assert_eq!(PodCounts::of(&set(2, Some(2), "a", "b")), counts(false), "a rolling update is in progress");
+        let counts = |settled, is_at_rest| PodCounts {
+            existing: 3,
+            ready: 2,
+            updated: 1,
+            settled,
+            is_at_rest,
+            has_ready_update: false,
+        };
+        assert_eq!(PodCounts::of(&set(2, Some(2), "a", "a")), counts(true, true));
+        assert_eq!(PodCounts::of(&set(2, Some(1), "a", "a")), counts(false, true), "an older generation was observed");
+        assert_eq!(PodCounts::of(&set(2, None, "a", "a")), counts(false, true), "no generation was observed");
+        assert_eq!(PodCounts::of(&set(2, Some(2), "a", "b")), counts(false, false), "a rolling update is in progress");
         assert_eq!(PodCounts::of(&StatefulSet::default()), PodCounts::default());
     }
 }

@@ -10,6 +10,7 @@ mod client_lifetimes;
 mod contexts;
 mod kubeconfigs;
 mod credentials;
+mod degraded;
 mod deploy;
 mod faults;
 mod files;
@@ -174,6 +175,8 @@ const CASES: &[Case<World>] = &[
         "admission_a_rewritten_image_hides_no_edit_and_causes_no_writes",
         admission::a_rewritten_image_hides_no_edit_and_causes_no_writes,
     ),
+    ("degraded_after_a_crash_beside_an_only_copy", degraded::after_a_crash_beside_an_only_copy),
+    ("degraded_never_in_a_restart_for_a_new_ca", degraded::never_in_a_restart_for_a_new_ca),
     ("check_needs_only_the_role_view", check::needs_only_the_role_view),
     (
         "check_calls_a_mesh_unmanaged_only_if_it_sees_all_operators",
@@ -240,6 +243,7 @@ const CASES: &[Case<World>] = &[
 /// The beginnings of cases that need admission policies or pod certificates, which the oldest Kubernetes lacks.
 const NEWEST_ONLY: &[&str] = &[
     "admission_",
+    "degraded_never_",
     "pod_certificates_",
     "sidecars_pods_",
     "sidecars_inject_",

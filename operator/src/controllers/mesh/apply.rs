@@ -81,6 +81,7 @@ pub(super) async fn apply_objects(
     }
 
     apply_changes(reader, writer, node, &mesh.existing.secrets, &desired, &mut report.counts).await?;
+    step.correct(&mut report.counts);
     for pod in &step.delete {
         // The objects are applied, so a failure here does not fail the step. The partition no longer protects this pod,
         // so in most cases Kubernetes deletes the pod too.

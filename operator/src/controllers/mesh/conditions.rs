@@ -283,9 +283,9 @@ fn files_note(facts: &Facts<'_>) -> String {
 fn are_all_pods_ready_and_updated(facts: &Facts<'_>) -> bool {
     let pods = facts.daemons.pods;
     let replicas = facts.daemons.replicas;
-    // `gate.waiting` is set while the gate delays a restart. The counts don't show every such restart: one for a new CA
-    // keeps the pod template, so all pods count as updated.
-    let are_updated = pods.settled && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
+    // A mesh that was ready stays so while Kubernetes has yet to see a new partition.
+    let is_at_rest = (pods.is_at_rest && pods.settled) || degradation::is_at_rest_since_ready(facts);
+    let are_updated = is_at_rest && pods.updated == replicas && facts.daemons.gate.waiting.is_none();
     are_updated && pods.are_exactly_ready(replicas)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A missing daemon is lost in these cases:
 //!
-//! - The mesh had been ready with its current spec. No start or restart explains the absence, so it counts at once.
+//! - The mesh had been ready with its current spec, and no rolling restart is under way. It then counts at once.
 //! - It has been missing for longer than a start or a restart may take: see [`Absence`].
 //! - It was lost before, and has not been ready since. So no edit of the spec ends a loss.
 
@@ -36,12 +36,16 @@ pub(super) fn loss(facts: &Facts<'_>) -> Option<DaemonLoss> {
 
 /// Whether daemons are missing that were ready before, with the same spec and without a rolling update.
 pub(super) fn has_lost_daemons_since_ready(facts: &Facts<'_>) -> bool {
+    is_at_rest_since_ready(facts) && facts.daemons.pods.ready < established_replicas(facts)
+}
+
+/// Whether the mesh has been ready with its current spec, and no rolling restart has begun since.
+pub(super) fn is_at_rest_since_ready(facts: &Facts<'_>) -> bool {
     let Some(previous) = facts.previous else { return false };
     let is_same_spec = previous.condition("Ready").is_some_and(|ready| ready.observed_generation == facts.generation);
     // `Ready` turns false in the first reconciliation after a loss. From then on, the loss remembers it.
     let was_ready = previous.is("Ready") || reported_loss(previous).is_some_and(|loss| loss.spec_was_ready);
-    let pods = facts.daemons.pods;
-    is_same_spec && was_ready && pods.settled && pods.ready < facts.daemons.replicas
+    is_same_spec && was_ready && facts.daemons.pods.is_at_rest
 }
 
 /// The new `status.establishedReplicas`.

@@ -166,7 +166,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let seconds = Duration::from_secs;
         let schedule = Schedule::default();
-        let pods = PodCounts { existing: 1, ready: 1, updated: 1, settled: true, has_ready_update: true };
+        let pods = PodCounts { existing: 1, ready: 1, updated: 1, ..PodCounts::default() };
         let next = |pods, now| schedule.next(&node, pods, &store, now);
         assert_eq!(next(pods, at(0)), Next::Wait(Findings::default(), seconds(3)));
         assert_eq!(next(pods, at(2)), Next::Wait(Findings::default(), seconds(1)));

@@ -205,7 +205,7 @@ impl ConfigChecks {
         let confirmed_hash = status.and_then(|status| status.running_hash.as_ref());
         // During a rolling update, the check must run even with a confirmed hash, because the new pods may be of
         // another release than the status says.
-        if pods.settled && confirmed_hash == Some(&target.hash()) {
+        if pods.is_at_rest && confirmed_hash == Some(&target.hash()) {
             self.backoff.reset(node);
             return None;
         }

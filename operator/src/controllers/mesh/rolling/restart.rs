@@ -59,6 +59,19 @@ pub(crate) struct Step {
     pub delete: Vec<Pod>,
     /// The messages for the status and the events, and when to reconcile again.
     pub notes: Notes,
+    /// The template is about to change, or an existing pod is outdated. A missing pod alone is no restart.
+    is_restarting: bool,
+    /// The number of ready daemons, if they were surveyed.
+    ready: Option<i32>,
+}
+
+impl Step {
+    /// Corrects the counts of the StatefulSet. Those don't show a restart for a new CA. They also count its last pod as
+    /// ready while that terminates, so the restart would seem to be over, and that daemon to be lost afterwards.
+    pub(crate) fn correct(&self, pods: &mut PodCounts) {
+        pods.is_at_rest &= !self.is_restarting;
+        pods.ready = pods.ready.min(self.ready.unwrap_or(pods.ready));
+    }
 }
 
 /// Decides the next step of a restart, and writes it into the desired `objects`: the partition of the StatefulSet, and
@@ -132,24 +145,33 @@ impl Pacer<'_> {
         // Pods that this reconciliation adds or removes need no restart.
         let replicas = stateful_set::replicas(&set).min(self.desired_replicas);
         let notes = Notes { next: Some(POLL_INTERVAL), ..Notes::default() };
-        // This plan deletes no pod, and checks again later.
-        let polling = Plan { step: Step { delete: Vec::new(), notes }, ..idle };
         if self.will_change_template(&set) {
             // A restart begins, with a partition that protects every pod.
-            return Ok(Plan { partition: replicas, ..polling });
+            return Ok(Plan {
+                partition: replicas,
+                step: Step { notes, is_restarting: true, ..Step::default() },
+                ..idle
+            });
         }
 
         let partition = stateful_set::partition(&set).min(replicas);
         let is_foreign = is_in_foreign_restart(&set);
-        // The revision is unknown until the StatefulSet's controller has seen the latest spec.
-        let Some(revision) = stateful_set::latest_revision(&set) else {
-            // Without the revision, the operator can't tell which pods are outdated.
-            return Ok(Plan { partition, is_foreign, ..polling });
-        };
-
+        let revision = stateful_set::latest_revision(&set);
         let members = survey::members(self.reader, self.node, replicas).await?;
+        let mut pods = members.iter().take(replicas).filter_map(|member| member.pod.as_ref());
+        let step = Step {
+            delete: Vec::new(),
+            notes,
+            is_restarting: pods.any(|pod| self.is_outdated(pod, revision)),
+            ready: members.iter().filter(|member| member.is_ready).count().try_into().ok(),
+        };
+        // The revision is unknown until the StatefulSet's controller has seen the latest spec. No pod is deleted before.
+        if revision.is_none() {
+            return Ok(Plan { partition, is_foreign, step, ..idle });
+        }
+
         let is_updated = |(ordinal, member): (usize, &Member)| match &member.pod {
-            Some(pod) => self.is_updated(pod, revision),
+            Some(pod) => !self.is_outdated(pod, revision),
             // The partition decides which template a missing pod comes back with.
             None => ordinal >= partition,
         };
@@ -166,7 +188,7 @@ impl Pacer<'_> {
             value_settings: &self.value_settings,
             stop_regardless: self.node.spec.stop_regardless,
         };
-        Ok(plan_next_step(&restart, &set))
+        Ok(plan_next_step(&restart, &set, &step))
     }
 
     /// Whether the mesh has to be surveyed. Most reconciliations can tell from the cache that it doesn't.
@@ -207,16 +229,16 @@ impl Pacer<'_> {
         !is_safe
     }
 
-    /// Whether a pod has the latest template, and a certificate that doesn't have to be renewed.
-    fn is_updated(&self, pod: &Pod, latest_revision: &str) -> bool {
-        let has_latest_template =
-            pod.labels().get(labels::POD_REVISION).is_some_and(|revision| revision == latest_revision);
+    /// Whether a pod is known to have an old template, or a certificate that has to be renewed.
+    fn is_outdated(&self, pod: &Pod, latest_revision: Option<&str>) -> bool {
+        let revision = pod.labels().get(labels::POD_REVISION).map(String::as_str);
+        let has_old_template = latest_revision.is_some() && revision != latest_revision;
         // A pod gets its certificate when it starts, so one from before `renew_before` may have that of an older CA.
         let has_old_certificate = match (self.renewal, pod.creation_timestamp()) {
             (Some(renewal), Some(created)) => created.0 < renewal.renew_before,
             _ => false,
         };
-        has_latest_template && !has_old_certificate
+        has_old_template || has_old_certificate
     }
 
     /// Sets the partition, and the annotations that later reconciliations read. Sends no request.
@@ -256,8 +278,8 @@ impl Pacer<'_> {
     }
 }
 
-/// Turns the next step of `restart` into a plan.
-fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
+/// Turns the next step of `restart` into a plan, which keeps the findings in `surveyed`.
+fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet, surveyed: &Step) -> Plan {
     let next = restart.next_step();
 
     // A pod below the partition that Kubernetes has now would come back with the old template. It is deleted in a later
@@ -277,7 +299,7 @@ fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
         is_foreign: next.is_foreign,
         blocks_evictions: next.blocks_evictions,
         is_complete: next.is_done && restart.members.iter().all(|member| member.pod.is_some()),
-        step: Step { delete, notes },
+        step: Step { delete, notes, ..*surveyed },
     }
 }
 

@@ -39,7 +39,7 @@ fn built(hash: &str) -> Built {
 }
 
 fn pods(existing: i32, ready: i32, updated: i32, settled: bool) -> PodCounts {
-    PodCounts { existing, ready, updated, settled, ..PodCounts::default() }
+    PodCounts { existing, ready, updated, settled, is_at_rest: settled, ..PodCounts::default() }
 }
 
 fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) -> Facts<'_> {

@@ -98,3 +98,15 @@ fn a_lost_daemon_that_is_scaled_away_counts_until_its_pod_is_gone() {
     scaled.daemons.missing = None;
     assert!(status(&scaled).is("Degraded"), "before a new leader's first diagnosis");
 }
+
+#[test]
+fn only_a_restart_excuses_a_missing_daemon() {
+    let ready = after(None, 1, 3, &[]);
+    let new_partition = |ready| PodCounts { settled: false, ..pods(3, ready, 3, true) };
+    let new_ca = |ready| PodCounts { is_at_rest: false, ..pods(3, ready, 3, true) };
+    for (pods, expected) in
+        [(new_partition(3), "TFFFT"), (new_partition(2), "FFFTT"), (new_ca(3), "FTFFT"), (new_ca(2), "FTFFT")]
+    {
+        assert_eq!(letters(&status(&facts(Some(&ready), pods, 0))), expected, "{pods:?}");
+    }
+}

@@ -18,8 +18,9 @@ pub(crate) fn finds(kubeconfig: &Path, arguments: &[&str], expected: &str) -> Re
         let output = command.args(["check", "-o", "json"]).args(arguments).env("KUBECONFIG", kubeconfig).output()?;
         let report: Value = serde_json::from_slice(&output.stdout)?;
         ensure!(report["ok"] == output.status.success(), "{}: {report}", output.status);
-        let line =
-            |finding: &Value| ["level", "message"].map(|key| finding[key].as_str().unwrap_or_default()).join(" ");
+        let line = |finding: &Value| {
+            ["level", "message", "remedy"].map(|key| finding[key].as_str().unwrap_or_default()).join(" ")
+        };
         // Only a report with an error has every member.
         if !output.status.success() {
             programs::recorded("check.json")?

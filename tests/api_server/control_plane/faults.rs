@@ -5,6 +5,7 @@ use overlay_tests::operator::NAMESPACE as OPERATOR_NAMESPACE;
 use overlay_tests::{http, wait};
 use serde_json::{Value, json};
 
+use super::check::finds;
 use super::takeover;
 use super::world::{World, find_condition};
 
@@ -50,14 +51,21 @@ fn restarts_without_writes(world: &World, namespace: &str, name: &str) -> Result
 /// A new operator publishes its first status of files before its first request to the mesh has timed out.
 pub(crate) fn a_restarted_operator_keeps_the_status_of_an_unreachable_mesh(world: &World) -> Result<()> {
     let namespace = "unreachable";
+    // This control plane has no DNS.
+    let lookup_failed = "the operator's DNS lookup of the mesh's Services fails";
     let count_timeouts = || {
         let log = world.operator.borrow().log();
         log.lines().filter(|line| line.contains(namespace) && line.contains("conf may be missing")).count()
     };
     takeover::apply_stable(world, namespace, "mesh", "files: [{key: conf}]")?;
     world.node_where(namespace, "mesh", "the mesh to be unreachable", |node| {
-        ["configMaps", "files"].iter().all(|list| node["status"][list][0]["message"] == "no daemon answers")
+        ["configMaps", "files"].iter().all(|list| node["status"][list][0]["message"] == lookup_failed)
     })?;
+    let finding = format!(
+        "warning unreachable/mesh: ConfigMap app is not written to conf: {lookup_failed} \
+         let the operator's pods reach the cluster's DNS"
+    );
+    finds(world.admin().kubeconfig(), &["-n", namespace], &finding)?;
     world.operator.borrow_mut().stop()?;
     let before = world.versions(namespace, "mesh")?;
     let timeouts_before = count_timeouts();

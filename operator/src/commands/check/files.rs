@@ -8,6 +8,9 @@ use super::report::Report;
 use super::status_warning::StatusWarning;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
 use crate::build::{self, names};
+use crate::controllers::files::FilesStatus;
+
+const ALLOW_DNS: &str = "let the operator's pods reach the cluster's DNS on port 53, over UDP and TCP";
 
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
@@ -40,6 +43,9 @@ fn judge_file(mesh: &str, file: &FileStatus, source: Option<&ConfigMapStatus>, r
     // While a rollout observes its canaries, a pending key is normal.
     let is_observed = source.and_then(ConfigMapStatus::trial_state) == Some(RolloutState::Observing);
     match file.state {
+        FileState::Pending if is_failed_lookup(file.message.as_deref()) && !has_lasting_failure(file) => {
+            report.warning(summary, ALLOW_DNS)
+        }
         FileState::Pending if is_observed && !has_lasting_failure(file) => report.ok(summary),
         FileState::Applied if file.unasked > 0 => {
             report.ok(format!("{summary}; without notify, {} of them could not have refused it", file.unasked));
@@ -63,6 +69,9 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
     let problem = format!("{mesh}: {}", config_map.problem());
     match (config_map.trial_state(), config_map.state) {
         (Some(RolloutState::RolledBack), _) => report.error(problem, ways_on()),
+        (_, ConfigMapState::Pending) if is_failed_lookup(config_map.message.as_deref()) => {
+            report.warning(problem, ALLOW_DNS)
+        }
         (Some(RolloutState::Waiting), _) => {
             report
                 .warning(problem, format!("if that lasts, mend it, or give the annotation {SKIP_ROLLOUT} a new value"));
@@ -88,6 +97,10 @@ fn judge_config_map(mesh: &str, config_map: &ConfigMapStatus, report: &mut Repor
             report.error(problem, "mend what the message names; the operator tries again")
         }
     }
+}
+
+fn is_failed_lookup(message: Option<&str>) -> bool {
+    message.is_some_and(|message| message.contains(FilesStatus::LOOKUP_FAILED))
 }
 
 /// Whether a pending key is unlikely to recover.

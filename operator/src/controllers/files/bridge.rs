@@ -9,6 +9,7 @@
 //! | target writer | ConfigMap written to a single key | writes the target |
 //! | survey | group of keys | reads the reports in which pods say which version they have |
 //! | watch of pods | application | lists the pods that should report |
+//! | watch of lookups | bridge | notices that DNS is why no daemon answers |
 //! | publisher | bridge | computes the [`FilesStatus`], and asks for a reconciliation to write it |
 //!
 //! No part ever returns. Each retries its own errors, so one broken ConfigMap does not stop the others.
@@ -22,7 +23,7 @@ use futures::{FutureExt, SinkExt};
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::runtime::reflector::ObjectRef;
-use overlay_client::{Topic, TopicFilter, Values};
+use overlay_client::{Attempts, Client, Topic, TopicFilter, Values};
 use overlay_files::status::Survey;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -51,6 +52,8 @@ pub(super) struct Bridge {
     /// sources, director and target writer share it.
     source_clients: Vec<Values>,
     surveys: Vec<SurveyedKeys>,
+    /// The attempts of any one client to connect. All clients look up the same names.
+    attempts: Option<Attempts>,
 }
 
 /// The keys of one survey, and a client that may read them and the reports.
@@ -58,7 +61,7 @@ struct SurveyedKeys {
     /// Maps each watched key to the key under which pods report about it. Most keys map to themselves. The key of a
     /// rollout's new version maps to the key of the stable version.
     keys: BTreeMap<Topic, Topic>,
-    values: Values,
+    client: Client,
 }
 
 impl SurveyedKeys {
@@ -74,8 +77,8 @@ impl SurveyedKeys {
         let mut read: Vec<_> = keys.keys().map(TopicFilter::from).collect();
         // Reports are values too, under a prefix of their own.
         read.push(overlay_files::report_keys().parse()?);
-        let values = credentials.add_client(plan, ValuePermissions { read, write: Vec::new() }).values();
-        Ok(Self { keys, values })
+        let client = credentials.add_client(plan, ValuePermissions { read, write: Vec::new() });
+        Ok(Self { keys, client })
     }
 }
 
@@ -97,25 +100,30 @@ impl Bridge {
     ) -> Result<Self, CredentialsError> {
         // The client of a ConfigMap may access only its key or prefix, and the keys of its target and new version.
         let mut source_clients = Vec::new();
+        let mut attempts = None;
         for config_map in &plan.config_maps {
             let mut own_keys = vec![config_map.destination.clone()];
             if let Some(keys) = config_map.target_keys() {
                 own_keys.push(keys.both);
             }
             let permissions = ValuePermissions { read: own_keys.clone(), write: own_keys };
-            source_clients.push(credentials.add_client(&plan, permissions).values());
+            let client = credentials.add_client(&plan, permissions);
+            source_clients.push(client.values());
+            attempts = Some(client.attempts());
         }
         let mut surveys = Vec::new();
         for followed in survey_groups::split(&plan) {
             surveys.push(SurveyedKeys::new(&plan, &followed, credentials)?);
         }
+        // A survey connects at once, whereas the source of a rollout first waits for its director.
+        let attempts = surveys.first().map(|survey| survey.client.attempts()).or(attempts);
         let config_maps = pool.for_mesh(plan.namespace());
-        Ok(Self { plan, cluster, config_maps, source_clients, surveys })
+        Ok(Self { plan, cluster, config_maps, source_clients, surveys, attempts })
     }
 
     /// Runs until the future is dropped.
     pub(super) async fn run(self, observed: watch::Sender<Observed>, outlet: Outlet) -> Infallible {
-        let Self { plan, cluster, config_maps, source_clients, surveys } = self;
+        let Self { plan, cluster, config_maps, source_clients, surveys, attempts } = self;
         let initial_status = outlet.status.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(source_clients) {
@@ -155,7 +163,21 @@ impl Bridge {
         for application in &plan.applications {
             parts.push(pods::keep_listed(&cluster, &plan, application, &observed).boxed());
         }
+        if let Some(attempts) = attempts {
+            parts.push(watch_lookups(attempts, &observed).boxed());
+        }
         select_all(parts).await.0
+    }
+}
+
+/// Records whether a client's attempts to connect fail in their DNS lookup.
+async fn watch_lookups(mut attempts: Attempts, observed: &watch::Sender<Observed>) -> Infallible {
+    loop {
+        // Each error of the resolver names DNS. The rest of its text varies, and would cause writes of the status.
+        let has_failed = attempts.next().await.is_some_and(|failure| failure.reason.contains("DNS"));
+        if observed.borrow().has_lookup_failed != has_failed {
+            observed.send_modify(|observed| observed.has_lookup_failed = has_failed);
+        }
     }
 }
 
@@ -181,10 +203,10 @@ async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Se
 
 /// Copies the reports into `observed` whenever they change. Returns only if the mesh refuses the first request.
 async fn survey(
-    SurveyedKeys { keys, values }: &SurveyedKeys,
+    SurveyedKeys { keys, client }: &SurveyedKeys,
     observed: &watch::Sender<Observed>,
 ) -> Result<Infallible, overlay_client::ValueError> {
-    let mut survey = Survey::new(values.clone(), &Vec::from_iter(keys.keys().cloned()))?;
+    let mut survey = Survey::new(client.values(), &Vec::from_iter(keys.keys().cloned()))?;
     loop {
         survey.changed().await?;
         let statuses =

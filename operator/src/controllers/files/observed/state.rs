@@ -29,6 +29,8 @@ pub(crate) struct Observed {
     /// for the state in it. A key has no item until its director has looked for the copy. It is also false for a key
     /// that has `rollout` but no copy, once its director has failed repeatedly.
     pub(crate) has_copy: BTreeMap<TopicFilter, bool>,
+    /// Whether the last attempt to connect to the mesh has failed in the DNS lookup of its Services.
+    pub(crate) has_lookup_failed: bool,
 }
 
 impl Observed {

@@ -20,6 +20,9 @@ pub(crate) struct FilesStatus {
 }
 
 impl FilesStatus {
+    /// The message of a ConfigMap or key while the operator cannot resolve the names of the mesh.
+    pub(crate) const LOOKUP_FAILED: &str = "the operator's DNS lookup of the mesh's Services fails";
+
     /// Computes the status. `previous` supplies the history that cannot be observed, such as the failures of deleted
     /// pods.
     pub(crate) fn compute(plan: &Plan, observed: &Observed, previous: &Self, now: Timestamp) -> Self {
@@ -39,7 +42,20 @@ impl FilesStatus {
             let last_change = previous.file(key).and_then(|file| file.last_change.as_ref());
             file_status(plan, key, observed, last_change, now)
         });
-        Self { config_maps: config_maps.collect(), files: files.collect() }
+        let mut status = Self { config_maps: config_maps.collect(), files: files.collect() };
+        if observed.has_lookup_failed {
+            status.name_failed_lookup();
+        }
+        status
+    }
+
+    /// Replaces each message that blames the daemons, none of which the operator could ask.
+    fn name_failed_lookup(&mut self) {
+        let of_config_maps = self.config_maps.iter_mut().map(|config_map| &mut config_map.message);
+        let of_files = self.files.iter_mut().map(|file| &mut file.message);
+        for message in of_config_maps.chain(of_files).flatten() {
+            *message = message.replace(NO_ANSWER, Self::LOOKUP_FAILED);
+        }
     }
 
     fn file(&self, key: &TopicFilter) -> Option<&FileStatus> {

@@ -24,6 +24,7 @@
 //! | Module | Role |
 //! | --- | --- |
 //! | `stateful_set` | reads the replicas, partition and revision of a StatefulSet |
+//! | `template_record` | records the pod template that the operator wrote |
 //! | `daemons`, `poll` | ask the daemons about their state, on demand and regularly |
 //! | `values`, `links` | judge the key-value store, and the links between daemons, by the answers |
 //! | `zones` | lets a mesh survive the loss of a zone, or says why it would not |

@@ -668,6 +668,7 @@ spec:
                     x-kubernetes-list-type: set
                 type: object
               cache:
+                default: {}
                 description: >-
                   Limits for objects, which are blobs that clients store in the mesh and fetch by
                   their hash. Changes apply without a restart.
@@ -794,6 +795,7 @@ spec:
                     type: integer
                 type: object
               image:
+                default: {}
                 description: >-
                   The daemon's image. What is left out comes from the operator's own setting (the
                   chart's value `daemonImage`). A change restarts the pods.
@@ -1015,6 +1017,7 @@ spec:
                 description: "If set, even to {}, a NetworkPolicy lets only these connect to the daemons: each other, the operator, Prometheus, pods with the sidecar, and clients in pods that have the label overlay.rustyonions.io/client with the OverlayNode's name."
                 properties:
                   clients:
+                    default: []
                     description: "Who else may open sessions: clients in other namespaces or outside the cluster, static peers, a Tor proxy. At most 64. A change applies without a restart."
                     items:
                       description: Pods, or a range of addresses.
@@ -1048,6 +1051,10 @@ spec:
                     maxItems: 64
                     type: array
                   monitoring:
+                    default:
+                    - namespace: monitoring
+                      podLabels:
+                        app.kubernetes.io/name: prometheus
                     description: "Who may read the daemons' metrics. At most 16. Without this field: pods with the label app.kubernetes.io/name: prometheus in the namespace monitoring. A change applies without a restart."
                     items:
                       description: Pods, or a range of addresses.
@@ -1085,6 +1092,7 @@ spec:
                 additionalProperties:
                   maxLength: 63
                   type: string
+                default: {}
                 description: >-
                   Labels that a Kubernetes node must have to run a daemon. At most 32. A change
                   restarts the pods.
@@ -1167,12 +1175,16 @@ spec:
                     type: string
                 type: object
               podMetadata:
+                default:
+                  annotations: {}
+                  labels: {}
                 description: Labels and annotations that the pods get in addition to the operator's own.
                 properties:
                   annotations:
                     additionalProperties:
                       maxLength: 65536
                       type: string
+                    default: {}
                     description: Annotations of the pods. At most 32. A change restarts the pods.
                     maxProperties: 32
                     type: object
@@ -1193,6 +1205,7 @@ spec:
                           must be letters, digits, '-', '_' and '.', and start and end with a letter or
                           digit
                         rule: self.matches('^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$')
+                    default: {}
                     description: Labels of the pods. At most 32. A change restarts the pods.
                     maxProperties: 32
                     type: object
@@ -4259,6 +4272,9 @@ spec:
                 minimum: 0
                 type: integer
               resources:
+                default:
+                  limits: {}
+                  requests: {}
                 description: >-
                   Compute resources of the daemon's container. Without them it has neither
                   requests nor limits. A change restarts the pods.
@@ -4278,6 +4294,7 @@ spec:
                       pattern: >-
                         ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
                       x-kubernetes-preserve-unknown-fields: true
+                    default: {}
                     description: "The most that the container may use, such as cpu: 500m, memory: 256Mi. Set memory well above the daemon's own limits.memory. A change restarts the pods."
                     maxProperties: 16
                     type: object
@@ -4296,11 +4313,15 @@ spec:
                       pattern: >-
                         ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
                       x-kubernetes-preserve-unknown-fields: true
+                    default: {}
                     description: "What the scheduler reserves for the container, such as cpu: 100m, memory: 128Mi. A change restarts the pods."
                     maxProperties: 16
                     type: object
                 type: object
               service:
+                default:
+                  annotations: {}
+                  type: ClusterIP
                 description: >-
                   The Service with the OverlayNode's name, at which clients reach the ready
                   daemons.
@@ -4309,6 +4330,7 @@ spec:
                     additionalProperties:
                       maxLength: 4096
                       type: string
+                    default: {}
                     description: >-
                       Annotations of the Service, such as those that configure a load balancer. At
                       most 32. A change applies without a restart.
@@ -4805,6 +4827,7 @@ spec:
                           pattern: >-
                             ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
                           x-kubernetes-preserve-unknown-fields: true
+                        default: {}
                         description: "The most that the container may use, such as memory: 64Mi. A change restarts no pods."
                         maxProperties: 16
                         type: object
@@ -4823,6 +4846,7 @@ spec:
                           pattern: >-
                             ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
                           x-kubernetes-preserve-unknown-fields: true
+                        default: {}
                         description: "What the scheduler reserves, such as cpu: 50m. A change restarts no pods."
                         maxProperties: 16
                         type: object
@@ -4846,6 +4870,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   values:
+                    default: {}
                     description: >-
                       The permissions for the mesh's key-value store. They also cover the objects in
                       which large values are stored. A change issues new tokens, which reach running
@@ -5162,6 +5187,7 @@ spec:
                     type: object
                 type: object
               values:
+                default: {}
                 description: >-
                   The limits of the mesh's key-value store, and the programs and ConfigMaps that
                   fill it. Changes apply without a restart.

@@ -8,6 +8,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 use kube::CustomResourceExt;
 use serde_json::{Number, Value, json};
 
+use super::empty_objects;
 use super::spec::OverlayNode;
 use super::status::UNOBSERVED;
 
@@ -23,6 +24,7 @@ pub fn crd() -> CustomResourceDefinition {
     for version in &mut crd.spec.versions {
         if let Some(schema) = version.schema.as_mut().and_then(|s| s.open_api_v3_schema.as_mut()) {
             normalise(schema);
+            empty_objects::add_defaults(schema, "");
             // Helm takes an object without a status for ready.
             if let Some(status) = schema.properties.as_mut().and_then(|properties| properties.get_mut("status")) {
                 status.default = Some(JSON(json!({ "observedGeneration": UNOBSERVED })));

@@ -13,6 +13,7 @@
 //! | `trust`, `file_status`, `availability`, `status` | the status |
 //! | `generation` | whether the status is about the latest spec |
 //! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
+//! | `empty_objects` | defaults that let a server-side apply empty an object |
 //! | `crd` | the CustomResourceDefinition |
 
 // The KubeSchema derive puts a public copy of the struct inside a function.
@@ -46,6 +47,7 @@ mod availability;
 mod status;
 mod generation;
 mod null_switches;
+mod empty_objects;
 mod crd;
 
 pub use availability::{DaemonLoss, ZoneProtection, ZoneStatus};

@@ -8,19 +8,29 @@ use serde::{Deserialize, Serialize};
 use super::clients::dns_label;
 
 /// Who else may connect to the daemons.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NetworkPolicy {
     /// Who else may open sessions: clients in other namespaces or outside the cluster, static peers, a Tor proxy. At
     /// most 64. A change applies without a restart.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub clients: Vec<NetworkPeer>,
     /// Who may read the daemons' metrics. At most 16. Without this field: pods with the label app.kubernetes.io/name:
     /// prometheus in the namespace monitoring. A change applies without a restart.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
-    pub monitoring: Option<Vec<NetworkPeer>>,
+    pub monitoring: Vec<NetworkPeer>,
+}
+
+/// The CRD has both defaults. When a server-side apply removes one field, the other keeps the object from turning null.
+impl Default for NetworkPolicy {
+    fn default() -> Self {
+        let prometheus = NetworkPeer {
+            namespace: Some("monitoring".to_owned()),
+            pod_labels: [("app.kubernetes.io/name".to_owned(), "prometheus".to_owned())].into(),
+            cidr: None,
+        };
+        Self { clients: Vec::new(), monitoring: vec![prometheus] }
+    }
 }
 
 /// Pods, or a range of addresses.

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::clients::Sidecar;
+use super::empty_objects::none_if_default;
 use super::gossip::Gossip;
 use super::limits::Limits;
 use super::logging::Logging;
@@ -159,7 +160,7 @@ pub struct OverlayNodeSpec {
     pub stop_regardless: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value
     /// `daemonImage`). A change restarts the pods.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub image: Option<Image>,
     /// Secrets with credentials for the image's registry, in the OverlayNode's namespace. At most 16. A
     /// change restarts the pods.
@@ -170,7 +171,7 @@ pub struct OverlayNodeSpec {
     #[serde(default)]
     pub transports: Transports,
     /// The Service with the OverlayNode's name, at which clients reach the ready daemons.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub service: Option<ClientService>,
     /// Certificates and key exchange. Every session is TLS 1.3 with certificates on both sides.
     #[serde(default)]
@@ -208,7 +209,7 @@ pub struct OverlayNodeSpec {
     pub gossip: Gossip,
     /// Limits for objects, which are blobs that clients store in the mesh and fetch by their hash. Changes apply
     /// without a restart.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub cache: Option<Cache>,
     /// Disk capacity for objects, which are blobs that clients store in the mesh and fetch by their hash. Needs profile
     /// Macronode and amnesia: false. A change restarts the pods.
@@ -216,7 +217,7 @@ pub struct OverlayNodeSpec {
     pub storage: Option<Storage>,
     /// The limits of the mesh's key-value store, and the programs and ConfigMaps that fill it. Changes apply without a
     /// restart.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub values: Option<Values>,
     /// When a daemon is ready, and when it rejects publishing. The percentages refer to the daemon's utilization, which
     /// is the highest of four: that of requests in flight, of memory, of file descriptors and of the queues to its
@@ -239,7 +240,7 @@ pub struct OverlayNodeSpec {
     pub logging: Logging,
     /// Compute resources of the daemon's container. Without them it has neither requests nor limits. A
     /// change restarts the pods.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub resources: Option<Resources>,
     /// Labels that a Kubernetes node must have to run a daemon. At most 32. A change restarts the pods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -268,7 +269,7 @@ pub struct OverlayNodeSpec {
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
     /// Labels and annotations that the pods get in addition to the operator's own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_default")]
     pub pod_metadata: Option<PodMetadata>,
     /// Other settings of the pods, such as sidecar containers, volumes or runtimeClassName.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -152,7 +152,8 @@ fn defaults_are_complete() {
     let once = kube::core::cel::apply_defaults(schema, &serde_json::json!({ "spec": {} }));
     assert_eq!(kube::core::cel::apply_defaults(schema, &once)["spec"], once["spec"]);
     assert_eq!(serde_json::from_value::<OverlayNodeSpec>(once["spec"].clone()).unwrap(), OverlayNodeSpec::default());
-    assert_eq!(serde_json::to_value(OverlayNodeSpec::default()).unwrap(), once["spec"]);
+    let written = serde_json::json!({ "spec": OverlayNodeSpec::default() });
+    assert_eq!(kube::core::cel::apply_defaults(schema, &written)["spec"], once["spec"]);
 }
 
 #[test]

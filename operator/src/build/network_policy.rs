@@ -22,8 +22,7 @@ pub(super) fn network_policy(inputs: &Inputs<'_>) -> Option<NetworkPolicy> {
     let node = inputs.node;
     let name = names::name(inputs.node);
     let spec = node.spec.network_policy.as_ref()?;
-    let prometheus = || vec![pods(Some("monitoring"), [("app.kubernetes.io/name", "prometheus")])];
-    let mut observers = spec.monitoring.clone().unwrap_or_else(prometheus);
+    let mut observers = spec.monitoring.clone();
     let operator = pods(Some(inputs.operator_namespace), OPERATOR);
     observers.push(operator.clone());
     let rule = |from: &[NetworkPeer], allowed: &[&str]| {

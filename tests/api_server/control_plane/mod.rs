@@ -12,6 +12,7 @@ mod kubeconfigs;
 mod credentials;
 mod degraded;
 mod deploy;
+mod empty_objects;
 mod faults;
 mod files;
 mod first_lists;
@@ -177,6 +178,8 @@ const CASES: &[Case<World>] = &[
     ),
     ("degraded_after_a_crash_beside_an_only_copy", degraded::after_a_crash_beside_an_only_copy),
     ("degraded_never_in_a_restart_for_a_new_ca", degraded::never_in_a_restart_for_a_new_ca),
+    ("empty_objects_keep_the_network_policy", empty_objects::keep_the_network_policy),
+    ("empty_objects_get_their_defaults", empty_objects::get_their_defaults),
     ("check_needs_only_the_role_view", check::needs_only_the_role_view),
     (
         "check_calls_a_mesh_unmanaged_only_if_it_sees_all_operators",

@@ -355,7 +355,8 @@ fn is_outdated(cx: &Context, arrival: &Arrival) -> bool {
     // A push can be as old, if it has waited in a link that was cut.
     let has_expired = sequence.has_expired(serial.number);
     // Or it was given up while it waited in a slow link. Under a new number, the whole mesh would have to fetch it from
-    // this slow daemon. A prompt push does get one, because it shows that the peer which caused the gap has lied.
+    // this slow daemon. On a fast link, accept it under a new number: it still exists, so the reported eviction was
+    // false.
     let is_slow = |link: &Link| link.is_silent || link.speed.has_slow_pings();
     let is_too_late = was_given_up && arrival.from.and_then(|link| cx.links.get(link)).is_some_and(is_slow);
     (has_expired || is_too_late) && !cx.log.knows(&arrival.id)

@@ -109,8 +109,9 @@ fn handle_evicted(
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return false };
     exchange.handle_evicted(base);
     let Some(claim) = exchange.claim(origin) else { return false };
-    // An eviction is believed only up to the count that the peer has announced. The numbers beyond that may belong to
-    // retirements which it has not announced yet.
+    // Skip only numbers that this peer said it had. A retirement takes a number too: A8 may be the entry "B ended at 5".
+    // If the peer has announced only A7, that entry may not be here yet. Skipping A8 would then move positions past it,
+    // and they would imply B1 to B5, although this daemon may lack them.
     let is_credible = base.number <= claim.have && origin != cx.daemon;
 
     let have = ledger.have(origin);

@@ -66,6 +66,11 @@ impl Freshness {
         }
     }
 
+    /// When the last question was sent that was answered in time.
+    pub(crate) fn asked_at(&self) -> Millis {
+        self.asked_at
+    }
+
     /// When the session stops being fresh, unless another answer comes.
     pub fn stale_at(&self) -> Millis {
         self.asked_at.after(self.fresh_ms)

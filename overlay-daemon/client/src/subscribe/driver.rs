@@ -166,6 +166,10 @@ impl Driver {
         self.subscription.doubt()
     }
 
+    pub(crate) fn current_until_unix_ms(&self) -> u64 {
+        self.subscription.current_until_unix_ms(self.time)
+    }
+
     pub(crate) fn flow_bytes(&self) -> usize {
         self.subscription.flow_bytes()
     }
@@ -175,6 +179,8 @@ impl Driver {
         if let Some(event) = self.subscription.poll_event(self.time) {
             return Ok(Outcome::Event(event));
         }
+        let unpolled = self.clock.instant_at(self.time.now).elapsed();
+        self.subscription.handle_unpolled(u64::try_from(unpolled.as_millis()).unwrap_or(u64::MAX));
         self.look_for_another_daemon();
         let timer = async {
             match self.subscription.poll_timeout() {

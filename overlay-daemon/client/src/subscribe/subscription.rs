@@ -85,10 +85,24 @@ pub enum Update {
 pub struct State {
     pub position: subscriber::Position,
     pub doubt: Option<subscriber::Doubt>,
+    /// After this time, the absence of a doubt proves nothing.
+    pub current_until_unix_ms: u64,
     /// The number of the message, if the update is one.
     pub serial: Option<Serial>,
     /// The memory that the subscription takes to recognise repeated messages.
     pub flow_bytes: usize,
+}
+
+impl State {
+    fn of(driver: &Driver, serial: Option<Serial>) -> Self {
+        Self {
+            position: driver.position(),
+            doubt: driver.doubt(),
+            current_until_unix_ms: driver.current_until_unix_ms(),
+            serial,
+            flow_bytes: driver.flow_bytes(),
+        }
+    }
 }
 
 /// A stream of [`Event`]s. It reconnects and resumes by itself, and ends only after an error that no other session can
@@ -104,7 +118,7 @@ pub struct Subscription {
 
 impl Subscription {
     pub(crate) fn new(driver: Driver) -> Self {
-        let state = State { position: driver.position(), doubt: driver.doubt(), serial: None, flow_bytes: 0 };
+        let state = State::of(&driver, None);
         let updates = futures::stream::unfold(Some(Box::new(driver)), async |driver| {
             let mut driver = driver?;
             let outcome = driver.next().await;
@@ -112,8 +126,7 @@ impl Subscription {
                 Ok(Outcome::Event(subscriber::Event::Message(message))) => message.serial,
                 _ => None,
             };
-            let state =
-                State { position: driver.position(), doubt: driver.doubt(), serial, flow_bytes: driver.flow_bytes() };
+            let state = State::of(&driver, serial);
             let rest = outcome.is_ok().then_some(driver);
             Some(((outcome.map(update), state), rest))
         });
@@ -156,6 +169,14 @@ impl Subscription {
                 return Some(update);
             }
         }
+    }
+
+    /// Like [`Self::next_update`], but also returns when only the rest of [`Self::state`] may have changed.
+    #[doc(hidden)]
+    pub async fn next_state(&mut self) -> Option<Result<Update, SubscribeError>> {
+        let (update, state) = self.updates.next().await?;
+        self.state = state;
+        Some(update)
     }
 
     #[doc(hidden)]

@@ -265,6 +265,12 @@ impl<T> Buffer<T> {
         &self.head
     }
 
+    /// How far the feed has come.
+    #[must_use]
+    pub fn position(&self) -> &Position {
+        &self.head.state.position
+    }
+
     /// Why the feed is not current. None if it is.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {

@@ -1,6 +1,9 @@
 //! An application must be told when its subscription is not current. But every restart of a daemon interrupts
 //! subscriptions for a moment, and warnings about that would be noise. So a doubt that a restart may cause is reported
 //! only if it lasts for [`GRACE_MS`]. Any other is reported at once.
+//!
+//! A process that was frozen notices its doubt late. So no grace period lasts beyond the *deadline*, at which the last
+//! answer of a daemon is too old for the promise.
 
 use crate::counts::Cause;
 use crate::freshness::FRESH_MS;
@@ -27,13 +30,15 @@ pub(super) struct DoubtReporter {
     reported: Option<Doubt>,
     /// When the grace period ends, if one is running.
     report_at: Option<Millis>,
+    /// No grace period of a subscription that says that it is current ends later than this.
+    pub(super) deadline: Millis,
 }
 
 impl DoubtReporter {
     /// The state of a subscription that no daemon has accepted yet.
     pub(super) fn new(time: Time) -> Self {
         let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: time.unix_ms });
-        Self { actual: doubt, reported: doubt, report_at: None }
+        Self { actual: doubt, reported: doubt, report_at: None, deadline: time.now }
     }
 
     pub(super) fn actual_cause(&self) -> Option<Cause> {
@@ -67,7 +72,8 @@ impl DoubtReporter {
         // `OlderPeer` does not count as trouble, because it is the normal state in a mesh with older daemons.
         let has_reported_trouble = self.reported.is_some_and(|doubt| doubt.cause != Cause::OlderPeer);
         if may_be_restart && !has_reported_trouble {
-            self.report_at.get_or_insert(time.now.after(GRACE_MS));
+            let deadline = if self.reported.is_none() { self.deadline } else { Millis::NEVER };
+            self.report_at.get_or_insert(time.now.after(GRACE_MS).min(deadline));
             self.handle_timeout(time.now);
         } else {
             self.report_now();

@@ -114,6 +114,8 @@ pub struct SubscriptionState {
     doubt: DoubtReporter,
     stream: Option<Stream>,
     last_frame_at: Millis,
+    /// When the last answer of any daemon becomes too old for the promise.
+    current_until: Millis,
     /// When a session ended that had delivered more than its counts covered. The next daemon doesn't know of those
     /// messages, so its counts can't be taken for exact for a while.
     inexact_session_ended_at: Option<Millis>,
@@ -135,6 +137,7 @@ impl SubscriptionState {
             doubt: DoubtReporter::new(time),
             stream: None,
             last_frame_at: time.now,
+            current_until: time.now,
             inexact_session_ended_at: None,
             pending: VecDeque::new(),
         }
@@ -196,6 +199,7 @@ impl SubscriptionState {
         stream.is_stale = !stream.freshness.is_fresh(time.now);
         self.last_frame_at = time.now;
         self.start = None;
+        self.renew_deadline();
         self.handle_progress(progress, time);
         Ok(())
     }
@@ -261,6 +265,12 @@ impl SubscriptionState {
         }
     }
 
+    /// The application has not asked for events for this long. The promise leaves out the time for which events wait
+    /// for their reader, so this time excuses a late ping. Time in which the application was waiting does not.
+    pub fn handle_unpolled(&mut self, ms: u64) {
+        self.doubt.deadline = self.doubt.deadline.after(ms);
+    }
+
     /// The daemon has answered a ping that was sent at `sent`.
     pub fn handle_pong(&mut self, sent: Millis, time: Time) {
         self.handle_activity(time);
@@ -276,6 +286,7 @@ impl SubscriptionState {
         if was_idle && self.may_advance_watermark() {
             self.watermark.handle_pong(sent);
         }
+        self.renew_deadline();
     }
 
     /// The session or the stream has ended. What was not handed out yet comes again in the next one.
@@ -330,6 +341,13 @@ impl SubscriptionState {
         self.doubt.reported()
     }
 
+    /// Until when a subscription without a doubt is current if nothing more happens, in milliseconds since 1970.
+    /// Whoever keeps a copy of [`Self::doubt`] for other readers must not rely on it for longer.
+    #[must_use]
+    pub fn current_until_unix_ms(&self, time: Time) -> u64 {
+        time.unix_ms.saturating_add(self.current_until.since(time.now))
+    }
+
     /// The memory that it takes to remember the last message of each publisher and topic.
     #[must_use]
     pub fn flow_bytes(&self) -> usize {
@@ -341,6 +359,16 @@ impl SubscriptionState {
     pub fn wants_another_daemon(&self) -> bool {
         let is_cut_off = self.doubt().is_some_and(|doubt| matches!(doubt.cause, Cause::Isolated | Cause::Starting));
         self.stream.as_ref().is_some_and(|stream| stream.is_silent || is_cut_off)
+    }
+
+    /// Moves the deadline if the daemon has answered a later question in time.
+    fn renew_deadline(&mut self) {
+        let Some(stream) = &self.stream else { return };
+        let current_until = stream.freshness.asked_at().after(CURRENT_MS);
+        if current_until > self.current_until {
+            self.current_until = current_until;
+            self.doubt.deadline = current_until;
+        }
     }
 
     /// The stream, unless the subscription counts as disconnected anyway, as it does until its request is answered.
@@ -365,7 +393,8 @@ impl SubscriptionState {
         let stale_at = stream.freshness.stale_at();
         // A subscription that was not polled could not ask. It is told nothing until the answer has had its time.
         let has_asked_late = stream.asked_at > stale_at;
-        Some(if has_asked_late { stream.asked_at.after(PONG_TIMEOUT_MS - GRACE_MS) } else { stale_at })
+        let excused_until = stream.asked_at.after(PONG_TIMEOUT_MS - GRACE_MS).min(self.doubt.deadline);
+        Some(if has_asked_late { excused_until } else { stale_at })
     }
 
     /// Whether what the daemon sends says anything about the time up to which the subscription is complete.

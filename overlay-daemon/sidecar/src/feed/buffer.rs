@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use overlay_protocol::counts::Cause;
 use overlay_protocol::subscriber::{self, Cursor, Doubt, Position, Read, Reader};
 use overlay_sync::ByteCounter;
 
@@ -41,6 +42,8 @@ struct Waiter {
 pub(super) struct Buffer {
     pub(super) events: subscriber::Buffer<Bytes>,
     max_bytes: usize,
+    /// From this time on, the feed is not current, whatever its subscription has said. In milliseconds since 1970.
+    current_until: u64,
     /// At most one for each reader, by its id.
     waiters: BTreeMap<u64, Waiter>,
     /// The token has a newer live feed, to which the readers should move.
@@ -52,7 +55,7 @@ impl Buffer {
     /// The buffer of a feed that begins at `start`.
     pub(super) fn new(start: Position, doubt: Doubt, max_bytes: usize, counter: &ByteCounter) -> Self {
         let events = subscriber::Buffer::new(start, doubt, max_bytes).counted_in(counter);
-        Self { events, max_bytes, waiters: BTreeMap::new(), is_superseded: false, end: None }
+        Self { events, max_bytes, current_until: u64::MAX, waiters: BTreeMap::new(), is_superseded: false, end: None }
     }
 
     /// Lets the next [`Self::advance`] grow the buffer by at most `spare` bytes, or shrink it if that is negative.
@@ -61,8 +64,25 @@ impl Buffer {
         self.events.set_max_bytes(allowed.max(MIN_BYTES).min(self.max_bytes));
     }
 
+    pub(super) fn set_current_until(&mut self, unix_ms: u64) {
+        self.current_until = unix_ms;
+    }
+
+    /// Notes that the feed is behind if its deadline has passed. In a process that was frozen, a reader may run before
+    /// the feed's task does.
+    pub(super) fn expire(&mut self, now: u64) {
+        if now >= self.current_until && self.events.doubt().is_none() {
+            self.advance(None, self.events.position().clone(), None, now);
+        }
+    }
+
     /// The feed has reached `position`, with an item or without. Returns the bytes added.
     pub(super) fn advance(&mut self, item: Option<Item>, position: Position, doubt: Option<Doubt>, now: u64) -> usize {
+        let doubt = if doubt.is_none() && now >= self.current_until {
+            self.events.doubt().or(Some(Doubt { cause: Cause::Behind, since_unix_ms: self.current_until }))
+        } else {
+            doubt
+        };
         let concerns_all = doubt.map(|doubt| doubt.cause) != self.events.doubt().map(|doubt| doubt.cause);
         if concerns_all || item.is_some() {
             for waiter in self.waiters.values_mut().filter(|waiter| waiter.next.is_none()) {
@@ -111,6 +131,7 @@ impl Buffer {
         waker: &Waker,
         now: u64,
     ) -> Poll<Result<Option<Item>, End>> {
+        self.expire(now);
         if let Some(waiter) = self.waiters.remove(&id) {
             reader.skip_to(waiter.next.unwrap_or_else(|| self.events.head().clone()));
         }
@@ -138,7 +159,6 @@ impl Buffer {
 
 #[cfg(test)]
 mod tests {
-    use overlay_protocol::counts::Cause;
     use overlay_protocol::identity::Incarnation;
     use overlay_protocol::message::{MessageId, PublisherId};
 
@@ -192,6 +212,21 @@ mod tests {
                 drop(push(&mut buffer, "a", 1));
             }
             assert_eq!(buffer.events.bytes(), expected);
+        }
+    }
+
+    #[test]
+    fn a_reader_is_behind_after_the_deadline_even_if_the_feed_says_nothing() {
+        let (mut buffer, mut reader) = waiting_reader();
+        for _ in 0..2 {
+            buffer.set_current_until(101);
+            buffer.advance(None, after(0), None, 100);
+            assert_eq!((read(&mut buffer, &mut reader), reader.doubt()), (Poll::Ready(Ok(None)), None));
+            buffer.set_current_until(100);
+            assert_eq!(read(&mut buffer, &mut reader), Poll::Ready(Ok(None)));
+            buffer.advance(None, after(0), None, 100);
+            assert!(read(&mut buffer, &mut reader).is_pending());
+            assert_eq!(reader.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
         }
     }
 

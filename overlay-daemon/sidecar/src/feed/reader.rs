@@ -61,6 +61,7 @@ impl Reader {
             // A live feed would begin whenever the mesh is back, and others may publish before that.
             reader.replay(true)?;
         }
+        reader.feed.buffer().expire(reader.feeds.unix_ms());
         reader.cursor.settle(&reader.feed.buffer().events, |topic| reader.interest.topics.contains(topic));
         Ok(reader)
     }

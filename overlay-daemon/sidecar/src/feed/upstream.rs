@@ -313,7 +313,7 @@ impl Receiver {
                     return End::Evicted;
                 }
             }
-            let item = match subscription.next_update().await {
+            let item = match subscription.next_state().await {
                 Some(Ok(Update::Event(event))) => self.handle_event(event, &subscription, &mut renderer),
                 Some(Ok(_)) => None,
                 Some(Err(error)) => return End::Failed(error.into()),
@@ -338,6 +338,7 @@ impl Receiver {
         let state = subscription.state();
         let mut buffer = self.state.buffer();
         buffer.limit_growth(self.sessions.budget.spare());
+        buffer.set_current_until(state.current_until_unix_ms);
         buffer.advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
     }
 

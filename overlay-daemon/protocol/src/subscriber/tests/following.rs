@@ -293,3 +293,59 @@ fn a_session_that_ends_at_an_exact_position_leaves_the_next_one_exact() {
     connect(&mut subscription, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 100);
     assert_eq!(counts_and_exactness(&subscription), (Some(counts(&[(1, 0)])), true));
 }
+
+#[test]
+fn a_thawed_subscription_is_not_current_whatever_it_finds_first() {
+    type Finding = fn(&mut SubscriptionState);
+    let findings: [(&str, Finding); 5] = [
+        ("nothing", |_| {}),
+        ("an old message", |thawed| drop(send(thawed, &[message(1)], 25_000))),
+        ("an old progress", |thawed| drop(send(thawed, &[progress(None, Reached::Unchanged)], 25_000))),
+        ("an old doubt", |thawed| drop(send(thawed, &[progress(Some(Cause::Behind), Reached::Unchanged)], 25_000))),
+        ("the end of its session", |thawed| thawed.handle_disconnected(at(25_000))),
+    ];
+    let mut claims = Vec::new();
+    for (case, find) in findings {
+        for pinged_at in [5_000, 25_000] {
+            let mut subscription = current();
+            subscription.handle_ping(Millis(pinged_at));
+            find(&mut subscription);
+            if cause_at(&mut subscription, 25_000).is_none() {
+                claims.push((case, pinged_at));
+            }
+        }
+    }
+    assert_eq!(claims, []);
+}
+
+#[test]
+fn a_late_ping_is_excused_up_to_the_bound() {
+    let mut subscription = current();
+    subscription.handle_ping(Millis(9_500));
+    assert_eq!(cause_at(&mut subscription, 9_999), None);
+    assert_eq!(subscription.poll_timeout(), Some(Millis(10_000)));
+    assert_eq!(cause_at(&mut subscription, 10_000), Some(Cause::Behind));
+}
+
+#[test]
+fn a_thawed_subscription_keeps_its_session_and_is_current_with_the_next_answer() {
+    let mut subscription = current();
+    subscription.handle_ping(Millis(25_000));
+    assert_eq!(cause_at(&mut subscription, 27_000), Some(Cause::Behind));
+    assert!(!subscription.wants_another_daemon());
+    subscription.handle_pong(Millis(25_000), at(27_000));
+    assert_eq!(cause_at(&mut subscription, 27_000), None);
+}
+
+#[test]
+fn a_slow_reader_is_excused_once_for_each_pause() {
+    let mut subscription = current();
+    subscription.handle_unpolled(60_000);
+    subscription.handle_ping(Millis(60_000));
+    assert_eq!(cause_at(&mut subscription, 62_000), None);
+    assert_eq!(subscription.current_until_unix_ms(at(62_000)), EPOCH + 62_000);
+    subscription.handle_pong(Millis(60_000), at(62_000));
+    assert_eq!(subscription.current_until_unix_ms(at(62_000)), EPOCH + 70_000);
+    subscription.handle_ping(Millis(70_000));
+    assert_eq!(cause_at(&mut subscription, 70_000), Some(Cause::Behind));
+}

@@ -1,6 +1,7 @@
 //! When to dial a peer: when there is no session with it, and before a session ends because a certificate
 //! expires. In that case the new session replaces the old one without a gap.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
@@ -61,7 +62,7 @@ impl DialSchedule {
         let lifetime = Duration::from_millis(ends_ms.saturating_sub(self.clock.unix_ms())).min(MAX_LIFETIME);
         let number = self.newest.map_or(1, |(number, _)| number + 1);
         self.newest = Some((number, now));
-        self.replace_at = Some(now + lifetime * 4 / 5);
+        self.replace_at = Some(now + renewal_delay(lifetime));
         // Until then the hub has reported the session as connected, or it has ended.
         self.not_before = handshake_deadline;
         number
@@ -85,6 +86,13 @@ impl DialSchedule {
     pub(super) fn handle_failure(&mut self) {
         self.not_before = self.clock.deadline(self.backoff.next().unwrap_or(MAX_PAUSE));
     }
+}
+
+/// A random time from 70 to 80 % of a session's lifetime. Certificates that were issued together expire together, and
+/// the sessions of a mesh must not all be replaced at one instant.
+fn renewal_delay(lifetime: Duration) -> Duration {
+    let random = RandomState::new().hash_one(lifetime) % 10_000;
+    lifetime * (70_000 + u32::try_from(random).unwrap_or(0)) / 100_000
 }
 
 fn backoff() -> ExponentialBackoff {
@@ -111,6 +119,12 @@ mod tests {
         })
     }
 
+    #[test]
+    fn sessions_that_end_together_are_replaced_at_different_times() {
+        let seconds = (0..1_000).map(|_| renewal_delay(Duration::from_secs(100)).as_secs());
+        assert_eq!(std::collections::BTreeSet::from_iter(seconds), (70..80).collect());
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_session_is_replaced_before_its_certificate_expires() {
         let clock = Clock::start();
@@ -121,7 +135,7 @@ mod tests {
         let first = schedule.handle_session(clock.unix_ms() + hour, clock.deadline(Duration::from_secs(3)));
         sender.send_replace(true);
         let waited = wait(&schedule, &mut connected).await.unwrap();
-        assert!((2_879..=2_880).contains(&waited.as_secs()), "after four fifths of its lifetime: {waited:?}");
+        assert!((2_519..=2_880).contains(&waited.as_secs()), "after 70 to 80 % of its lifetime: {waited:?}");
         let second = schedule.handle_session(clock.unix_ms() + hour, clock.deadline(Duration::from_secs(3)));
         schedule.handle_end(Some(second), true);
         let waited = wait(&schedule, &mut connected).await.unwrap();
@@ -129,7 +143,7 @@ mod tests {
         let third = schedule.handle_session(clock.unix_ms() + 24 * hour, clock.deadline(Duration::from_secs(3)));
         schedule.handle_end(Some(first), true);
         let waited = wait(&schedule, &mut connected).await.unwrap();
-        assert!(waited > Duration::from_secs(19 * 3_600), "the end of a replaced session changes nothing: {waited:?}");
+        assert!(waited > Duration::from_secs(16 * 3_600), "the end of a replaced session changes nothing: {waited:?}");
         schedule.handle_end(Some(third), false);
         assert_eq!(wait(&schedule, &mut connected).await, None, "the peer has dialed a session");
         sender.send_replace(false);

@@ -14,7 +14,7 @@ use super::ledger::{DaemonDoubt, Ledger};
 use super::lifecycle::handover::{self, Handover};
 use super::lifecycle::liveness;
 use super::lifecycle::review;
-use super::links::{Link, LinkId, PeerVersion, Remote, Route};
+use super::links::{Exchange, Link, LinkId, PeerVersion, Remote, Route};
 use super::overview::Overview;
 use super::publish;
 use super::push::queued;
@@ -166,6 +166,18 @@ impl Engine {
         };
         liveness::add_link(&mut self.cx, id, remote, older, now);
         Some(id)
+    }
+
+    /// The link `new` leads to the same process as `old`, and takes over from it as soon as it is live.
+    pub(crate) fn handle_replacement(&mut self, old: LinkId, new: LinkId) {
+        if let Some(link) = self.cx.links.get_mut(old) {
+            link.replacement = Some(new);
+        }
+    }
+
+    /// Whether a link is live for a tenant, and the peer's Sync is answered too.
+    pub(crate) fn is_synced_both_ways(&self, link: LinkId, tenant: TenantId) -> bool {
+        self.cx.links.exchange(link, tenant).is_some_and(Exchange::is_synced_both_ways)
     }
 
     /// A link carries one more tenant, or has dropped some of what it was sent. Its peer is told everything about that

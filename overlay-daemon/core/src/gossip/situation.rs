@@ -29,8 +29,10 @@ pub(crate) struct Situation {
     /// How often it has reported a gap because two peers went out of reach together. The other daemons are in doubt
     /// until one has.
     pub(crate) losses: u64,
-    /// The links that carry the tenant in both directions, and are not silent.
+    /// The links that carry the tenant in both directions, and are neither silent nor on standby.
     pub(crate) working: LinkSet,
+    /// The links whose peers are counted through another link, while a session is being replaced.
+    pub(crate) standby: LinkSet,
     /// The links whose peers may be the second holder of something.
     pub(crate) confirming: LinkSet,
     /// Why the peers of the other links may not.
@@ -46,7 +48,8 @@ impl Situation {
 
     pub(super) fn of(cx: &Context, tenant: TenantId, out: &impl LinkOutboxes) -> Self {
         let Some(ledger) = cx.ledger(tenant) else { return Self::default() };
-        let working: LinkSet = cx.links.ids().iter().filter(|link| cx.is_working(*link, tenant, out)).collect();
+        let working: LinkSet =
+            cx.links.in_use(tenant).iter().filter(|link| cx.is_working(*link, tenant, out)).collect();
         let has_working_link =
             |name: Name| cx.links.iter().any(|(id, link)| link.remote.name == name && working.contains(id));
         let is_present = |name: &Name| has_working_link(*name) || cx.peers.lacks_tenant(tenant, *name);
@@ -59,6 +62,7 @@ impl Situation {
             daemons: ledger.membership().daemons(),
             losses: ledger.joint_losses(),
             working,
+            standby: cx.links.standby(tenant),
             confirming: cx.links.ids_where(|link| cx.may_confirm(link)),
             exclusions: cx.placement.exclusions(),
         }

@@ -181,6 +181,18 @@ impl Daemon {
         self.peers().any(|peer| peer == other) || self.remote_hosts.values().any(|remote| *remote == other)
     }
 
+    /// Its connections, each with the host at the other end.
+    pub(super) fn sockets(&self) -> impl Iterator<Item = (Socket, Host)> {
+        self.remote_hosts.iter().map(|(socket, host)| (*socket, *host))
+    }
+
+    /// Dials all its peers, although it may have sessions with them.
+    pub(super) fn redial(&mut self, network: &mut Network) {
+        for dialer in self.dialers.values_mut() {
+            dialer.dial(self.host, network);
+        }
+    }
+
     pub(super) fn has_all_sessions(&self) -> bool {
         self.node.ready_peers() as usize == self.dialers.len()
     }

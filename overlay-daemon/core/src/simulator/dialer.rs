@@ -45,6 +45,13 @@ impl Dialer {
 
     pub(super) fn dial_if_due(&mut self, from: Host, network: &mut Network) {
         if self.poll_timeout().is_some_and(|at| at <= network.now) {
+            self.dial(from, network);
+        }
+    }
+
+    /// Dials even if there is a session, unless a dial is under way.
+    pub(super) fn dial(&mut self, from: Host, network: &mut Network) {
+        if self.dialing_until.is_none() {
             self.dialing_until = Some(network.now + HANDSHAKE_TIMEOUT_MS);
             network.dial(from, self.peer, vec![self.peer], HANDSHAKE_TIMEOUT_MS);
         }

@@ -72,6 +72,7 @@ mod nodes;
 mod absence;
 mod scaling;
 mod renewals;
+mod replacements;
 mod regressions;
 mod values;
 mod overload;

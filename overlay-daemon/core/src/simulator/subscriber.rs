@@ -23,7 +23,7 @@ const LIVE: usize = 0;
 /// A process with subscriptions.
 pub(super) struct Subscriber {
     pub(super) settings: Settings,
-    clock: Clock,
+    pub(super) clock: Clock,
     pub(super) applications: Vec<Application>,
     pub(super) feeds: BTreeMap<usize, Feed>,
     is_sidecar: bool,

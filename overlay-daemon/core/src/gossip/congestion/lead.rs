@@ -27,11 +27,12 @@ impl Leads {
     pub(super) fn review(&mut self, cx: &Context, tenant: TenantId, ledger: &Ledger, now: Millis) -> Vec<Incarnation> {
         let earlier = std::mem::take(&mut self.0);
         let mut outrun = Vec::new();
+        let standby = cx.links.standby(tenant);
         // A full link may be too slow to stay live, so any frame counts as contact.
         for peer in cx.links.counting(tenant).filter(|peer| now.since(peer.link.heard_at) < peer.link.remote.fresh_ms) {
             let daemon = peer.link.remote.daemon;
             let are_counts_known = peer.exchange.is_live() || earlier.contains_key(&daemon);
-            if !are_counts_known {
+            if !are_counts_known || standby.contains(peer.id) {
                 continue;
             }
             let lead = lead_bytes(cx, ledger, peer.exchange);

@@ -99,7 +99,7 @@ fn take_snapshot(cx: &Context, fetcher: &Fetcher, tenant: TenantId, out: &impl L
 /// Every peer that may carry the tenant, with or without a link, in ascending order.
 fn contacts(cx: &Context, ledger: &Ledger, tenant: TenantId) -> Vec<(Name, Contact)> {
     let mut contacts = Vec::new();
-    for link in cx.links.values() {
+    for link in cx.links.in_use(tenant).iter().filter_map(|id| cx.links.get(id)) {
         let stage = ledger.membership().stage_of(link.remote.daemon);
         let is_stopping = stage.is_some_and(|stage| stage != Stage::Running);
         let is_configured = cx.peers.names().contains(&link.remote.name);

@@ -104,6 +104,11 @@ impl Exchange {
         self.state == SyncState::Live
     }
 
+    /// Whether the link is live here, and will be so at the peer once that has read what is queued for it.
+    pub(in crate::gossip) fn is_synced_both_ways(&self) -> bool {
+        self.is_live() && self.peer_sync != 0 && !self.is_peer_sync_unanswered
+    }
+
     /// Whether the peer may be sent a request now.
     pub(in crate::gossip) fn can_be_asked(&self, now: Millis) -> bool {
         self.is_live() && self.requester.is_idle(now)

@@ -80,6 +80,8 @@ pub(super) struct Link {
     pub(super) exchanges: BTreeMap<TenantId, Exchange>,
     /// Set if the peer is of an older version.
     pub(super) older: Option<OlderLink>,
+    /// A newer link to the same process, which is about to take over from this one.
+    pub(super) replacement: Option<LinkId>,
 }
 
 impl Link {
@@ -95,6 +97,7 @@ impl Link {
             assemblies: Assemblies::default(),
             exchanges: BTreeMap::new(),
             older: None,
+            replacement: None,
         }
     }
 
@@ -145,6 +148,22 @@ impl Links {
 
     pub(super) fn remove(&mut self, id: LinkId) {
         self.0.remove(&id);
+        for link in self.values_mut() {
+            link.replacement.take_if(|replacement| *replacement == id);
+        }
+    }
+
+    /// The links that stand by, because another link to the same process is in use. They sync, answer and acknowledge,
+    /// but get no pushes and don't count as a peer. A link that is being replaced is in use while only it is live.
+    pub(super) fn standby(&self, tenant: TenantId) -> LinkSet {
+        let is_live = |id| self.exchange(id, tenant).is_some_and(Exchange::is_live);
+        let pairs = self.iter().filter_map(|(old, link)| Some((old, link.replacement?)));
+        pairs.map(|(old, new)| if is_live(old) && !is_live(new) { new } else { old }).collect()
+    }
+
+    /// The links that are not on [standby](Self::standby).
+    pub(super) fn in_use(&self, tenant: TenantId) -> LinkSet {
+        self.ids().difference(self.standby(tenant))
     }
 
     pub(super) fn len(&self) -> usize {

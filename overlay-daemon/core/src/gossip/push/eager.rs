@@ -78,13 +78,13 @@ impl Pusher {
                 links.insert(link);
             }
         }
-        links
+        links.difference(cx.links.standby(message.tenant))
     }
 
     /// Updates the tree of a new message, and returns its eager links.
     fn eager_links(&mut self, cx: &Context, message: &Message, from: Option<LinkId>, now: Millis) -> LinkSet {
         let origin = message.label.serial.origin;
-        let links = cx.links.ids();
+        let links = cx.links.in_use(message.tenant);
         self.trees.start(origin, links, cx.config.fanout as usize, now);
         if let Some(link) = from {
             self.trees.handle_new(origin, link, now);
@@ -107,8 +107,8 @@ impl Pusher {
 /// A peer confirms only what it gets from the origin itself. So an own message must be pushed to some peer, and to one
 /// that is [apart](Context::is_apart) if there is any.
 fn add_confirmers(cx: &Context, message: &Message, eager: &mut LinkSet, now: Millis) {
-    let apart = cx.links.ids_where(|link| cx.is_apart(link));
-    let confirmers = if apart.iter().next().is_some() { apart } else { cx.links.ids() };
+    let apart = cx.links.ids_where(|link| cx.is_apart(link)).difference(cx.links.standby(message.tenant));
+    let confirmers = if apart.iter().next().is_some() { apart } else { cx.links.in_use(message.tenant) };
     if confirmers.iter().any(|link| eager.contains(link)) {
         return;
     }

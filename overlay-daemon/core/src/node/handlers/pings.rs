@@ -79,6 +79,7 @@ impl Node {
         // While the ping was unanswered, the session's timer was set to its idle timeout. Set the timer again, because
         // the next ping is due before that.
         self.cx.sessions.schedule(id);
+        self.peering.replacements.handle_pong(id);
         self.members.handle_pong(&self.cx, id, asked_at, now);
         if let Some(peer) = self.cx.sessions.get(id).and_then(SessionState::peer) {
             self.cx.gossip.handle_pong(peer.link, asked_at, now, &mut self.cx.sessions);

@@ -59,6 +59,7 @@ impl Node {
         self.peering.streams.back_off_under_pressure(&mut self.cx, now);
         admission::close_idle_under_pressure(&mut self.cx, now);
         self.peering.close_removed_peers(&mut self.cx, now);
+        self.peering.replacements.handle_tick(&mut self.cx, now);
         self.peering.streams.retry_renewals(&mut self.cx, now);
         self.transfers.check_soon();
     }

@@ -14,6 +14,7 @@ use super::gossip_streams::GossipStreams;
 use super::peer_health::PeerHealthTable;
 use super::peer_names::PeerNames;
 use super::placement::Placement;
+use super::replacements::Replacements;
 use crate::config::{Peer, PeerIndex, PeerTable};
 use crate::control::DaemonHello;
 use crate::failure_domain::{Exclusions, Proximity};
@@ -45,6 +46,7 @@ pub(in crate::node) struct Peering {
     removed: BTreeMap<SessionId, Millis>,
     /// The Kubernetes node of each peer.
     placement: Placement,
+    pub(in crate::node) replacements: Replacements,
     pub(in crate::node) health: PeerHealthTable,
     pub(in crate::node) streams: GossipStreams,
 }
@@ -56,6 +58,7 @@ impl Peering {
             awaited: BTreeSet::new(),
             removed: BTreeMap::new(),
             placement: Placement::new(peers.iter().map(|(index, _)| index)),
+            replacements: Replacements::default(),
             health: PeerHealthTable::default(),
             streams: GossipStreams::new(incarnation),
         }
@@ -64,6 +67,7 @@ impl Peering {
     /// Cancels the delayed close of a session that has ended.
     pub(in crate::node) fn forget_session(&mut self, id: SessionId) {
         self.removed.remove(&id);
+        self.replacements.forget_session(id);
     }
 
     /// This daemon's Kubernetes node, if peers on that node must not hold the second copy of a write.
@@ -142,9 +146,13 @@ impl Peering {
             cx.gossip.handle_peers(self.names.all(&cx.peers), time.now);
             self.recognize_daemons(cx, time);
         }
-        let is_kept = self.close_duplicate(cx, id, &identity, &daemon);
-        if is_kept {
-            self.add_peer(cx, id, identity, daemon, index, time);
+        let duplicate = self.find_duplicate(cx, &identity, &daemon);
+        if duplicate.is_some_and(|old| !replaces(cx, id, old, &identity, &daemon)) {
+            return cx.sessions.close(id, None);
+        }
+        self.add_peer(cx, id, identity, daemon, index, time);
+        if let Some(old) = duplicate {
+            self.replacements.begin(cx, old, id, time.now);
         }
     }
 
@@ -219,22 +227,11 @@ impl Peering {
         }
     }
 
-    /// If there is another session with the same daemon, closes one of the two. Returns whether session `id` is kept.
-    ///
-    /// Both ends must make the same choice. If each daemon dialed, the daemon with the lower (identity, incarnation)
-    /// keeps the session that it dialed. If one daemon dialed twice, the newer session is kept.
-    fn close_duplicate(&mut self, cx: &mut Context, id: SessionId, identity: &SpiffeId, daemon: &DaemonHello) -> bool {
+    /// The session with this process against which a new one has to compete.
+    fn find_duplicate(&self, cx: &Context, identity: &SpiffeId, daemon: &DaemonHello) -> Option<SessionId> {
         let is_same = |peer: &PeerSession| peer.identity == *identity && peer.incarnation == daemon.incarnation;
-        let is_other = |other: SessionId| other != id && !cx.sessions.is_closing(other);
-        let other = cx.sessions.peers().find(|(other, _, peer)| is_other(*other) && is_same(peer));
-        let Some((other, ..)) = other else { return true };
-        // Equal roles mean that one daemon dialed both sessions. Session `id` is then the newer session.
-        let role = |id| cx.sessions.get(id).map(|state| state.protocol.role());
-        let is_lower = (&cx.identity, cx.hello.incarnation) < (identity, daemon.incarnation);
-        let kept_role = if is_lower { Role::Dialer } else { Role::Acceptor };
-        let keeps = role(id) == role(other) || role(id) == Some(kept_role);
-        cx.sessions.close(if keeps { other } else { id }, None);
-        keeps
+        let stays = |id: SessionId| !cx.sessions.is_closing(id) && !self.replacements.is_replaced(cx, id);
+        cx.sessions.peers().find(|(id, _, peer)| is_same(peer) && stays(*id)).map(|(id, ..)| id)
     }
 
     /// Whether a link is available for this peer. A link is reserved for each configured peer without a session, so
@@ -381,4 +378,15 @@ impl Peering {
             cx.sessions.close(id, None);
         }
     }
+}
+
+/// Whether the session `new` replaces `old`, which leads to the same daemon.
+///
+/// Both ends must make the same choice. If each daemon dialed, the daemon with the lower (identity, incarnation) keeps
+/// the session that it dialed. If one daemon dialed twice, the newer session is kept.
+fn replaces(cx: &Context, new: SessionId, old: SessionId, identity: &SpiffeId, daemon: &DaemonHello) -> bool {
+    let role = |id| cx.sessions.get(id).map(|state| state.protocol.role());
+    let is_lower = (&cx.identity, cx.hello.incarnation) < (identity, daemon.incarnation);
+    let kept_role = if is_lower { Role::Dialer } else { Role::Acceptor };
+    role(new) == role(old) || role(new) == Some(kept_role)
 }

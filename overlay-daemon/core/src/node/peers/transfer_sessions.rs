@@ -111,11 +111,14 @@ impl TransferSessions {
     }
 
     /// Finds the gossip session with `daemon`. That session must have the same principal, the authenticated identity,
-    /// as session `id`, because anyone could claim an incarnation.
+    /// as session `id`, because anyone could claim an incarnation. While a session is being replaced, the new one may
+    /// not have its streams yet, so the one with more tenants counts.
     fn gossip_session(&self, cx: &Context, id: SessionId, daemon: Incarnation) -> Option<SessionId> {
         let principal = &cx.sessions.get(id)?.principal;
-        let mut peers = cx.sessions.peers().filter(|(other, ..)| *other != id && !cx.sessions.is_closing(*other));
-        peers.find(|(_, state, peer)| peer.incarnation == daemon && state.principal == *principal).map(|(id, ..)| id)
+        let peers = cx.sessions.peers().filter(|(other, ..)| *other != id && !cx.sessions.is_closing(*other));
+        let sessions = peers.filter(|(_, state, peer)| peer.incarnation == daemon && state.principal == *principal);
+        let tenants = |id| cx.config.overlay.tenants.iter().filter(|tenant| cx.accepts_gossip(id, **tenant)).count();
+        sessions.map(|(id, ..)| id).max_by_key(|id| tenants(*id))
     }
 
     /// The name of the peer at the other end of a transfer session, for the node's report of its sessions.

@@ -292,3 +292,40 @@ fn a_refusal_names_the_node_if_only_peers_on_it_are_connected() {
     let text = String::from_utf8_lossy(&answer.payload);
     assert!(answer.code == 503 && text.contains("no peer on another node"), "{text}");
 }
+
+fn links(sim: &Sim) -> Vec<usize> {
+    sim.nodes.iter().map(|node| node.cx.sessions.link_count()).collect()
+}
+
+/// Two daemons with a live session, and a replacement that can't become live.
+fn with_stuck_replacement() -> Sim {
+    let mut sim = Sim::new(2);
+    sim.dial(0, 1);
+    sim.run(1_000);
+    sim.reject_starts = true;
+    sim.dial(0, 1);
+    sim.run(1_000);
+    assert_eq!(links(&sim), [2, 2]);
+    sim
+}
+
+#[test]
+fn overlapping_sessions_count_as_one_peer_and_are_bounded_in_number_and_time() {
+    let mut sim = with_stuck_replacement();
+    for _ in 0..5 {
+        sim.dial(0, 1);
+        sim.run(1_000);
+        assert_eq!((links(&sim), ready_peers(&sim), sim.nodes[0].connected_peers()), (vec![2, 2], vec![1, 1], 1));
+    }
+    sim.run(3_000);
+    assert_eq!((links(&sim), ready_peers(&sim)), (vec![1, 1], vec![0, 0]));
+}
+
+#[test]
+fn a_session_stays_if_its_replacement_ends_first() {
+    let mut sim = with_stuck_replacement();
+    let replacement = sim.nodes[0].cx.sessions.linked().into_iter().max().unwrap();
+    sim.nodes[0].cx.sessions.close(replacement, None);
+    sim.run(30_000);
+    assert_eq!((links(&sim), ready_peers(&sim)), (vec![1, 1], vec![1, 1]));
+}

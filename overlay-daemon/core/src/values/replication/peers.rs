@@ -91,6 +91,8 @@ impl Peers {
     /// `answering` is a link whose peer has just answered a comparison. That round trip has measured the peer's clock,
     /// which is included even if gossip has not yet reported the link as working.
     pub(crate) fn clocks(&self, answering: Option<LinkId>) -> impl Iterator<Item = PeerClock> {
+        // A peer with two links must not have two votes.
+        let answering = answering.filter(|id| !self.situation.standby.contains(*id));
         let is_included = move |id: LinkId, link: &PeerLink| answering == Some(id) || self.is_working(id, link);
         self.links.iter().filter(move |(id, link)| is_included(**id, link)).map(|(_, link)| link.clock)
     }

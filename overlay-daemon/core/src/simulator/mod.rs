@@ -73,6 +73,7 @@ mod absence;
 mod scaling;
 mod renewals;
 mod replacements;
+mod visitors;
 mod regressions;
 mod values;
 mod overload;

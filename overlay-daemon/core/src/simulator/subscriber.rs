@@ -172,7 +172,7 @@ impl Subscriber {
 
         let live_buffer = self.feeds[&LIVE].buffer();
         let point_in_live_buffer = match &position {
-            Some(position) => live_buffer.seek(position),
+            Some(position) => live_buffer.seek(position, |topic| topics.contains(&topic.as_str())),
             None => Some(live_buffer.seek_head().since(unix_ms)),
         };
         let number = match point_in_live_buffer {
@@ -252,7 +252,8 @@ impl Subscriber {
                 }
                 Read::CaughtUp => {
                     let is_quiet = false;
-                    let has_moved = if is_live { false } else { reader.move_to(self.feeds[&LIVE].buffer(), is_quiet) };
+                    let has_moved =
+                        if is_live { false } else { reader.move_to(self.feeds[&LIVE].buffer(), is_wanted, is_quiet) };
                     if !has_moved {
                         let position = reader.position();
                         application.handle_position(&position, truth);

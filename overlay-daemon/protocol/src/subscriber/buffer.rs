@@ -5,9 +5,12 @@
 //! For example, a reader resumes with the counts A = 7, B = 2. The buffer has A6, B2, B3, A7. The reader joins after
 //! B2, the last place up to which its counts cover everything. It then gets B3, and skips A7.
 //!
+//! If A7 had overtaken A6, it would have come without its number, and the reader could not tell that it has had it. Such
+//! a reader does not join. It gets a feed of its own, whose daemon knows all numbers.
+//!
 //! Times are milliseconds since 1970.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use overlay_sync::{ByteCounter, CountedBytes};
@@ -283,10 +286,10 @@ impl<T> Buffer<T> {
         self.join_point(self.head.clone(), &self.head.state.position)
     }
 
-    /// Where a reader joins that resumes at `position`, so that it misses nothing. If there is no such place, it needs
-    /// a feed of its own.
+    /// Where a reader joins that resumes at `position`, so that it misses nothing on the topics that it `wants`. If
+    /// there is no such place, it needs a feed of its own.
     #[must_use]
-    pub fn seek(&self, position: &Position) -> Option<JoinPoint> {
+    pub fn seek(&self, position: &Position, wants: impl Fn(&Topic) -> bool) -> Option<JoinPoint> {
         let Some(counts) = &position.counts else { return self.seek_in_order(position) };
         // Only a daemon can judge an origin that this feed does not know.
         let head_counts = self.head.state.position.counts.as_ref();
@@ -294,7 +297,8 @@ impl<T> Buffer<T> {
             let is_known = |origin| feed_counts.lists(origin) || head_counts.is_some_and(|head| head.lists(origin));
             counts.iter().all(|serial| is_known(serial.origin))
         };
-        self.seek_same(position).or_else(|| self.seek_covered(position, knows_all_origins))
+        let point = self.seek_same(position).or_else(|| self.seek_covered(position, knows_all_origins))?;
+        (!self.may_repeat(&point, |record| wants(record.topic()))).then_some(point)
     }
 
     /// Where a reader without counts joins by the time of its position. It may get messages again.
@@ -318,6 +322,31 @@ impl<T> Buffer<T> {
         self.seek_same(position)
             .or_else(|| self.seek_in_order(position))
             .or_else(|| self.seek_covered(position, |_| true))
+    }
+
+    /// Whether a reader that joins at `point` may get a message from before its position, because the feed lacks the
+    /// number by which it would skip it. Only the messages count for which the reader `relies_on_counts`.
+    pub(super) fn may_repeat(&self, point: &JoinPoint, relies_on_counts: impl Fn(&FlowRecord) -> bool) -> bool {
+        let is_reader_ahead = |cursor: &Cursor| {
+            let feed_counts = cursor.state.position.counts.as_ref();
+            feed_counts.is_some_and(|feed_counts| point.covered.iter().any(|serial| !feed_counts.covers(serial)))
+        };
+        let mut begun_flows = BTreeSet::new();
+        let mut cursor = point.cursor.clone();
+        while is_reader_ahead(&cursor)
+            && let Some(entry) = self.get(&cursor)
+        {
+            cursor = cursor.after(entry);
+            let Some(record) = entry.record.as_deref().filter(|record| relies_on_counts(record)) else { continue };
+            let Some(serial) = record.message().serial else { return true };
+            if !point.covered.covers(serial) {
+                begun_flows.insert(record.key());
+            } else if begun_flows.contains(&record.key()) {
+                // The reader has had this message, and so probably the earlier one too, under another origin's number.
+                return true;
+            }
+        }
+        false
     }
 
     /// The place after the same last message, with the same counts.

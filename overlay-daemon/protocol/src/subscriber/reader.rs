@@ -58,18 +58,21 @@ impl Reader {
         self.update_doubt();
     }
 
-    /// Moves to the buffer of a live feed, if that misses nothing, and returns whether it did. `is_quiet` says that its
-    /// present feed has brought nothing for a while.
-    pub fn move_to<T>(&mut self, live: &Buffer<T>, is_quiet: bool) -> bool {
+    /// Moves to the buffer of a live feed, if that misses and repeats nothing on the topics that it `wants`, and returns
+    /// whether it did. `is_quiet` says that its present feed has brought nothing for a while.
+    pub fn move_to<T>(&mut self, live: &Buffer<T>, wants: impl Fn(&Topic) -> bool, is_quiet: bool) -> bool {
         let position = self.position();
         let head = &live.head().state;
         let are_both_current = self.doubt.is_none() && head.doubt.is_none();
         let point = match (&position.counts, &head.position.counts) {
             (Some(_), Some(_)) if are_both_current => live.seek_current(&position),
-            (None, None) => live.seek(&position).or_else(|| self.seek_by_time(live, &position, is_quiet)),
+            (None, None) => live.seek(&position, &wants).or_else(|| self.seek_by_time(live, &position, is_quiet)),
             _ => None,
         };
         let Some(point) = point else { return false };
+        if live.may_repeat(&point, |record| wants(record.topic()) && !self.flows.can_judge(record)) {
+            return false;
+        }
         self.point = point;
         true
     }

@@ -45,12 +45,16 @@ impl FlowRecord {
         Arc::new(Self { publisher, topic: topic.clone(), number, serial, is_counted, received_at, _memory })
     }
 
-    fn message(&self) -> FlowMessage<'_> {
+    pub(super) fn topic(&self) -> &Topic {
+        &self.topic
+    }
+
+    pub(super) fn message(&self) -> FlowMessage<'_> {
         let Self { publisher, number, serial, is_counted, .. } = *self;
         FlowMessage { publisher, topic: &self.topic, number, serial, is_counted }
     }
 
-    fn key(&self) -> (&[u8; 16], &Topic) {
+    pub(super) fn key(&self) -> (&[u8; 16], &Topic) {
         (&self.publisher.0, &self.topic)
     }
 
@@ -120,6 +124,12 @@ impl ReaderFlows {
     /// Every message that was received after this time is recognised if it comes again.
     pub(super) fn known_since(&self) -> u64 {
         self.known_since
+    }
+
+    /// Whether the flows show if the reader has had a message. They don't for one from before its flow began here.
+    pub(super) fn can_judge(&self, record: &FlowRecord) -> bool {
+        let found = self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key());
+        found.is_ok_and(|index| record.number >= self.slots[index].flow().complete_from)
     }
 
     /// Notes that the reader is current.

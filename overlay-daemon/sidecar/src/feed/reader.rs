@@ -186,7 +186,8 @@ impl Reader {
         }
         let Ok((live, _)) = self.feeds.live(&self.interest, self.live.as_ref()) else { return };
         self.live = Some(Arc::clone(&live));
-        let has_moved = !Arc::ptr_eq(&live, &self.feed) && self.cursor.move_to(&live.buffer().events, is_quiet);
+        let wants = |topic: &_| self.interest.topics.contains(topic);
+        let has_moved = !Arc::ptr_eq(&live, &self.feed) && self.cursor.move_to(&live.buffer().events, wants, is_quiet);
         if has_moved {
             self.join(live);
         }

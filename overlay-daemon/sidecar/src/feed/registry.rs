@@ -151,7 +151,8 @@ impl Feeds {
                 .rev()
                 .filter(|feed| feed.replay_from.as_ref().is_none_or(is_near) && feed.topics.covers(&interest.topics))
         };
-        let exact = usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().events.seek(&position)?)));
+        let wants = |topic: &_| interest.topics.contains(topic);
+        let exact = usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().events.seek(&position, wants)?)));
         let earlier =
             || usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().events.seek_by_time(&position)?)));
         if let Some(found) = exact.or_else(|| by_time.then(earlier).flatten()) {

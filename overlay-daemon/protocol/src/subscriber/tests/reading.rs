@@ -57,7 +57,7 @@ fn read_all(reader: &mut Reader, buffer: &Buffer<()>) -> String {
 
 /// What a reader gets that resumes at `position`. None if it can't join the buffer.
 fn resumed(buffer: &Buffer<()>, position: &Position) -> Option<String> {
-    let mut reader = Reader::new(buffer.seek(position)?, 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek(position, |_| true)?, 1, EPOCH);
     Some(read_all(&mut reader, buffer))
 }
 
@@ -81,7 +81,7 @@ fn a_reader_joins_where_its_counts_cover_everything_and_skips_what_they_cover() 
 fn the_position_of_a_reader_is_raised_only_for_origins_that_the_feed_lists() {
     let mut buffer = feed(&[(1, 0), (2, 0)]);
     push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1), (2, 0), (3, 0)]));
-    let mut reader = Reader::new(buffer.seek(&exact_position(&[(2, 7), (3, 4)])).unwrap(), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek(&exact_position(&[(2, 7), (3, 4)]), |_| true).unwrap(), 1, EPOCH);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 0), (2, 7)])));
     read_all(&mut reader, &buffer);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 1), (2, 7), (3, 4)])));
@@ -93,9 +93,9 @@ fn an_inexact_place_is_joined_only_with_the_same_message_and_counts() {
     push(&mut buffer, 1, None, inexact_after(1, &[(1, 0)]));
     push(&mut buffer, 2, None, inexact_after(2, &[(1, 0)]));
     assert_eq!(resumed(&buffer, &inexact_after(1, &[(1, 0)])).unwrap(), "2 current");
-    for other in [inexact_after(1, &[(1, 1)]), exact_position(&[(1, 0)])] {
-        assert_eq!(resumed(&buffer, &other).unwrap(), "1 2 current");
-    }
+    assert_eq!(resumed(&buffer, &exact_position(&[(1, 0)])).unwrap(), "1 2 current");
+    // At the exact place before them, this reader would get the first message again.
+    assert_eq!(resumed(&buffer, &inexact_after(1, &[(1, 1)])), None);
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn a_gap_is_never_skipped_even_if_it_was_evicted() {
         push_gap(&mut buffer, position.clone());
         buffer.advance(None, position.clone(), Some(PARTITION), EPOCH);
         assert_eq!(resumed(&buffer, &position).unwrap(), "gap partition");
-        let mut reader = Reader::new(buffer.seek(&position).unwrap(), 1, EPOCH);
+        let mut reader = Reader::new(buffer.seek(&position, |_| true).unwrap(), 1, EPOCH);
         buffer.advance(None, position.clone(), Some(PARTITION), EPOCH + 30_002);
-        assert!(buffer.seek(&position).is_none() && buffer.seek_by_time(&position).is_none());
+        assert!(buffer.seek(&position, |_| true).is_none() && buffer.seek_by_time(&position).is_none());
         assert_eq!(reader.read(&buffer, |_| true, EPOCH), Read::Evicted);
     }
 }
@@ -164,7 +164,7 @@ fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
         live.advance(None, exact_after(3, &[(1, 2), (2, 1)]), live_doubt, EPOCH);
         let mut reader = Reader::new(replay.seek_head(), 1, EPOCH);
         let is_quiet = true;
-        let has_moved = reader.move_to(&live, is_quiet);
+        let has_moved = reader.move_to(&live, |_| true, is_quiet);
         let read = if has_moved { Some(read_all(&mut reader, &live)) } else { None };
         assert_eq!(read.as_deref(), expected);
     }
@@ -179,9 +179,9 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
     }
     let by_time = |ms| buffer.seek_by_time(&Position::uncounted(EPOCH + ms, None));
     for (point, expected) in [
-        (buffer.seek(&after(1)), None),
-        (buffer.seek(&after(2)), Some("3 4 current")),
-        (buffer.seek(&Position::uncounted(EPOCH - 1, last_message(3))), None),
+        (buffer.seek(&after(1), |_| true), None),
+        (buffer.seek(&after(2), |_| true), Some("3 4 current")),
+        (buffer.seek(&Position::uncounted(EPOCH - 1, last_message(3)), |_| true), None),
         (by_time(2), None),
         (by_time(4), Some("4 current")),
     ] {
@@ -190,10 +190,10 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
     let own = Buffer::<()>::new(Position::uncounted(EPOCH + 4, None), PARTITION, 1_024);
     let mut reader = Reader::new(own.seek_head(), 1, EPOCH);
     for is_quiet in [false, true] {
-        assert_eq!(reader.move_to(&buffer, is_quiet), is_quiet);
+        assert_eq!(reader.move_to(&buffer, |_| true, is_quiet), is_quiet);
     }
     buffer.handle_resumption(EPOCH + 200);
-    assert!(buffer.seek(&after(3)).is_none());
+    assert!(buffer.seek(&after(3), |_| true).is_none());
 }
 
 #[test]
@@ -219,7 +219,10 @@ fn a_buffer_is_charged_for_its_entries_and_can_be_cleared() {
     assert_eq!(buffer.advance(None, exact_position(&[(1, 1)]), None, EPOCH), 544);
     assert_eq!(buffer.advance(Some((gap, 100)), exact_position(&[(1, 2)]), Some(PARTITION), EPOCH), 644);
     buffer.clear();
-    assert!(buffer.seek(&exact_position(&[(1, 1)])).is_none() && buffer.seek(&exact_position(&[(1, 2)])).is_some());
+    assert!(
+        buffer.seek(&exact_position(&[(1, 1)]), |_| true).is_none()
+            && buffer.seek(&exact_position(&[(1, 2)]), |_| true).is_some()
+    );
     assert_eq!(buffer.doubt(), Some(PARTITION));
 }
 
@@ -239,7 +242,7 @@ fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_it
         push(&mut live, 1, None, at(0, daemon, name));
         live.handle_resumption(EPOCH + 100);
         let own: Buffer<()> = Buffer::new(at(50, 1, 1), PARTITION, 1 << 20);
-        assert_eq!(Reader::new(own.seek_head(), 1, EPOCH).move_to(&live, false), moves, "{daemon} {name}");
+        assert_eq!(Reader::new(own.seek_head(), 1, EPOCH).move_to(&live, |_| true, false), moves, "{daemon} {name}");
     }
 }
 
@@ -247,12 +250,37 @@ fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_it
 fn a_gap_keeps_its_count_only_for_a_reader_that_is_not_ahead_of_its_feed() {
     for (reader_count, feed_count, expected) in [(0, 0, 3), (5, 1, 0), (5, 5, 3)] {
         let mut buffer = feed(&[(1, 0)]);
-        let mut reader = Reader::new(buffer.seek(&exact_position(&[(1, reader_count)])).unwrap(), 1, EPOCH);
+        let mut reader = Reader::new(buffer.seek(&exact_position(&[(1, reader_count)]), |_| true).unwrap(), 1, EPOCH);
         buffer.advance(None, exact_position(&[(1, feed_count)]), None, EPOCH);
         read_all(&mut reader, &buffer);
         buffer.advance(Some((Item::Gap { missed: 3, topic: None }, 0)), exact_position(&[(1, 9)]), None, EPOCH);
         assert!(
             matches!(reader.read(&buffer, |_| true, EPOCH), Read::Item(Item::Gap { missed, .. }) if missed == expected)
         );
+    }
+}
+
+#[test]
+fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
+    // The first message has overtaken another, or its publisher has repeated it at a second origin.
+    for first_serial in [None, Some(serial(2, 1))] {
+        let mut live = feed(&[(1, 0), (2, 0)]);
+        push(&mut live, 1, first_serial, inexact_after(1, &[(1, 0), (2, 1)]));
+        let publisher = PublisherId([1; 16]);
+        let second = Item::Message { publisher, topic: news(), number: 2, serial: Some(serial(1, 3)), body: () };
+        live.advance(Some((second, 0)), inexact_after(2, &[(1, 3), (2, 1)]), None, EPOCH);
+
+        let after_both = exact_position(&[(1, 3)]);
+        assert_eq!(resumed(&live, &after_both), None);
+        assert!(live.seek(&after_both, |_| false).is_some(), "other topics don't matter");
+        assert_eq!(resumed(&live, &exact_position(&[(1, 0)])).as_deref(), Some("1 1 current"));
+
+        let mut own = feed(&[(1, 3)]);
+        let mut reader = Reader::new(own.seek_head(), 1, EPOCH);
+        assert!(!reader.move_to(&live, |_| true, false));
+        push(&mut own, 1, None, after_both);
+        assert_eq!(read_all(&mut reader, &own), "1");
+        assert!(reader.move_to(&live, |_| true, false), "it recognises what it has read itself");
+        assert_eq!(read_all(&mut reader, &live), "");
     }
 }

@@ -34,7 +34,7 @@ impl Objects {
     /// # Errors
     /// The object wasn't accepted. After [`ObjectError::Unavailable`], put it again from its beginning.
     pub async fn put(&self, source: impl AsyncRead, options: PutOptions) -> Result<ObjectInfo, ObjectError> {
-        self.store(source, options.0.size.is_some(), json(&Operation::Put(options.0)).into()).await
+        self.store(source, options.0.size, json(&Operation::Put(options.0)).into()).await
     }
 
     /// Stores an object that a value is about to name. It can be evicted once that value is gone.
@@ -44,21 +44,23 @@ impl Objects {
             payload: json(&LaterOperation::Upload(put.clone())),
             without_lease: json(&Operation::Put(Put { ttl_ms: Some(LEASE_MS), ..put.clone() })),
         };
-        self.store(source, put.size.is_some(), start).await
+        self.store(source, put.size, start).await
     }
 
-    async fn store(&self, source: impl AsyncRead, is_sized: bool, start: Start) -> Result<ObjectInfo, ObjectError> {
+    async fn store(&self, source: impl AsyncRead, size: Option<u64>, start: Start) -> Result<ObjectInfo, ObjectError> {
         let source = pin!(source);
         let mut upload = Upload::new(source);
         let mut policy = RetryPolicy::new(self.timeout);
-        // None until the daemons have been compared.
-        let mut sessions: Option<Vec<_>> = None;
+        let mut target = Target::Any;
         loop {
-            let may_pause = !is_sized && sessions.is_none() && self.connector.is_mesh();
-            let session = sessions.as_mut().and_then(Vec::pop);
-            let needs_most_capacity = match self.attempt(session, start.clone(), &mut upload, may_pause).await {
+            let (session, extent) = match &mut target {
+                Target::Any if size.is_none() && self.connector.is_mesh() => (None, Extent::WhileRepeatable),
+                Target::Any => (None, Extent::Whole),
+                Target::ByCapacity(sessions) => (sessions.pop(), Extent::Whole),
+            };
+            let needs_most_capacity = match self.attempt(session, start.clone(), &mut upload, extent).await {
                 Ok(Attempt::Stored(info)) => return Ok(info),
-                Ok(Attempt::Paused) => true,
+                Ok(Attempt::NeedsLargestDaemon) => true,
                 Err(error) if upload.kept.is_none() || upload.read_at.elapsed() >= MAX_PAUSE => return Err(error),
                 Err(error) => {
                     let is_daemon_full = matches!(error, ObjectError::Rejected(Rejection { code: 429, .. }));
@@ -67,8 +69,8 @@ impl Objects {
                     is_daemon_full
                 }
             };
-            if needs_most_capacity && sessions.is_none() {
-                sessions = Some(self.by_capacity().await);
+            if needs_most_capacity && matches!(target, Target::Any) {
+                target = Target::ByCapacity(self.by_capacity().await);
             }
         }
     }
@@ -79,12 +81,12 @@ impl Objects {
         session: Option<AnySession>,
         start: Start,
         upload: &mut Upload<impl AsyncRead + Unpin>,
-        may_pause: bool,
+        extent: Extent,
     ) -> Result<Attempt, ObjectError> {
         let (mut request, first) = self.open_once(session, start).await?;
         let sending = async {
-            let Some(name) = upload.send(&mut request, credit(&first)?, may_pause).await? else {
-                return Ok(Attempt::Paused);
+            let Some(name) = upload.send(&mut request, credit(&first)?, extent).await? else {
+                return Ok(Attempt::NeedsLargestDaemon);
             };
             request.send(&ObjectRecord::Done(name))?;
             loop {
@@ -118,12 +120,27 @@ impl Objects {
     }
 }
 
+/// The daemon that gets the next attempt.
+enum Target {
+    Any,
+    /// The daemons have been compared, and the last of these has the most capacity. When none is left, any will do.
+    ByCapacity(Vec<AnySession>),
+}
+
+/// How much of an object an attempt may send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Whole,
+    /// Only as many pieces as can be sent again to another daemon.
+    WhileRepeatable,
+}
+
 /// How an attempt to store an object has ended without an error.
 enum Attempt {
     Stored(ObjectInfo),
     /// The object has no known size, and is about to become too large to be sent twice. So it must begin again now, at
     /// the daemon that has the most capacity.
-    Paused,
+    NeedsLargestDaemon,
 }
 
 fn credit(record: &ObjectRecord) -> Result<u32, SessionError> {
@@ -153,13 +170,12 @@ impl<S: AsyncRead + Unpin> Upload<S> {
         Self { source, hasher, piece, kept, read_at: Instant::now(), has_ended: false }
     }
 
-    /// Sends all pieces from the first one, and returns the name of their object. Returns None if it `may_pause`, and could
-    /// not be repeated after another piece.
+    /// Sends all pieces from the first one, and returns the name of their object. Returns None if `extent` ends first.
     async fn send(
         &mut self,
         request: &mut Request,
         mut allowed: u32,
-        may_pause: bool,
+        extent: Extent,
     ) -> Result<Option<ObjectName>, ObjectError> {
         let mut sent = 0;
         for piece in self.kept.iter().flatten() {
@@ -167,7 +183,7 @@ impl<S: AsyncRead + Unpin> Upload<S> {
             sent += 1;
         }
         while !self.has_ended {
-            if may_pause && sent as usize == REPEATABLE_PIECES {
+            if extent == Extent::WhileRepeatable && sent as usize == REPEATABLE_PIECES {
                 return Ok(None);
             }
             let missing = CHUNK_BYTES - self.piece.len();

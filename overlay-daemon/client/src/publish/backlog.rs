@@ -160,7 +160,10 @@ impl Ticket {
 
     /// Frees the room that a message of `bytes` doesn't need. Returns false if that needs more than this has.
     pub(crate) fn shrink(&mut self, bytes: usize) -> bool {
-        self.room.as_mut().and_then(|room| room.split(room.num_permits().checked_sub(kib(bytes))?)).is_some()
+        let Some(room) = &mut self.room else { return false };
+        let Some(surplus) = room.num_permits().checked_sub(kib(bytes)) else { return false };
+        drop(room.split(surplus));
+        true
     }
 
     pub(super) fn handle_sent(&mut self, now: Instant) {

@@ -171,7 +171,7 @@ need_daemon_of_image() {
 need_promtool() { is_installed promtool || { need prometheus && need promtool; }; }
 
 # Other people's programs, which the ignored tests of processes/ use as clients.
-need_clients() { need_promtool && need python3 python3-httpx nginx:nginx-light haproxy curl openssl node:nodejs go:golang-go; }
+need_clients() { need_promtool && need python3 python3-httpx nginx:nginx-light haproxy curl openssl ip:iproute2 node:nodejs go:golang-go; }
 
 has_node_20() { node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null; }
 

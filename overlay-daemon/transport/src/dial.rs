@@ -10,7 +10,7 @@ use overlay_protocol::transport::Transport;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::config::TransportConfig;
@@ -48,10 +48,14 @@ pub async fn dial(
         let message = "an onion address requires transport Tor";
         return Err(connect_error(io::Error::new(io::ErrorKind::InvalidInput, message)));
     }
-    let attempt = |address| async move { TcpStream::connect::<SocketAddr>(address).await.map_err(connect_error) };
-    let stream = happy_eyeballs::connect(address, config.handshake_timeout, no_answer, attempt).await?;
-    let deadline = clock.deadline(config.handshake_timeout);
-    let connection = handshake(stream, Transport::Tcp, address, target.server_name(), tls, deadline).await?;
+    // The race includes the handshake, because a path that loses large packets still connects.
+    let attempt = |socket_address: SocketAddr| async move {
+        let connected = timeout(config.handshake_timeout, TcpStream::connect(socket_address)).await;
+        let stream = connected.unwrap_or_else(|_| Err(no_answer())).map_err(connect_error)?;
+        let deadline = clock.deadline(config.handshake_timeout);
+        handshake(stream, Transport::Tcp, address, target.server_name(), tls, deadline).await
+    };
+    let connection = happy_eyeballs::connect(address, attempt).await?;
     Ok(Connection { handshake_deadline: clock.deadline(config.handshake_timeout), ..connection })
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use overlay_protocol::config::is_onion;
 use overlay_protocol::status::Reason;
 use quinn::{ConnectionError, TransportErrorCode};
 
@@ -185,13 +186,25 @@ pub enum DialError {
         source: SocksError,
     },
     /// The connection was made, and the handshake failed.
-    #[error("handshake with {address}: {source}")]
+    #[error("handshake with {address}: {source}{hint}", hint = timeout_hint(.address, .source))]
     Handshake {
         /// The dialed address.
         address: String,
         /// The cause.
         source: HandshakeError,
     },
+}
+
+/// Connecting takes only small packets, so a path that loses large ones first fails in the handshake. Over Tor, a slow
+/// circuit is far more likely.
+fn timeout_hint(address: &str, error: &HandshakeError) -> &'static str {
+    match error {
+        HandshakeError::Timeout if !is_onion(address) => {
+            " (unless the other side is frozen or overloaded, check the network's MTU: a post-quantum hello needs \
+             packets of full size)"
+        }
+        _ => "",
+    }
 }
 
 /// The error of a connection that was not made in time.

@@ -46,7 +46,7 @@ pub use connection::Connection;
 pub use descriptors::{DescriptorLimit, DescriptorPermit};
 pub use dial::dial;
 pub use error::{AcceptError, DialError, HandshakeError, is_closed};
-pub use happy_eyeballs::first_success;
+pub use happy_eyeballs::{DialStage, connect_tcp, first_success};
 pub use quic::{IncomingQuic, QuicEndpoints, QuicListener, dial_quic};
 pub use resolver::{resolve, resolve_or_stale};
 pub use socks::{CircuitIsolation, Reply, SocksError};

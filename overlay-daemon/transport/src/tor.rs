@@ -6,7 +6,6 @@ use std::sync::Arc;
 use overlay_protocol::time::Millis;
 use overlay_protocol::transport::Transport;
 use rustls::ClientConfig;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
@@ -14,6 +13,7 @@ use super::config::TransportConfig;
 use super::connection::Connection;
 use super::dial::handshake;
 use super::error::{DialError, timed_out};
+use super::happy_eyeballs::connect_tcp;
 use super::resolver::resolve;
 use super::socks::{self, CircuitIsolation, SocksError};
 use super::target::no_server_name;
@@ -75,7 +75,7 @@ pub async fn dial_tor(
     let proxy = || route.proxy.to_owned();
     let connecting = async {
         let addresses = resolve(route.proxy).await?;
-        TcpStream::connect(addresses.as_slice()).await
+        connect_tcp(addresses).await
     };
     let connected = timeout_at(deadline, connecting).await.unwrap_or_else(|_| Err(timed_out()));
     let mut stream = connected.map_err(|source| DialError::Proxy { proxy: proxy(), source: source.into() })?;

@@ -14,7 +14,7 @@ use overlay_protocol::identity::{Incarnation, SpiffeId};
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{ClientKeyReader, ClientKeys, KmsError};
 use overlay_transport::{
-    DialError, QuicEndpoints, Target, TransportConfig, dial, dial_quic, first_success, resolve_or_stale,
+    DialError, DialStage, QuicEndpoints, Target, TransportConfig, dial, dial_quic, first_success, resolve_or_stale,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -113,6 +113,15 @@ impl ConnectError {
     /// Whether a daemon has rejected the client, and will do so until its configuration changes.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::Hello { source: SessionError::Rejected(rejection), .. } if rejection.retry_after.is_none())
+    }
+
+    fn stage(&self) -> DialStage {
+        match self {
+            Self::Socket { .. } | Self::Lookup { .. } | Self::Keys(_) | Self::Interrupted => DialStage::Socket,
+            Self::Transport(error) => DialStage::of(error),
+            Self::Identity { .. } => DialStage::Authentication,
+            Self::Hello { .. } => DialStage::Hello,
+        }
     }
 
     fn to_attempt(&self) -> FailedAttempt {
@@ -220,10 +229,9 @@ impl Connector {
             }
             Route::Direct(Endpoint::Mesh(mesh)) => {
                 let (keys, addresses) = self.prepare(mesh).await?;
-                let mut error = None;
-                let connected =
-                    first_success(addresses.into_iter(), |address| self.dial(mesh, &keys, address), &mut error);
-                connected.await.ok_or_else(|| error.unwrap_or_else(|| no_address(mesh)))
+                let attempt = |address| self.dial(mesh, &keys, address);
+                let connected = first_success(addresses.into_iter(), attempt, ConnectError::stage).await;
+                connected.ok_or_else(|| no_address(mesh))?
             }
         }
     }
@@ -278,15 +286,11 @@ impl Connector {
                 other => other,
             })
         };
-        let mut error = None;
-        match first_success(addresses.into_iter(), attempt, &mut error).await {
-            Some((address, session)) => {
-                let last = LastUsed { address, daemon: session.daemon(), is_unavailable: false };
-                *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
-                Ok(session)
-            }
-            None => Err(error.unwrap_or_else(|| no_address(mesh))),
-        }
+        let connected = first_success(addresses.into_iter(), attempt, ConnectError::stage).await;
+        let (address, session) = connected.ok_or_else(|| no_address(mesh))??;
+        let last = LastUsed { address, daemon: session.daemon(), is_unavailable: false };
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
+        Ok(session)
     }
 
     async fn prepare<'a>(&self, mesh: &'a MeshEndpoint) -> Result<(ClientKeys, Vec<Resolved<'a>>), ConnectError> {

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use overlay_transport::resolve;
+use overlay_transport::{connect_tcp, resolve};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -31,12 +31,12 @@ impl Tunnel {
         let address =
             address.filter(is_address).ok_or_else(|| io::Error::other("a sidecar's URL is http://HOST:PORT"))?;
         let addresses = resolve(address).await?;
-        timeout(timeouts::HELLO, self.upgrade(address, &addresses)).await?
+        timeout(timeouts::HELLO, self.upgrade(address, addresses)).await?
     }
 
-    async fn upgrade(&self, address: &str, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    async fn upgrade(&self, address: &str, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         let token = self.token.read().map_err(io::Error::other)?;
-        let mut stream = TcpStream::connect(addresses).await?;
+        let mut stream = connect_tcp(addresses).await?;
         stream.set_nodelay(true)?;
         let head = format!(
             "GET /session HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\nupgrade: {TUNNEL_PROTOCOL}\r\n"

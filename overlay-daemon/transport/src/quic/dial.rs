@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quinn::ConnectError;
 use quinn::crypto::rustls::QuicClientConfig;
+use tokio::time::timeout;
 
 use super::endpoints::QuicEndpoints;
 use super::parameters;
@@ -21,7 +22,7 @@ use crate::target::Target;
 /// one, and dialing fails.
 ///
 /// # Errors
-/// Every error names the address. If all attempts fail, returns the last error.
+/// Every error names the address.
 pub async fn dial_quic(
     target: impl Into<Target<'_>>,
     keys: Option<&Arc<QuicClientConfig>>,
@@ -37,9 +38,12 @@ pub async fn dial_quic(
             let stream = QuicStream::new(&connection, connection.open_bi().await?);
             Connection::from_quic(&connection, stream, clock.deadline(config.handshake_timeout))
         };
-        connected.await.map_err(|source| DialError::Handshake { address: address.to_owned(), source })
+        match timeout(config.handshake_timeout, connected).await {
+            Ok(result) => result.map_err(|source| DialError::Handshake { address: address.to_owned(), source }),
+            Err(_) => Err(DialError::Connect { address: address.to_owned(), source: no_answer() }),
+        }
     };
-    happy_eyeballs::connect(address, config.handshake_timeout, no_answer, attempt).await
+    happy_eyeballs::connect(address, attempt).await
 }
 
 /// A closed UDP port is as silent as a machine that is down.

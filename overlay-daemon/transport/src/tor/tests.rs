@@ -7,7 +7,7 @@ use std::time::Duration;
 use overlay_protocol::config::KeyExchange;
 use overlay_protocol::status::Reason;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::super::{DescriptorLimit, HandshakeError, LiveConfig, Reply, TlsListener};
 use super::*;

@@ -12,7 +12,7 @@ use overlay_protocol::identity::{TenantId, Topic, TopicFilter};
 use overlay_protocol::message::MessageId;
 use overlay_protocol::subscriber::Start;
 use overlay_service::restart::catch_panic;
-use overlay_transport::credentials::KmsError;
+use overlay_transport::credentials::{ClientKeyReader, KmsError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -186,6 +186,13 @@ impl Client {
     /// There is no connection, or the daemon rejects the session.
     pub async fn open_session(&self) -> Result<AnySession, ConnectError> {
         self.shared.connector.connect().await
+    }
+
+    /// The reader that knows which certificate is in use, for the sidecar. Any version may change this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_reader(&self) -> Arc<ClientKeyReader> {
+        Arc::clone(&self.shared.connector.keys)
     }
 
     /// Connects to any daemon without beginning a session, for the sidecar. Any version may change this.

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::{OptionFuture, join};
-use overlay_client::{Client, Endpoint, FixedToken, Token};
+use overlay_client::Client;
 use overlay_service::budget::Budget;
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
@@ -159,7 +159,7 @@ fn budget(
 ///
 /// # Errors
 /// An address cannot be used, or signals cannot be caught.
-pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
+pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let Options { listen, metrics_listen, octet_stream, max_idempotency_keys, credentials } = options;
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
     // Raises the limit on open files, which is often 1,024.
@@ -171,8 +171,6 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         overlay_service::stderr::print_line(format_args!("metrics on http://{}/metrics", listener.local_addr()?));
     }
     overlay_service::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
-    // Every request brings its own token.
-    let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
     let cancel = CancellationToken::new();
     let drained = CancellationToken::new();
     let metrics = Arc::new(Metrics::new()?);

@@ -106,7 +106,7 @@ fn session_metrics(sessions: &Monitor) -> Result<Registry, Error> {
 /// The files are read for each scrape, so that a new copy shows at once.
 fn credential_metrics(credentials: &CredentialFiles) -> Result<Registry, Error> {
     let registry = Registry::new();
-    let help = "When the sidecar's credentials expire. 0 if they cannot be read.";
+    let help = "When the credentials that the sidecar uses expire. 0 if they cannot be read or used.";
     let expiry = IntGauge::new("overlay_sidecar_credentials_expiry_timestamp_seconds", help)?;
     let seconds = credentials.validity().map_or(0, |validity| validity.not_after_ms / 1_000);
     register(&registry, expiry)?.set(seconds.try_into().unwrap_or(i64::MAX));

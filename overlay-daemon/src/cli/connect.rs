@@ -1,10 +1,12 @@
 //! The client for the daemon that the command line names.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use overlay_client::{Client, Endpoint, MeshEndpoint, TokenFile, UnverifiedClaims};
 use overlay_core::config::{KeyExchange, Tls};
 use overlay_sidecar::CredentialFiles;
+use overlay_transport::credentials::ClientKeyReader;
 
 use super::args::{RemoteArgs, SocketArgs, TargetArgs};
 use super::error::CliError;
@@ -92,9 +94,13 @@ impl RemoteArgs {
         Some(TokenFile { label: "--credentials", path: self.credentials.as_ref()?.join("token") })
     }
 
-    /// The certificate, with the `token` that is used beside it. None without `--connect`.
-    pub(super) fn expiring_files(&self, token: Option<TokenFile>) -> Option<CredentialFiles> {
-        (!self.connect.is_empty()).then(|| CredentialFiles { certificate: self.tls().certificate, token })
+    /// The certificate that `reader` reads, with the `token` that is used beside it. None without `--connect`.
+    pub(super) fn expiring_files(
+        &self,
+        reader: Arc<ClientKeyReader>,
+        token: Option<TokenFile>,
+    ) -> Option<CredentialFiles> {
+        (!self.connect.is_empty()).then(|| CredentialFiles { tls: self.tls(), reader, token })
     }
 }
 

@@ -1,31 +1,70 @@
-//! Warns before the credentials of a sidecar or a follower expire. Outside the cluster, nothing renews them by itself.
+//! Warns before the credentials of a sidecar, a follower or a source expire, and when their renewal is left half done.
+//! Outside the cluster, nothing renews them by itself.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
+use overlay_client::Tls;
 use overlay_sidecar::CredentialFiles;
 use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::clock::Clock;
-use overlay_transport::credentials::Validity;
+use overlay_transport::credentials::{CertificateInUse, Validity};
 use tokio::time::sleep;
 
 use crate::expiry::Warnings;
 use crate::stderr;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Logs each warning when it is due. Unreadable files are left to whatever needs them to connect.
 pub(super) async fn run(files: Option<CredentialFiles>) -> Infallible {
     let Some(files) = files else { return std::future::pending().await };
     let clock = Clock::start();
     let mut log = Log::default();
+    let mut pair = PairState::Matching;
     loop {
+        if let Some(certificate) = files.certificate()
+            && let Some(line) = pair.handle_certificate(certificate, &files.tls)
+        {
+            stderr::print_line(line);
+        }
         if let Some(validity) = files.validity()
             && let Some(line) = log.handle_validity(validity, clock.unix_ms())
         {
             stderr::print_line(line);
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Whether the certificate and the key in the files belong together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PairState {
+    Matching,
+    /// One check has seen a mismatch. That is normal while a tool replaces one file after the other.
+    MismatchSeen,
+    MismatchReported,
+}
+
+impl PairState {
+    /// The line that is due, if any.
+    fn handle_certificate(&mut self, in_use: CertificateInUse, tls: &Tls) -> Option<String> {
+        let before = *self;
+        *self = match before {
+            _ if !in_use.is_fallback => Self::Matching,
+            Self::Matching => Self::MismatchSeen,
+            Self::MismatchSeen | Self::MismatchReported => Self::MismatchReported,
+        };
+        match (before, *self) {
+            (Self::MismatchSeen, Self::MismatchReported) => Some(format!(
+                "warning: {} is not the private key of {}: replace both. The previous pair stays in use, and is valid until {}",
+                tls.key.display(),
+                tls.certificate.display(),
+                rfc3339(in_use.validity.not_after_ms)?
+            )),
+            (Self::MismatchReported, Self::Matching) => Some("the certificate and its key match again".to_owned()),
+            _ => None,
+        }
     }
 }
 

@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_client::{ConnectError, Endpoint, UnverifiedClaims};
+use overlay_client::{Client, ConnectError, Endpoint, FixedToken, Token, UnverifiedClaims};
 use overlay_core::identity::SpiffeId;
 use overlay_transport::clock::Clock;
-use overlay_transport::credentials::ClientKeys;
+use overlay_transport::credentials::ClientKeyReader;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -34,16 +34,19 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
         Some(socket) => Endpoint::Unix(socket),
         None => Endpoint::Mesh(mesh(&args.remote, identity(&args.remote)?)?),
     };
-    let credentials = args.remote.expiring_files(args.remote.token_file());
+    // Every request brings its own token.
+    let client = Client::new(endpoint.clone(), Token::Fixed(FixedToken::default()));
+    let keys = client.key_reader();
+    let credentials = args.remote.expiring_files(client.key_reader(), args.remote.token_file());
     let expiry_log = expiry_log::run(credentials.clone());
     let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, .. } = args;
     let options = sidecar::Options { listen, metrics_listen, octet_stream, max_idempotency_keys, credentials };
     tokio::select! {
         biased;
-        result = sidecar::run(options, endpoint.clone()) => {
+        result = sidecar::run(options, client) => {
             result.map_err(|error| CliError::Failed(format!("{error:#}")))
         }
-        never = report_missing_files(&endpoint, &args.remote) => match never {},
+        never = report_missing_files(&endpoint, &keys, &args.remote) => match never {},
         never = expiry_log => match never {},
     }
 }
@@ -58,7 +61,7 @@ fn identity(args: &RemoteArgs) -> Result<Option<SpiffeId>, CliError> {
 }
 
 /// Logs which files are missing or unusable, whenever that changes.
-async fn report_missing_files(endpoint: &Endpoint, args: &RemoteArgs) -> Infallible {
+async fn report_missing_files(endpoint: &Endpoint, keys: &ClientKeyReader, args: &RemoteArgs) -> Infallible {
     let clock = Clock::start();
     let mut reported = None;
     loop {
@@ -66,7 +69,7 @@ async fn report_missing_files(endpoint: &Endpoint, args: &RemoteArgs) -> Infalli
             Endpoint::Unix(path) => {
                 path.metadata().err().map(|source| ConnectError::Socket { path: path.clone(), source })
             }
-            Endpoint::Mesh(mesh) => ClientKeys::read(&mesh.tls, clock.unix_ms()).err().map(ConnectError::Keys),
+            Endpoint::Mesh(mesh) => keys.read(&mesh.tls, clock.unix_ms()).err().map(ConnectError::Keys),
         };
         let problem = error.map(|error| CliError::Connect(error).with_key_options(args).to_string());
         if problem != reported {

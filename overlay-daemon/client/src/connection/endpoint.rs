@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -148,7 +148,7 @@ pub(crate) enum Route {
 pub(crate) struct Connector {
     route: Route,
     pub(crate) clock: Clock,
-    keys: ClientKeyReader,
+    pub(crate) keys: Arc<ClientKeyReader>,
     quic: QuicEndpoints,
     last: Mutex<Option<LastUsed>>,
     /// How the last attempt ended.
@@ -186,7 +186,7 @@ impl Connector {
     pub(crate) fn new(route: Route) -> Self {
         let failure = watch::Sender::new(None);
         let clock = Clock::start();
-        let keys = ClientKeyReader::default();
+        let keys = Arc::new(ClientKeyReader::default());
         if let Route::Direct(Endpoint::Mesh(mesh)) = &route {
             // The first connection may come while the files are being replaced. It reports any error.
             let _ = keys.read(&mesh.tls, clock.unix_ms());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use overlay_protocol::identity::TenantId;
 use overlay_sync::ByteCounter;
+use overlay_transport::credentials::ClientKeyReader;
 
 use super::cache::Cache;
 use super::copies::{Copies, CopyStats};
@@ -155,5 +156,12 @@ impl Values {
             None => Arc::new(TokenSnapshot::take(&self.token)?),
         };
         Ok(Some(snapshot))
+    }
+
+    /// The reader that knows which certificate is in use, for the command line. Any version may change this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_reader(&self) -> Arc<ClientKeyReader> {
+        Arc::clone(&self.connector.keys)
     }
 }

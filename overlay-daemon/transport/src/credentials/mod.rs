@@ -28,7 +28,7 @@ mod keys;
 #[cfg(test)]
 mod tests;
 
-pub use client_keys::{ClientKeyReader, ClientKeys};
+pub use client_keys::{CertificateInUse, ClientKeyReader, ClientKeys};
 pub use files::{KmsError, parse_token, read_problem, read_token};
 pub use key_exchange::KeyExchangeGroup;
 pub use key_set::KeySet;

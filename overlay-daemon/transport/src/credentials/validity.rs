@@ -1,10 +1,7 @@
 //! When a credential is valid.
 
-use std::path::Path;
-
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
-use super::files::KeyFile;
 use super::pem;
 
 /// The period in which a certificate or a token is valid, in milliseconds since 1970.
@@ -17,11 +14,9 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// That of the first certificate in a file. Nothing is verified, so this also works after it has expired.
-    #[must_use]
-    pub fn of_certificate(path: &Path) -> Option<Self> {
-        let content = KeyFile { field: "tls.certificate", path }.read().ok()?;
-        let chain = pem::certificates(&content).ok()?;
+    /// That of the first certificate in a PEM text. Nothing is verified, so this also works after it has expired.
+    pub(super) fn of_certificate(content: &[u8]) -> Option<Self> {
+        let chain = pem::certificates(content).ok()?;
         let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
         let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000);
         let validity = certificate.validity();

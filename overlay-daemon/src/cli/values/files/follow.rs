@@ -44,7 +44,7 @@ pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     let name = args.name.clone().unwrap_or_else(host_name);
     let report = ReportOptions { name, token: token_file.clone().into(), ttl: args.report_ttl };
     let followers = followers(&args, &entries, &values)?;
-    let credentials = args.mesh.target.remote.expiring_files(Some(token_file.clone()));
+    let credentials = args.mesh.target.remote.expiring_files(values.key_reader(), Some(token_file.clone()));
     tokio::select! {
         ended = Follower::run_all(&followers, &report, signals.next()) => {
             ended.map_err(|error| explain(error, &token_file))

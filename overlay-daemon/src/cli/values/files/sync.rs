@@ -8,6 +8,7 @@ use overlay_files::source::{DEFAULT_WRITER_TIMEOUT, Empty, PathInput, PathOption
 use super::args::SyncArgs;
 use super::context::{catch_termination, log, note_path_as_key};
 use crate::cli::error::CliError;
+use crate::cli::expiry_log;
 use crate::cli::stdout;
 use crate::cli::values::{confirm_all, note_folder};
 use crate::stderr;
@@ -62,7 +63,13 @@ async fn once(args: &SyncArgs) -> Result<(), CliError> {
 
 async fn watch(args: &SyncArgs) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect_or_warn().await?;
-    let Err(error) = source(args, values).keep_synced(&mut input(args)).await;
+    let credentials = args.mesh.target.remote.expiring_files(values.key_reader(), Some(token_file.clone()));
+    let source = source(args, values);
+    let mut input = input(args);
+    let Err(error) = tokio::select! {
+        ended = source.keep_synced(&mut input) => ended,
+        never = expiry_log::run(credentials) => match never {},
+    };
     Err(explain(error, &token_file))
 }
 

@@ -23,7 +23,7 @@ use super::authorization::BearerToken;
 use super::digest::{self, Mismatch};
 use super::object_turns::{MAX_TURNS, Turn};
 use super::problem::Problem;
-use super::{Sidecar, bodies};
+use super::{Sidecar, bodies, warning};
 use crate::format::content_type::Form;
 use crate::format::object_json::ObjectJson;
 use crate::format::time::parse_ttl;
@@ -257,9 +257,12 @@ pub(super) async fn remove(
     Path(name): Path<String>,
     token: BearerToken,
     headers: HeaderMap,
-) -> Result<StatusCode, Problem> {
+) -> Result<Response, Problem> {
     let name = parse_name(&name)?;
     Conditions::check_change(&headers, name)?;
     let (objects, _turn) = admit(&sidecar, &token).await?;
-    Ok(objects.remove(name).await?.then_some(StatusCode::NO_CONTENT).ok_or(ObjectError::NotFound)?)
+    let removed = objects.remove_existing(name).await?;
+    let mut response = StatusCode::NO_CONTENT.into_response();
+    warning::add(&mut response, removed.warning());
+    Ok(response)
 }

@@ -182,3 +182,53 @@ fn the_content_of_a_deleted_value_counts_as_spare() -> Result<()> {
         Ok(counts == [Some(3.0), Some(1.0)])
     })
 }
+
+/// Two daemons are full themselves, and the third finds no peer for the second copy.
+#[test]
+fn a_refused_version_is_told_that_both_must_fit() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 3, cache: {memory: 1Mi}"))?;
+    let daemons = mesh.ready()?;
+    let file = mesh.folder().join("model");
+    let set = |daemon: &Daemon| {
+        objects::output(objects::command(&daemon.socket, &["value", "set", "prod"])?.arg("--file").arg(&file))
+    };
+    objects::write_file(&file, 600_000)?;
+    set(&daemons[0])?;
+    objects::write_file(&file, 600_001)?;
+    let mut errors = Vec::new();
+    for daemon in &daemons {
+        wait::until_text("prod", || objects::output(&mut objects::command(&daemon.socket, &["value", "list", "*"])?))?;
+        errors.push(set(daemon).err().context("it fits")?.to_string());
+    }
+    ensure!(errors.iter().all(|error| error.contains("both versions must fit")), "{errors:?}");
+    ensure!(errors.iter().any(|error| error.contains("no peer has room")), "{errors:?}");
+    Ok(())
+}
+
+#[test]
+fn the_object_of_a_value_is_marked_and_removed_with_a_warning() -> Result<()> {
+    let target = super::Target::start(profile::primary())?;
+    let token = target.token()?;
+    let send = |method, path: &str, body: &str| target.sidecar.send(method, path, body, &[("authorization", &token)]);
+    let command = |arguments: &[&str]| objects::command(&target.daemon.socket, arguments);
+    for (path, is_used) in [("/values/prod", true), ("/objects", false)] {
+        let store = |letter: &str| {
+            let content = path.to_owned() + &letter.repeat(100_000);
+            ensure!(send("PUT", path, &content)?.status().is_success());
+            Ok(ObjectName::of(content.as_bytes()).to_string())
+        };
+        let name = store("a")?;
+        let listed: serde_json::Value =
+            serde_json::from_str(&objects::output(&mut command(&["list", "-o", "json"])?)?)?;
+        ensure!(listed["used_by_value"] == is_used, "{listed}");
+        let table = objects::output(&mut command(&["list"])?)?;
+        ensure!(table.contains(" value\n") == is_used, "{table}");
+        let removed = command(&["remove", &name])?.output()?;
+        let has_warned = String::from_utf8_lossy(&removed.stderr).contains("a value uses this object");
+        ensure!(removed.status.success() && removed.stdout.is_empty() && has_warned == is_used, "{removed:?}");
+
+        let removed = send("DELETE", &format!("/objects/{}", store("b")?), "")?;
+        ensure!(removed.status() == 204 && removed.headers().contains_key("overlay-warning") == is_used, "{removed:?}");
+    }
+    Ok(())
+}

@@ -7,7 +7,7 @@ use overlay_protocol::object::{Holding, LEASE_MS, ObjectName, ObjectRecord};
 
 use super::handle::Objects;
 use super::request::Start;
-use super::types::{ObjectError, ObjectInfo};
+use super::types::{ObjectError, ObjectInfo, Removed};
 use crate::error::SessionError;
 
 /// More copies than any daemon has.
@@ -24,11 +24,26 @@ impl Objects {
     }
 
     /// Removes an object from all daemons. Returns whether there was one. Other daemons hear of it within moments.
+    /// If a value uses the object, its key is unknown until it is set again or deleted.
     ///
     /// # Errors
     /// The token doesn't allow putting objects, or no daemon is available.
     pub async fn remove(&self, name: ObjectName) -> Result<bool, ObjectError> {
-        Ok(self.look_up(name, json(&Operation::Remove { name })).await?.is_some())
+        match self.remove_existing(name).await {
+            Ok(_) => Ok(true),
+            Err(ObjectError::NotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`Self::remove`], but says what was removed, for the command line and the sidecar. Any version may change this.
+    #[doc(hidden)]
+    pub async fn remove_existing(&self, name: ObjectName) -> Result<Removed, ObjectError> {
+        let (request, answer) = self.open(json(&Operation::Remove { name })).await?;
+        request.close().await;
+        let was_used_by_value = matches!(&answer, ObjectRecord::Offer(offer) if offer.is_used_by_value);
+        ObjectInfo::of(name, answer)?;
+        Ok(Removed { was_used_by_value })
     }
 
     /// Keeps an object for at least `ttl` from now, without an upload. None if no daemon has it.

@@ -39,10 +39,16 @@ const OUT_OF_REACH: Rejection =
     unavailable("the value's content is out of reach: the daemons that keep it are missing or cut off");
 const NO_KEEPER: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
-    "no peer has room for the second copy of the object. Remove others, wait until they expire, or raise \
-     storage.size or cache.memory",
+    "no peer has room for the second copy of the object. Remove others that no value uses, wait until they expire, \
+     or raise storage.size or cache.memory",
     5_000,
 );
+const NO_KEEPER_FOR_VALUE: Rejection = Rejection {
+    message: "no peer has room for the second copy of the object. A value keeps its old version until the new one is \
+              stored, so both versions must fit. Raise storage.size or cache.memory, delete values, or remove objects \
+              that no value uses",
+    ..NO_KEEPER
+};
 const NOT_EXTENDED: Rejection = unavailable(
     "the new lifetime is not confirmed: a keeper is missing, older than version 0.3, or its volume is full",
 );
@@ -208,12 +214,13 @@ impl Client {
         }
     }
 
-    fn handle_found(&mut self, state: &mut State, goal: Goal, offer: Box<Offer>) -> StepOutcome {
+    fn handle_found(&mut self, state: &mut State, goal: Goal, mut offer: Box<Offer>) -> StepOutcome {
         let key = self.key_of(&offer.description);
         let now_ms = state.cx.time.unix_ms;
         match goal {
             Goal::Has => return StepOutcome::Finished(offer),
             Goal::Remove => {
+                offer.is_used_by_value = state.cx.named.contains(key);
                 // The put may have been stamped by a clock that is ahead of this one.
                 let at_ms = now_ms.max(offer.description.put_at_ms);
                 state.remove_everywhere(key, at_ms, None);
@@ -314,7 +321,7 @@ fn poll_replication(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> St
             if partner_search.failed_rounds < MAX_ROUNDS {
                 return Ok(StepOutcome::Pending);
             }
-            Err(give_up_put(state, key).into())
+            Err(give_up_put(state, key, lifetime).into())
         }
         _ => accept_put(state, key, lifetime),
     }
@@ -332,11 +339,13 @@ fn accept_put(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> Step {
 }
 
 /// Drops the provisional copy of a `put` that has found no second keeper. Returns why it has found none.
-fn give_up_put(state: &mut State, key: ObjectKey) -> Rejection {
+fn give_up_put(state: &mut State, key: ObjectKey, lifetime: Lifetime) -> Rejection {
     let rejection = if state.cx.peer_streams.is_cut_off(key.tenant) {
         NO_PEER
     } else if keepers::eligible_partners(state, key).is_empty() {
         state.cx.peer_streams.exclusions().rejection()
+    } else if lifetime == Lifetime::Leased {
+        NO_KEEPER_FOR_VALUE
     } else {
         NO_KEEPER
     };

@@ -143,7 +143,7 @@ fn begin_upload(
 /// Sends a client one record for each copy of a tenant.
 fn list_copies(state: &mut State, id: StreamId, tenant: TenantId) {
     let needs_partner = state.cx.peer_streams.has_peers();
-    for (_, copy) in state.copies.iter().filter(|(key, _)| key.tenant == tenant) {
+    for (key, copy) in state.copies.iter().filter(|(key, _)| key.tenant == tenant) {
         let has_partner = matches!(copy.role, Role::PairedKeeper(_)) && copy.is_whole();
         let holding = Holding {
             layout: copy.description.layout,
@@ -152,6 +152,7 @@ fn list_copies(state: &mut State, id: StreamId, tenant: TenantId) {
             is_kept: copy.role.is_keeper(),
             is_paired: has_partner || !needs_partner,
             is_on_disk: copy.is_on_disk(),
+            is_used_by_value: state.cx.named.contains(key),
         };
         state.cx.peer_streams.send(id, &ObjectRecord::Holding(holding));
     }

@@ -50,6 +50,8 @@ pub struct Offer {
     pub distance: u8,
     /// Whether the sender is one of its keepers.
     pub is_keeper: bool,
+    /// Whether the object is the content of a value. Only the answer to a removal says so.
+    pub is_used_by_value: bool,
     /// For how many milliseconds the answer holds.
     pub valid_ms: u16,
 }
@@ -69,6 +71,8 @@ pub struct Holding {
     pub is_paired: bool,
     /// Whether its bytes are on the disk.
     pub is_on_disk: bool,
+    /// Whether it is the content of a value.
+    pub is_used_by_value: bool,
 }
 
 /// One record on a client's stream, or on a peer stream.
@@ -171,12 +175,14 @@ impl ObjectRecord {
         }
         let from = &mut from;
         let mut record = match from.try_get_u8().ok()? {
-            0 => Self::Offer(Offer {
-                description: Description::decode(from)?,
-                distance: from.try_get_u8().ok()?,
-                is_keeper: from.try_get_u8().ok()? & 1 == 1,
-                valid_ms: from.try_get_u16().ok()?,
-            }),
+            0 => {
+                let description = Description::decode(from)?;
+                let distance = from.try_get_u8().ok()?;
+                let flags = from.try_get_u8().ok()?;
+                let [is_keeper, is_used_by_value] = [1, 2].map(|bit| flags & bit != 0);
+                let valid_ms = from.try_get_u16().ok()?;
+                Self::Offer(Offer { description, distance, is_keeper, is_used_by_value, valid_ms })
+            }
             1 => Self::Read(name(from)?, ranges(from)?),
             2 => Self::Piece {
                 name: name(from)?,
@@ -214,8 +220,16 @@ impl ObjectRecord {
                 let expires_at_ms = from.try_get_u64().ok()?;
                 let content_type = content_type(from)?;
                 let flags = from.try_get_u8().ok()?;
-                let [is_kept, is_paired, is_on_disk] = [1, 2, 4].map(|bit| flags & bit != 0);
-                Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk })
+                let [is_kept, is_paired, is_on_disk, is_used_by_value] = [1, 2, 4, 8].map(|bit| flags & bit != 0);
+                Self::Holding(Holding {
+                    layout,
+                    expires_at_ms,
+                    content_type,
+                    is_kept,
+                    is_paired,
+                    is_on_disk,
+                    is_used_by_value,
+                })
             }
             25 => Self::Lease(name(from)?, Lease::decode(from)?),
             26 => Self::RollCall(CensusId::decode(from)?, names(from)?),
@@ -239,8 +253,8 @@ impl ObjectRecord {
         };
         let joined = |names: &[ObjectName]| -> Vec<u8> { names.iter().flat_map(|name| name.0).collect() };
         match self {
-            Self::Offer(Offer { description, distance, is_keeper, valid_ms }) => {
-                let source = [*distance, u8::from(*is_keeper)];
+            Self::Offer(Offer { description, distance, is_keeper, is_used_by_value, valid_ms }) => {
+                let source = [*distance, u8::from(*is_keeper) | u8::from(*is_used_by_value) << 1];
                 join(0, &[&description.encode(), &source, &valid_ms.to_be_bytes(), &description.encode_lease()])
             }
             Self::Read(name, ranges) => join(1, &[&name.0, &listed(ranges)]),
@@ -268,8 +282,19 @@ impl ObjectRecord {
             Self::Tally(id, tally) => join(21, &[&id.encode(), &[tally.found, tally.state as u8]]),
             Self::OnlyCopies(count) => join(22, &[&count.to_be_bytes()]),
             Self::Capacity(bytes) => join(23, &[&bytes.to_be_bytes()]),
-            Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk }) => {
-                let flags = u8::from(*is_kept) | u8::from(*is_paired) << 1 | u8::from(*is_on_disk) << 2;
+            Self::Holding(Holding {
+                layout,
+                expires_at_ms,
+                content_type,
+                is_kept,
+                is_paired,
+                is_on_disk,
+                is_used_by_value,
+            }) => {
+                let flags = u8::from(*is_kept)
+                    | u8::from(*is_paired) << 1
+                    | u8::from(*is_on_disk) << 2
+                    | u8::from(*is_used_by_value) << 3;
                 let numbers = [layout.size, *expires_at_ms].map(u64::to_be_bytes);
                 let text = content_type.as_bytes();
                 join(24, &[&layout.name.0, numbers.as_flattened(), &length(text), text, &[flags]])

@@ -55,7 +55,8 @@ Exit code: 0 all objects are kept for that long; 1 one is not, or there is no co
 const LIST_HELP: &str = "\
 Lists the objects of one daemon and tenant, the largest first. An object is 'kept' if this daemon and a second one \
 store it for its lifetime, and 'unpaired' if no second daemon does. Both kinds use the daemon's capacity until they \
-expire or are removed. A 'cached' object is a copy that the daemon evicts as needed. The command needs a token that \
+expire or are removed. A 'cached' object is a copy that the daemon evicts as needed. The column USED-BY, or \
+used_by_value in JSON, marks the content of a value: delete its key instead of removing it. The command needs a token that \
 allows the action admin and getting objects, such as the token beside the daemon's socket.
 
 Example:
@@ -64,7 +65,8 @@ Example:
 Exit code: 0 the list was printed; 1 the daemon rejected the request, or there is no connection; 2 wrong usage.";
 
 const REMOVE_HELP: &str = "\
-Needs a token that allows putting objects. The same bytes may be put again afterwards.
+Needs a token that allows putting objects. The same bytes may be put again afterwards. An object that a value uses is \
+removed with a warning: its key is then unknown until you set or delete it.
 
 Exit code: 0 all objects were removed; 1 one did not exist, or there is no connection; 2 wrong usage.";
 

@@ -27,9 +27,10 @@ pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
                 let (role, medium, expires) = describe(holding);
                 let size = bytes(holding.layout.size);
                 let name = holding.layout.name.to_string();
-                [size, role.to_owned(), medium.to_owned(), expires, name, holding.content_type.clone()]
+                let user = if holding.is_used_by_value { "value" } else { "" };
+                [size, role.to_owned(), medium.to_owned(), expires, name, holding.content_type.clone(), user.to_owned()]
             });
-            let headings = ["SIZE", "ROLE", "MEDIUM", "EXPIRES", "NAME", "TYPE"].map(str::to_owned);
+            let headings = ["SIZE", "ROLE", "MEDIUM", "EXPIRES", "NAME", "TYPE", "USED-BY"].map(str::to_owned);
             let lines = table::align(std::iter::once(headings).chain(rows), 2);
             format!(
                 "{}\n\nThese are the objects of one daemon. It has room for an object of about {}.\n",
@@ -57,7 +58,7 @@ fn json_line(holding: &Holding) -> String {
     let Holding { layout, content_type, .. } = holding;
     let line = json!({
         "name": layout.name, "size": layout.size, "content_type": content_type, "expires": expires,
-        "role": role, "medium": medium, "format": 1,
+        "role": role, "medium": medium, "used_by_value": holding.is_used_by_value, "format": 1,
     });
     format!("{line}\n")
 }

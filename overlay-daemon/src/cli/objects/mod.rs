@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::io;
 
 use futures::{StreamExt, stream};
-use overlay_client::{ObjectError, ObjectInfo, Objects, TokenFile};
+use overlay_client::{ObjectError, ObjectInfo, ObjectName, Objects, TokenFile};
 use overlay_service::stdout::write_text;
 
 use super::args::StatusFormat;
@@ -91,7 +91,12 @@ pub(super) async fn extend(ExtendArgs { ttl, objects: args }: ExtendArgs) -> Res
 
 pub(super) async fn remove(args: RemoveArgs) -> Result<(), CliError> {
     let target = Target::connect(&args.common, true).await?;
-    let remove =
-        async |name: &_| Ok(target.objects.remove(*name).await?.then(String::new).ok_or(ObjectError::NotFound)?);
+    let remove = async |name: &ObjectName| {
+        let removed = target.objects.remove_existing(*name).await?;
+        if let Some(warning) = removed.warning() {
+            stderr::print_line(format_args!("warning: {name}: {warning}"));
+        }
+        Ok(String::new())
+    };
     target.for_each(&args.names, remove).await
 }

@@ -270,9 +270,15 @@ impl Copies {
         }
         let rejection =
             Rejection::retry_after(Status::QuotaExhausted, "the daemon has no room for the object", self.retry_ms(cx));
-        let detail = |limits: &str, remedy: &str| {
-            format!(" beside the others in {limits}. Remove some, wait until they expire, or {remedy}")
+        // Removing the object of a value would make its key unknown.
+        let holds_values = self.iter().any(|(key, _)| cx.named.contains(key));
+        let advice = if holds_values {
+            "A value keeps its old version until the new one is stored, so both versions must fit. Delete values, \
+             remove objects that no value uses"
+        } else {
+            "Remove some, wait until they expire"
         };
+        let detail = |limits: &str, remedy: &str| format!(" beside the others in {limits}. {advice}, or {remedy}");
         if shortfall.objects > 0 {
             return Refusal(rejection, detail(&format!("its limit of {MAX_OBJECTS} objects"), "add daemons"));
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 pub use versions::{PeerTokens, TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims};
 
 /// The `sub` claim of tokens for clients on the Unix socket. Rejected on every other transport.
@@ -56,6 +56,20 @@ pub enum Action<'a> {
     Admin,
     /// Send gossip. Needs leave to publish on every topic. In version 1 of the tokens, on any.
     Gossip,
+}
+
+impl Action<'_> {
+    /// Adds the action's topic or key to a 403. Other rejections have nothing to do with it.
+    #[must_use]
+    pub fn explain(self, rejection: Rejection) -> Refusal {
+        let detail = match self {
+            _ if rejection.status != Status::Forbidden => String::new(),
+            Self::Publish(topics) | Self::Subscribe(topics) => format!(". Topic: {topics}"),
+            Self::Read(keys) | Self::Write(keys) => format!(". Key: {keys}"),
+            _ => String::new(),
+        };
+        Refusal(rejection, detail)
+    }
 }
 
 /// The claims of a token. Also read from one of [version 1](Version1Claims).
@@ -276,6 +290,14 @@ impl Grant {
     #[must_use]
     pub fn expiry(&self) -> StreamExpiry {
         StreamExpiry { unix_ms: self.claims.exp.saturating_mul(1000), signed_by: self.signed_by }
+    }
+
+    /// Like [`Self::permit`], for an answer to a client.
+    ///
+    /// # Errors
+    /// 403, which names the topic or key.
+    pub fn require(&self, action: Action<'_>, tenant: TenantId) -> Result<(), Refusal> {
+        self.permit(action, tenant).map_err(|rejection| action.explain(rejection))
     }
 
     /// Checks that the token allows `action` for `tenant`.

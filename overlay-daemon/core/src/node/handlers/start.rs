@@ -27,7 +27,7 @@ use crate::node::publish::answers;
 use crate::node::state::publisher::Publisher;
 use crate::node::state::session_state::{ClientRecords, SessionState, StreamKind, Upload};
 use crate::record::Record;
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 use crate::time::Time;
 
 /// The result of verifying a START's capability token in the session's reader. None if there was no token.
@@ -46,11 +46,11 @@ impl Node {
     /// Carries out a START, or sends its rejection. A rejected gossip stream is also noted in the health of peers.
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, arrival: Arrival) {
         let steady_bytes = self.cx.sessions.steady_bytes();
-        if let Err(rejection) = self.try_start(id, start, token, arrival) {
-            self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
+        if let Err(refusal) = self.try_start(id, start, token, arrival) {
+            self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &refusal.0);
             // If a daemon that the peers file does not list has tried to gossip, report that daemon.
             self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
-            self.cx.sessions.reject(id, start, &rejection, ENDS_STREAM);
+            self.cx.sessions.refuse(id, start, refusal, ENDS_STREAM);
         }
         // The value engine may have answered this START at once.
         self.carry_out_value_commands();
@@ -66,14 +66,14 @@ impl Node {
         start: &Frame,
         token: VerifiedToken,
         arrival: Arrival,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         // An invalid START goes through admission too, so that it uses up the session's quota.
         let decoded = self.decode_start(id, start, token);
         let kind = decoded.as_ref().map_or(RequestKind::Invalid, |(operation, _)| operation.kind());
         let request = admission::begin_request(&mut self.cx, id, kind, NO_PAYLOAD, arrival)?;
         let started = match decoded {
             Ok((operation, grant)) => self.open_stream(id, start, operation, &grant, arrival.time),
-            Err(rejection) => Err(rejection),
+            Err(rejection) => Err(rejection.into()),
         };
         match started {
             Ok(Started::Pending(turn)) => self.cx.sessions.add_pending(id, start.corr_id, request, turn),
@@ -111,13 +111,13 @@ impl Node {
         operation: StartRequest,
         grant: &Grant,
         time: Time,
-    ) -> Result<Started, Rejection> {
+    ) -> Result<Started, Refusal> {
         match operation {
             StartRequest::Values(request) => {
                 return self.open_value_stream(id, start, request, grant, time).map(Started::Pending);
             }
             StartRequest::Objects(purpose) => {
-                return self.open_object_stream(id, start, purpose, grant, time).map(Started::Pending);
+                return Ok(Started::Pending(self.open_object_stream(id, start, purpose, grant, time)?));
             }
             // The peer `daemon` opens a stream that carries objects between the two daemons. Unlike a client's stream
             // of objects, it awaits no result, so it is not pending.
@@ -125,7 +125,7 @@ impl Node {
                 self.open_object_stream(id, start, self.cx.peer_stream_to(daemon), grant, time)?;
             }
             StartRequest::Publish { topic, nonce, after } => {
-                grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
+                grant.require(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
                 let publisher = self.new_publisher(id, start.corr_id, nonce, after)?;
                 let kind = StreamKind::Publish { topic, validity: grant.validity(), publisher, upload: Upload::None };
                 let kind = admission::admit_stream(&self.cx, kind)?;
@@ -191,9 +191,9 @@ impl Node {
         old: u64,
         grant: &Grant,
         time: Time,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         if start.flags.has(Flags::END) {
-            return Err(Rejection::new(Status::BadRequest, "a renewal must not have END"));
+            return Err(Rejection::new(Status::BadRequest, "a renewal must not have END").into());
         }
         let Some(state) = self.cx.sessions.get_mut(id) else { return Ok(()) };
         // The other end can renew only a stream that it has opened.
@@ -201,19 +201,21 @@ impl Node {
         let stream = stream.ok_or(Rejection::new(Status::NotFound, "the stream to renew is not open"))?;
         let tenant = stream.tenant;
         if (stream.app, tenant) != (start.app, start.tenant) {
-            return Err(Rejection::new(Status::BadRequest, "a stream keeps its START's app_proto_id and tenant_id"));
+            return Err(
+                Rejection::new(Status::BadRequest, "a stream keeps its START's app_proto_id and tenant_id").into()
+            );
         }
 
         // The new token must permit everything that the stream does.
         match &mut stream.kind {
             StreamKind::Publish { topic, validity, .. } => {
-                grant.permit(Action::Publish(&TopicFilter::from(&*topic)), tenant)?;
+                grant.require(Action::Publish(&TopicFilter::from(&*topic)), tenant)?;
                 *validity = grant.validity();
             }
             StreamKind::Subscribe(subscription) => {
                 let topics = subscription.topics();
                 for topic in topics {
-                    grant.permit(Action::Subscribe(topic), tenant)?;
+                    grant.require(Action::Subscribe(topic), tenant)?;
                 }
                 // The index from topics to subscriptions names each stream by its `corr_id`, which changes.
                 self.streams.subscriptions.topics.remove(tenant, topics, (id, old));
@@ -223,7 +225,7 @@ impl Node {
             // Streams of objects and values can't be renewed, and end with their token. Outbound gossip was filtered
             // out above.
             StreamKind::Objects | StreamKind::Values { .. } | StreamKind::GossipOut { .. } => {
-                return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
+                return Err(Rejection::new(Status::NotFound, "the stream to renew is not open").into());
             }
         }
         // A client of protocol version 1 expects all answers before the renewal's answer.
@@ -276,17 +278,17 @@ impl Node {
         kind: SubscriptionKind,
         grant: &Grant,
         time: Time,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         let now = time.now;
         let topics = &request.topics;
         if start.flags.has(Flags::END) {
-            return Err(Rejection::new(Status::BadRequest, "a subscription's START must not have END"));
+            return Err(Rejection::new(Status::BadRequest, "a subscription's START must not have END").into());
         }
         if topics.is_empty() || topics.len() > MAX_TOPICS {
-            return Err(Rejection::new(Status::BadRequest, "a subscription has 1 to 64 topics"));
+            return Err(Rejection::new(Status::BadRequest, "a subscription has 1 to 64 topics").into());
         }
         for topic in topics {
-            grant.permit(Action::Subscribe(topic), start.tenant)?;
+            grant.require(Action::Subscribe(topic), start.tenant)?;
         }
 
         let (cursor, progress) = self.cx.gossip.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;

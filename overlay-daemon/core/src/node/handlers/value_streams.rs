@@ -18,7 +18,7 @@ use crate::node::model::request::{NO_PAYLOAD, Turn};
 use crate::node::state::session_state::{ClientRecords, StreamKind};
 use crate::node::streams::object_queue::stream_id;
 use crate::routine::STOPPING;
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::values::{BatchContents, Caller, ClientVersion, KeyChange, Request};
 
@@ -38,7 +38,7 @@ impl Node {
         request: Request,
         grant: &Grant,
         time: Time,
-    ) -> Result<Turn, Rejection> {
+    ) -> Result<Turn, Refusal> {
         // The answer to a read is queued at once. So when memory is short, a client must first read earlier answers.
         if matches!(request, Request::Read { .. }) {
             admission::admit_answer(&self.cx, id)?;
@@ -64,10 +64,10 @@ impl Node {
         let result = if self.cx.values.is_copy(stream_id(id, frame.corr_id), frame.tenant) {
             self.change_copied_keys(id, frame, arrival)
         } else {
-            self.continue_write(id, frame, arrival)
+            self.continue_write(id, frame, arrival).map_err(Refusal::from)
         };
-        if let Err(rejection) = result {
-            self.streams.reset_stream(&mut self.cx, id, frame.corr_id, rejection);
+        if let Err(refusal) = result {
+            self.streams.reset_stream(&mut self.cx, id, frame.corr_id, refusal);
         }
         // The frame may have changed how much memory the values take, and so how much is left for sessions.
         self.update_other_memory();
@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Adds keys to a copy or removes keys. Only additions count as a request, since they read values.
-    fn change_copied_keys(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
+    fn change_copied_keys(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Refusal> {
         let change = KeyChange::decode(&frame.payload).ok_or(NO_KEY_CHANGE)?;
         // Every change counts as a useless frame, which limits the rate of changes. A change with a position in `after`
         // resumes an earlier copy: the client wants only what has changed since that position.

@@ -138,12 +138,12 @@ impl Engine {
         request: Request,
         caller: Caller<'_>,
         time: Time,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         // Ticks have been missing for several seconds, so the process was paused. A read could now be answered as
         // current before the timers have shown that the peers are silent.
         let was_paused = self.ticked_at.is_some_and(|at| time.now.since(at) > PAUSE_MS);
         if was_paused && matches!(request, Request::Read { .. }) {
-            return Err(PAUSED);
+            return Err(PAUSED.into());
         }
         let (tenant, cx) = self.prepare_change(id, time).ok_or(NO_TENANT)?;
         let answer = tenant.handle_start(request, caller, cx, time.now)?;
@@ -174,7 +174,7 @@ impl Engine {
     ///
     /// # Errors
     /// The token does not allow reading them, or they are too many. The stream must then end.
-    pub fn handle_key_change(&mut self, stream: StreamId, id: TenantId, change: &KeyChange) -> Result<(), Rejection> {
+    pub fn handle_key_change(&mut self, stream: StreamId, id: TenantId, change: &KeyChange) -> Result<(), Refusal> {
         self.has_news = true;
         let spare_bytes = self.tenants.limits.memory_bytes.saturating_sub(self.tenants.copied_name_bytes());
         let tenant = self.tenants.by_id.get_mut(&id).ok_or(NO_TENANT)?;

@@ -11,7 +11,7 @@ use crate::counts::Serial;
 use crate::gossip;
 use crate::grant::{Action, Grant};
 use crate::identity::{Incarnation, MAX_TOPIC_BYTES, TenantId, TopicFilter};
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 use crate::transfer::{Command, StreamId};
 use crate::values::model::wire::Batch;
@@ -65,7 +65,7 @@ impl Tenant {
         caller: Caller<'_>,
         cx: TableContext<'_>,
         now: Millis,
-    ) -> Result<Option<Command>, Rejection> {
+    ) -> Result<Option<Command>, Refusal> {
         let mut answer = None;
         match request {
             Request::Read { key } => answer = Some(self.read(&TopicFilter::from(&key), caller, cx)?),
@@ -91,7 +91,7 @@ impl Tenant {
         caller: Caller<'_>,
         cx: TableContext<'_>,
         now: Millis,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         self.permit_write(&start.scope, caller)?;
         let rights = WriteRights { grant: caller.grant.clone(), tenant: self.id };
         let writer = Writer::open(start, rights, &self.replica, cx, now)?;
@@ -100,26 +100,26 @@ impl Tenant {
     }
 
     /// Checks that the token allows an action. See `explain_missing_right` for the rejection.
-    fn permit(&self, action: Action<'_>, caller: Caller<'_>) -> Result<(), Rejection> {
+    fn permit(&self, action: Action<'_>, caller: Caller<'_>) -> Result<(), Refusal> {
         let permission = caller.grant.permit(action, self.id);
-        permission.map_err(|rejection| admission::explain_missing_right(&self.replica, rejection))
+        permission.map_err(|rejection| action.explain(admission::explain_missing_right(&self.replica, rejection)))
     }
 
     /// Checks the scope of a write. A scope with a prefix needs the right to write the whole prefix. Otherwise the keys
     /// are not known yet, so the right to write any key (`WriteSome`) is enough for now.
-    fn permit_write(&self, scope: &Scope, caller: Caller<'_>) -> Result<(), Rejection> {
+    fn permit_write(&self, scope: &Scope, caller: Caller<'_>) -> Result<(), Refusal> {
         // A scope that replaces or deletes a prefix must name a real prefix.
         if let Some(prefix) = scope.replaced_prefix()
             && (prefix.prefix().is_none() || prefix.as_str().len() > MAX_TOPIC_BYTES)
         {
-            return Err(NO_PREFIX);
+            return Err(NO_PREFIX.into());
         }
         self.permit(scope.prefix().map_or(Action::WriteSome, Action::Write), caller)
     }
 
     /// Answers a read with the key's entry, if there is one. Like a watch or a copy, a read is not admitted until the
     /// daemon has loaded the values of its peers.
-    fn read(&self, key: &TopicFilter, caller: Caller<'_>, cx: TableContext<'_>) -> Result<Command, Rejection> {
+    fn read(&self, key: &TopicFilter, caller: Caller<'_>, cx: TableContext<'_>) -> Result<Command, Refusal> {
         self.permit(Action::Read(key), caller)?;
         admission::admit_read(&self.replica)?;
         let table = &self.replica.table;
@@ -133,9 +133,9 @@ impl Tenant {
         Ok(Command::Finish(caller.stream, head.encode(batch)))
     }
 
-    fn open_watch(&mut self, keys: &[TopicFilter], caller: Caller<'_>) -> Result<(), Rejection> {
+    fn open_watch(&mut self, keys: &[TopicFilter], caller: Caller<'_>) -> Result<(), Refusal> {
         if keys.is_empty() || keys.len() > MAX_TOPICS {
-            return Err(NO_KEYS);
+            return Err(NO_KEYS.into());
         }
         for filter in keys {
             self.permit(Action::Read(filter), caller)?;
@@ -147,7 +147,7 @@ impl Tenant {
 
     /// Opens a copy, which has no keys yet. The right to read any key (`ReadSome`) is therefore enough. The copy keeps
     /// the token's rights, so that `change_keys` can check each key that is added.
-    fn open_copy(&mut self, caller: Caller<'_>) -> Result<(), Rejection> {
+    fn open_copy(&mut self, caller: Caller<'_>) -> Result<(), Refusal> {
         self.permit(Action::ReadSome, caller)?;
         admission::admit_read(&self.replica)?;
         self.watchers.add_copy(caller.stream, caller.grant.clone(), &self.replica.table);
@@ -161,12 +161,12 @@ impl Tenant {
         stream: StreamId,
         change: &KeyChange,
         spare_bytes: u64,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         let Some(grant) = self.watchers.grant_of_copy(stream) else { return Ok(()) };
         for filter in &change.added {
-            grant.permit(Action::Read(filter), self.id)?;
+            grant.require(Action::Read(filter), self.id)?;
         }
-        self.watchers.handle_change(stream, change, spare_bytes, &self.replica.table)
+        Ok(self.watchers.handle_change(stream, change, spare_bytes, &self.replica.table)?)
     }
 
     /// Answers `Begin` with the clock for a replace of `prefix`. The client asks before it reads its input, so that its
@@ -177,7 +177,7 @@ impl Tenant {
         at_least: u64,
         caller: Caller<'_>,
         cx: TableContext<'_>,
-    ) -> Result<Command, Rejection> {
+    ) -> Result<Command, Refusal> {
         let scope = Scope::Replace(prefix.clone());
         self.permit_write(&scope, caller)?;
         admission::admit_write(&self.replica, &scope)?;

@@ -46,7 +46,7 @@ impl WriteRights {
         let naming_key = |rejection| Refusal(rejection, format!(": {key}"));
         // Drafts that are never stored need no permission.
         if !scope.ignores(draft) {
-            self.grant.permit(Action::Write(&key), self.tenant).map_err(naming_key)?;
+            self.grant.require(Action::Write(&key), self.tenant)?;
         }
         reports::check_size(draft)?;
         match scope {

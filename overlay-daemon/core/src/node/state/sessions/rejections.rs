@@ -11,12 +11,13 @@ use bytes::Bytes;
 use super::SessionTable;
 use crate::flood::FRAMES_PER_START;
 use crate::frame::{AppProto, Flags, Frame};
+use crate::grant::Principal;
 use crate::identity::TenantId;
 use crate::node::state::session_state::StreamKind;
 use crate::node::{Output, SessionId};
 use crate::routine::counted_reason;
 use crate::session::Stream;
-use crate::status::{Reason, Refusal, Rejection};
+use crate::status::{Reason, Refusal, Rejection, Status};
 
 impl SessionTable {
     /// Answers a frame with a rejection. `end` sets the flag END, which closes the stream.
@@ -24,9 +25,14 @@ impl SessionTable {
     /// The frame counts as [useless](crate::flood). A START counts several times, because verifying its token's
     /// signature was expensive (F6).
     pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
+        self.refuse(id, request, rejection.clone().into(), end);
+    }
+
+    /// Like [`Self::reject`], with a text after the rejection's message.
+    pub(in crate::node) fn refuse(&mut self, id: SessionId, request: &Frame, refusal: Refusal, end: bool) {
         let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
         self.count_useless(id, useless);
-        let response = self.counted_response(id, request, rejection.clone().into(), end);
+        let response = self.counted_response(id, request, refusal, end);
         self.queue_control(id, response);
     }
 
@@ -62,9 +68,24 @@ impl SessionTable {
 
     /// Counts a rejection unless it is routine, and builds its frame. The caller queues that frame.
     fn counted_response(&mut self, id: SessionId, request: &Frame, refusal: Refusal, end: bool) -> Frame {
-        let Refusal(rejection, detail) = refusal;
+        let Refusal(rejection, mut detail) = refusal;
+        if rejection.status == Status::Forbidden
+            && let Some(client) = self.describe_client(id)
+        {
+            detail.push_str(&client);
+        }
         self.count_unless_routine(id, &rejection);
         Frame::response(request, rejection.status.code(), end, rejection.body_with(request.corr_id, &detail))
+    }
+
+    /// The end of a 403, which says whose permissions to change. Daemons get none, since they compare the whole text.
+    fn describe_client(&self, id: SessionId) -> Option<String> {
+        match (self.application(id), &self.get(id)?.principal) {
+            (_, Principal::Certificate(identity)) if !identity.is_client() => None,
+            (Some(name), _) => Some(format!(". Application: {name}")),
+            (None, Principal::Certificate(identity)) => Some(format!(". Client: {identity}")),
+            (None, Principal::Local) => None,
+        }
     }
 
     /// Counts a rejection of a session or of its request, unless it is [routine](crate::routine). Every healthy mesh

@@ -59,6 +59,11 @@ impl Problem {
         Self { retry_after: self.retry_after.or(is_unknown.then_some(Duration::from_secs(1))), ..self }
     }
 
+    /// Adds a sentence to the detail.
+    pub(super) fn with_advice(self, advice: &str) -> Self {
+        Self { detail: format!("{}. {advice}", self.detail), ..self }
+    }
+
     /// A limit is reached, and has capacity again after `wait`.
     pub(super) fn throttled(detail: String, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..Self::new(StatusCode::TOO_MANY_REQUESTS, detail) }

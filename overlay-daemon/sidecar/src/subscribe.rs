@@ -26,6 +26,7 @@ use super::readiness::Member;
 use super::subscriptions::Permit;
 use super::warning;
 
+const HOW_TO_PUBLISH: &str = "POST /messages subscribes, and its body is a form. To publish, use POST /topics/TOPIC";
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
 
 pub(super) async fn subscribe(
@@ -35,12 +36,16 @@ pub(super) async fn subscribe(
     request: Request,
 ) -> Result<Response, Problem> {
     let mut form = Vec::from(request.uri().query().unwrap_or_default());
-    if request.method() == Method::POST {
+    let is_post = request.method() == Method::POST;
+    if is_post {
         let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request)).await?;
         let body = bodies::read(&sidecar.budget, request, FORM_TOO_LARGE).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
-    let Parameters { topics, start, positions, heartbeat, warnings } = Parameters::parse(&form, &headers)?;
+    let Parameters { topics, start, positions, heartbeat, warnings } = match Parameters::parse(&form, &headers) {
+        Err(problem) if is_post => return Err(problem.with_advice(HOW_TO_PUBLISH)),
+        parsed => parsed?,
+    };
     drop(form);
     let permit = sidecar.subscriptions.admit(topics.iter())?;
     let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;

@@ -9,6 +9,7 @@ use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use overlay_client::{Client, OutgoingMessage, PublishError};
 use overlay_core::message::MessageId;
+use overlay_sidecar::format::readable::json_warning;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -64,11 +65,20 @@ async fn publish(
 ) -> Result<(), CliError> {
     let mut receipts = FuturesOrdered::new();
     let mut has_more = true;
+    let mut type_to_check = template.headers.get("content-type");
     loop {
         tokio::select! {
             message = input.next(), if has_more && receipts.len() < read_ahead.limit() => match message? {
                 None => has_more = false,
                 Some(message) => {
+                    if let Some(content_type) = type_to_check
+                        && let Some(payload) = &message.payload
+                        && let Some(warning) = json_warning(content_type, payload)
+                    {
+                        stderr::print_line(format_args!("warning: {}: {warning}", message.label));
+                        // One warning is enough, since the input may never end.
+                        type_to_check = None;
+                    }
                     let sent_at = Instant::now();
                     let sent = match message.payload {
                         Some(payload) => client.send(OutgoingMessage { payload, ..template.clone() }).await,

@@ -76,7 +76,7 @@ fn what_version_0_1_accepted_is_accepted_with_a_warning() -> Result<()> {
     let long = "x".repeat(1_024);
     for (headers, warning) in [
         (&[("ce-type", "order")][..], "specversion"),
-        (&[("content-type", "application/cloudevents-batch+json")], "batch"),
+        (&[("content-type", "application/cloudevents-batch+json")], "overlay.pack+json"),
         (&[("content-disposition", &long)], "content-disposition"),
         (&[("content-digest", &format!("sha-256=:{}:", "A".repeat(43)))], "doesn't match"),
         (&event("1"), "null"),
@@ -116,5 +116,19 @@ fn an_administrator_chooses_how_text_in_an_octet_stream_arrives() -> Result<()> 
         let event: Value = lines.next().context("no event")??.parse()?;
         ensure!(event[member] == data && event["datacontenttype"] == "application/octet-stream", "{form}: {event}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_403_names_the_application() -> Result<()> {
+    let spec = "replicas: 1, sidecar: {applications: [{serviceAccount: cart, publish: [news]}]}";
+    let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), spec))?;
+    let sidecar = &mesh.event("ready")?["sidecars"][0];
+    let (url, file) = sidecar["url"].as_str().zip(sidecar["token_file"].as_str()).context("no sidecar")?;
+    let request = agent().post(format!("{url}/topics/prices"));
+    let request = request.header("authorization", format!("Bearer {}", fs::read_to_string(file)?.trim()));
+    let answer: Value = request.send("hello")?.body_mut().read_json()?;
+    let detail = answer["detail"].as_str().unwrap_or_default();
+    ensure!(detail.contains("Topic: prices. Application: ") && detail.ends_with("cart"), "{answer}");
     Ok(())
 }

@@ -68,7 +68,10 @@ pub(super) enum InvalidEvent {
     Missing(&'static str),
     #[error("{0:?} of the CloudEvent {1}")]
     Member(String, &'static str),
-    #[error("a batch of CloudEvents arrives as one message: send each event in its own request")]
+    #[error(
+        "a batch of CloudEvents arrives as one message. To send many events at once, use a library's publisher, or \
+         post a JSON array as application/vnd.rustyonions.overlay.pack+json"
+    )]
     Batch,
     #[error("a CloudEvent in structured mode must have no Content-Encoding")]
     Encoded,

@@ -12,6 +12,7 @@ use super::attributes::{self, Attributes, CARRIED, EVENT_ID, InvalidEvent, PREFI
 use super::headers::BoundedHeaders;
 use super::structured;
 use crate::format::content_type::essence;
+use crate::format::readable::json_warning;
 
 /// `curl -d` and Python's `urllib` say so whatever they send.
 const DEFAULT_OF_CURL: &str = "application/x-www-form-urlencoded";
@@ -50,7 +51,8 @@ impl Publication {
         ];
         let mut headers = BoundedHeaders::new(required, max_bytes);
         let mut left_out = Vec::new();
-        let attributes = match content_type.as_deref().map(essence).as_deref() {
+        let media_type = content_type.as_deref().map(essence);
+        let attributes = match media_type.as_deref() {
             Some(BATCH) => Err(InvalidEvent::Batch),
             Some(structured::MEDIA_TYPE) if encoding.is_some() => Err(InvalidEvent::Encoded),
             Some(structured::MEDIA_TYPE) => structured::parse(&payload).map(|(attributes, _)| Some(attributes)),
@@ -61,6 +63,15 @@ impl Publication {
             warnings.push(format!("it is published as an ordinary message: {:.MAX_REASON_CHARS$}", error.to_string()));
             None
         });
+        // A structured event has been parsed already, and one in binary mode may have no data.
+        let is_event_without_data = attributes.is_some() && payload.is_empty();
+        if let Some(media_type) = &media_type
+            && media_type != structured::MEDIA_TYPE
+            && encoding.is_none()
+            && !is_event_without_data
+        {
+            warnings.extend(json_warning(media_type, &payload).map(str::to_owned));
+        }
         left_out.extend(add_carried(request, &mut headers));
         if !left_out.is_empty() {
             let left_out = left_out.join(", ");

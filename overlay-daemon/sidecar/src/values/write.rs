@@ -14,6 +14,7 @@ use tokio_util::io::StreamReader;
 use super::parameters::Parameters;
 use super::{etag, values};
 use crate::authorization::BearerToken;
+use crate::format::readable::value_warning;
 use crate::format::value_json::{self, Encoder};
 use crate::problem::Problem;
 use crate::{Sidecar, bodies, digest, objects, warning};
@@ -56,6 +57,7 @@ pub(crate) async fn set(
     let headers = [(header::ETAG, etag(value.entry())), (header::CONTENT_TYPE, "application/json".to_owned())];
     let mut response = (headers, json).into_response();
     warning::add(&mut response, unchecked_digest);
+    warning::add(&mut response, value_warning(&value));
     Ok(response)
 }
 

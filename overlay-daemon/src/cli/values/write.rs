@@ -5,6 +5,7 @@ use std::path::Path;
 
 use overlay_client::{SetOptions, Value, Values};
 use overlay_core::values::MAX_CONTENT_BYTES;
+use overlay_sidecar::format::readable::value_warning;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_util::io::InspectReader;
 
@@ -14,6 +15,7 @@ use crate::cli::error::CliError;
 use crate::cli::progress::ProgressBars;
 use crate::cli::stable_file::StableFile;
 use crate::cli::stdout;
+use crate::stderr;
 
 /// Bytes that are read at a time. Each read costs a turn of another thread.
 const READ_BYTES: usize = 1 << 20;
@@ -32,6 +34,9 @@ pub(super) async fn set(values: &Values, args: SetArgs) -> Result<(), CliError> 
         }
         (None, _) => set_from_file(values, &args, options).await?,
     };
+    if let Some(warning) = value_warning(&value) {
+        stderr::print_line(format_args!("warning: {warning}"));
+    }
     value.object().map_or(Ok(()), |name| stdout::print(format!("{name}\n").as_bytes()))
 }
 

@@ -86,3 +86,55 @@ fn a_list_takes_the_most_and_longest_keys_and_says_why_a_prefix_is_unknown() -> 
         Ok(app.answer("GET", "/values/revoked/1", "")?.1.contains("has reached values.maxLifetime"))
     })
 }
+
+#[test]
+fn a_403_names_the_topic_or_key_and_the_client() -> Result<()> {
+    let app = Application::start("")?;
+    for (method, path, text) in [
+        ("POST", "/topics/prices", "Topic: prices. Client: spiffe://"),
+        ("GET", "/messages?topic=other&topic=prices", "Topic: prices. Client: "),
+        ("GET", "/values/prices", "Key: prices. Client: "),
+        ("PUT", "/values/prices", "Key: prices. Client: "),
+        ("GET", "/values?key=flags/*&key=prices/*&watch", "Key: prices/*. Client: "),
+        ("DELETE", "/values?prefix=prices/*", "Key: prices/*. Client: "),
+    ] {
+        app.expect(method, path, "", (403, text))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_message_that_is_posted_to_messages_gets_a_hint() -> Result<()> {
+    let app = Application::start("")?;
+    app.expect("POST", "/messages", r#"{"topic": "news"}"#, (400, "POST /topics/TOPIC"))?;
+    app.expect("POST", "/messages?topic=news", "hello", (400, "POST /topics/TOPIC"))
+}
+
+#[test]
+fn invalid_json_is_accepted_with_a_warning() -> Result<()> {
+    const WARNING: &str = "not valid JSON";
+    let app = Application::start("")?;
+    for (content_type, body, warns) in [
+        ("application/json", "{a:1}", true),
+        ("application/ld+JSON;charset=utf-8", "{}{}", true),
+        ("application/json", "\u{feff}[1]", false),
+        ("application/x-ndjson", "{}\n{}", false),
+        ("text/plain", "{a:1}", false),
+    ] {
+        let headers = [("content-type", content_type)];
+        let mut published = app.send("POST", "/topics/news", body.as_bytes(), &headers)?;
+        let answer = published.body_mut().read_to_string()?;
+        ensure!(published.status() == 200 && answer.contains(WARNING) == warns, "{content_type}: {answer}");
+        let set = app.send("PUT", "/values/flags/a", body.as_bytes(), &headers)?;
+        ensure!(set.status() == 200 && header(&set, "overlay-warning").contains(WARNING) == warns, "{set:?}");
+        for command in ["pub news", "value set flags/a"] {
+            let output = app.command(&format!("{command} {body} --content-type {content_type}"))?;
+            let has_warned = String::from_utf8_lossy(&output.stderr).contains(WARNING);
+            ensure!(output.status.success() && has_warned == warns, "{command}: {output:?}");
+        }
+    }
+    let compressed = [("content-type", "application/json"), ("content-encoding", "gzip")];
+    let answer: Value = app.send("POST", "/topics/news", b"\x1f\x8b", &compressed)?.body_mut().read_json()?;
+    ensure!(answer["id"].is_string() && answer["warnings"].is_null(), "{answer}");
+    Ok(())
+}

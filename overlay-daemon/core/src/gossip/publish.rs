@@ -35,6 +35,11 @@ const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
     500,
 );
+const EVICTED: Rejection = Rejection::retry_after(
+    Status::Unavailable,
+    "this daemon has evicted the message before a peer confirmed it: repeat it at another daemon",
+    500,
+);
 const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");
 
@@ -120,6 +125,9 @@ fn repeat(
 ) -> Result<Outcome, Rejection> {
     if cx.log.is_late(&id) {
         return Err(STALE);
+    }
+    if cx.log.is_evicted_unconfirmed(&id) {
+        return Err(EVICTED);
     }
     let unconfirmed = cx.log.get(&id).filter(|entry| !entry.is_confirmed && !is_held_apart(cx, entry));
     let Some(message) = unconfirmed.and_then(Entry::message).cloned() else {

@@ -184,3 +184,22 @@ fn an_evicted_message_with_headers_is_freed() {
     let log = &test.engine.cx().log;
     assert!(message.upgrade().is_none() && log.id_footprint() < 100 && log.memory() - log.id_footprint() < 100);
 }
+
+#[test]
+fn the_repeat_of_an_evicted_message_is_accepted_only_if_a_peer_has_had_it() {
+    let mut test = scripted::Scripted::new(1);
+    let publish = |test: &mut scripted::Scripted, (envelope, payload): &scripted::Published| {
+        let time = Time { now: test.now, unix_ms: 0 };
+        let outcome = test.engine.publish(TENANT, Envelope::clone(envelope), payload.clone(), time, &mut test.out);
+        outcome.map(|(_, is_confirmed)| is_confirmed).map_err(|rejection| rejection.status.code())
+    };
+    let of_peer = scripted::message(1);
+    let only_here = scripted::message(2);
+    test.push_numbered(scripted::LINK_A, 1, &of_peer);
+    assert_eq!(publish(&mut test, &only_here), Ok(false));
+
+    test.run(test.engine.cx().config.dedupe_window_ms + 2_000);
+    assert_eq!(test.engine.cx().log.len(), 0);
+    assert_eq!(publish(&mut test, &of_peer), Ok(true));
+    assert_eq!(publish(&mut test, &only_here), Err(503));
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use super::seen_ids::{Seen, SeenIds};
+use super::seen_ids::{Delivered, Seen, SeenIds};
 use crate::config::Gossip;
 use crate::counts::Serial;
 use crate::footprint::{in_table, release_spare_slots};
@@ -207,17 +207,22 @@ impl Log {
 
     /// The number that its publisher gave a message, if the message was delivered.
     pub(in crate::gossip) fn delivered_number(&self, id: &MessageId) -> Option<u64> {
-        self.seen.get(id)?.number
+        Some(self.seen.get(id)?.delivered?.number)
+    }
+
+    /// Whether a message was evicted before it had a second holder.
+    pub(in crate::gossip) fn is_evicted_unconfirmed(&self, id: &MessageId) -> bool {
+        self.seen.get(id).and_then(|seen| seen.delivered).is_some_and(|delivered| delivered.is_evicted_unconfirmed)
     }
 
     /// Whether a message came, but could not be delivered.
     pub(in crate::gossip) fn is_late(&self, id: &MessageId) -> bool {
-        self.seen.get(id).is_some_and(|seen| seen.number.is_none())
+        self.seen.get(id).is_some_and(|seen| seen.delivered.is_none())
     }
 
     /// Remembers an id under which no message is logged.
     pub(in crate::gossip) fn remember(&mut self, id: MessageId, now: Millis) {
-        self.add_id(id, Seen { position: 0, number: None }, now);
+        self.add_id(id, Seen { position: 0, delivered: None }, now);
     }
 
     fn add_id(&mut self, id: MessageId, seen: Seen, now: Millis) {
@@ -250,8 +255,9 @@ impl Log {
             && !entry.is_hidden()
         {
             let is_delivered = entry.disposition != Disposition::Late;
-            let number = is_delivered.then_some(message.envelope.number);
-            self.add_id(message.id, Seen { position: self.end(), number }, now);
+            let number = message.envelope.number;
+            let delivered = is_delivered.then_some(Delivered { number, is_evicted_unconfirmed: false });
+            self.add_id(message.id, Seen { position: self.end(), delivered }, now);
         }
         // The times never decrease, so that the log can be searched by them.
         entry.logged_at = self.entries.back().map_or(kept_since, |last| last.logged_at.max(kept_since));
@@ -279,6 +285,11 @@ impl Log {
         if !entry.is_hidden() {
             let newest = Newest { number: self.start, published_at: entry.published_at() };
             self.evicted.entry(entry.tenant).or_default().add(entry.topic(), newest);
+            if !entry.is_confirmed
+                && let Some(delivered) = entry.message().and_then(|message| self.seen.delivered_mut(&message.id))
+            {
+                delivered.is_evicted_unconfirmed = true;
+            }
         }
         self.start += 1;
         self.bytes -= entry.bytes();

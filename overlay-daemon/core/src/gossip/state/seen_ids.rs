@@ -16,8 +16,17 @@ use crate::time::Millis;
 pub(super) struct Seen {
     /// Its position in the log, from which it may have been evicted.
     pub(super) position: u64,
-    /// The number that its publisher gave it. None if it was not delivered.
-    pub(super) number: Option<u64>,
+    /// None if it was not delivered.
+    pub(super) delivered: Option<Delivered>,
+}
+
+/// What is remembered of a message that was delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Delivered {
+    /// The number that its publisher gave it.
+    pub(super) number: u64,
+    /// Whether the log has evicted it before it had a second holder.
+    pub(super) is_evicted_unconfirmed: bool,
 }
 
 #[derive(Debug)]
@@ -42,6 +51,10 @@ struct Arrivals {
 impl Arrivals {
     fn get(&self, ticket: u32) -> Option<&AgedId> {
         self.ids.get(ticket.wrapping_sub(self.first_ticket) as usize)
+    }
+
+    fn get_mut(&mut self, ticket: u32) -> Option<&mut AgedId> {
+        self.ids.get_mut(ticket.wrapping_sub(self.first_ticket) as usize)
     }
 
     fn has(&self, ticket: u32, id: &MessageId) -> bool {
@@ -75,9 +88,16 @@ pub(super) struct SeenIds {
 }
 
 impl SeenIds {
+    fn ticket(&self, id: &MessageId) -> Option<u32> {
+        self.tickets.find(hash(&self.hasher, id), |ticket| self.arrivals.has(*ticket, id)).copied()
+    }
+
     pub(super) fn get(&self, id: &MessageId) -> Option<Seen> {
-        let ticket = self.tickets.find(hash(&self.hasher, id), |ticket| self.arrivals.has(*ticket, id))?;
-        self.arrivals.get(*ticket).map(|aged| aged.seen)
+        self.arrivals.get(self.ticket(id)?).map(|aged| aged.seen)
+    }
+
+    pub(super) fn delivered_mut(&mut self, id: &MessageId) -> Option<&mut Delivered> {
+        self.arrivals.get_mut(self.ticket(id)?)?.seen.delivered.as_mut()
     }
 
     /// Adds an id unless it is known, and lets the oldest ones expire beyond `capacity`.
@@ -155,7 +175,7 @@ mod tests {
     }
 
     fn at(position: u64) -> Seen {
-        Seen { position, number: None }
+        Seen { position, delivered: None }
     }
 
     #[test]

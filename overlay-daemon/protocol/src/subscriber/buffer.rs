@@ -325,7 +325,7 @@ impl<T> Buffer<T> {
     }
 
     /// Whether a reader that joins at `point` may get a message from before its position, because the feed lacks the
-    /// number by which it would skip it. Only the messages count for which the reader `relies_on_counts`.
+    /// number by which it would skip it. It checks only messages for which `relies_on_counts` is true.
     pub(super) fn may_repeat(&self, point: &JoinPoint, relies_on_counts: impl Fn(&FlowRecord) -> bool) -> bool {
         let is_reader_ahead = |cursor: &Cursor| {
             let feed_counts = cursor.state.position.counts.as_ref();

@@ -89,6 +89,11 @@ impl<V> FilterMap<V> {
         self.by_filter.len()
     }
 
+    /// Whether it has no filter.
+    pub fn is_empty(&self) -> bool {
+        self.by_filter.is_empty()
+    }
+
     /// Whether any filter ends with `*`. If none does, a caller can look up each key instead of scanning the store.
     pub(crate) fn has_prefixes(&self) -> bool {
         !self.prefixes.is_empty()

@@ -78,6 +78,11 @@ impl Store {
         self.by_key.len()
     }
 
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
     /// The nominal size of the entries.
     pub fn bytes(&self) -> u64 {
         self.bytes

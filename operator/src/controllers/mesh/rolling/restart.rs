@@ -159,11 +159,14 @@ impl Pacer<'_> {
         let revision = stateful_set::latest_revision(&set);
         let members = survey::members(self.reader, self.node, replicas).await?;
         let mut pods = members.iter().take(replicas).filter_map(|member| member.pod.as_ref());
+        // Kubernetes deletes the first pod of a foreign restart before it reports the new revision.
+        let may_be_foreign = revision.is_none() && pods.clone().any(|pod| pod.metadata.deletion_timestamp.is_some());
+        let ready = members.iter().filter(|member| member.is_ready).count();
         let step = Step {
             delete: Vec::new(),
             notes,
             is_restarting: pods.any(|pod| self.is_outdated(pod, revision)),
-            ready: members.iter().filter(|member| member.is_ready).count().try_into().ok(),
+            ready: if may_be_foreign { None } else { ready.try_into().ok() },
         };
         // The revision is unknown until the StatefulSet's controller has seen the latest spec. No pod is deleted before.
         if revision.is_none() {

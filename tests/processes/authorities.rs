@@ -112,6 +112,7 @@ fn a_session_ends_when_its_ca_leaves_the_trust_bundle() -> Result<()> {
 
 /// Before the certificate of a session expires, another session replaces it: there is always one.
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_session_is_replaced_before_its_certificate_expires() -> Result<()> {
     const LIFETIME: Duration = Duration::from_secs(40);
     let target = Target::start()?;

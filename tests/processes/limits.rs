@@ -116,6 +116,7 @@ const CASES: &[Case] = &[
 const SLOTS: u32 = 2;
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn every_kind_of_request_is_timed_limited_and_counted() -> Result<()> {
     type Check = fn(&Site, &Case) -> Result<Poll<()>>;
     let checks: [(&str, u32, &str, Check); 4] = [

@@ -35,6 +35,7 @@ struct Phase {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn hundreds_of_busy_sessions_stay_level() -> Result<()> {
     stays_level(&Size { sessions: 300, messages_in_history: 1_000, messages_in_a_phase: 3_000 })
 }

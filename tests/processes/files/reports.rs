@@ -85,6 +85,7 @@ fn a_follower_without_the_right_to_report_warns_once_and_goes_on() -> Result<()>
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn the_right_to_report_allows_nothing_else_and_takes_no_room_from_values() -> Result<()> {
     let site = Site::start("replicas: 3, values: {memory: 1Mi, maxKeys: 100}")?;
     site.write("small", vec![b'x'; 2_049])?;
@@ -149,6 +150,7 @@ fn a_revert_is_not_applied_while_the_reverted_version_is_in_place() -> Result<()
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_refusal_is_seen_although_another_application_has_filled_the_capacity_for_reports() -> Result<()> {
     for tenant in ["0", "00000000-0000-0000-0000-000000000001"] {
         let site = Site::start(

@@ -91,6 +91,7 @@ fn files_get_their_mode_and_keep_their_previous_version() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_misindented_or_mistyped_config_map_is_named_with_its_fix() -> Result<()> {
     const GOOD: &str = "---\napiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: settings\ndata:\n  a.txt: one\n";
     let folder = runtime_folder()?;
@@ -123,6 +124,7 @@ fn a_misindented_or_mistyped_config_map_is_named_with_its_fix() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_wait_ends_only_when_the_edit_is_applied() -> Result<()> {
     let edition =
         |settings: &str, flags: &str| manifests(settings, flags).replace("/etc/app}", "/etc/app, maxSize: 64Ki}");

@@ -154,6 +154,7 @@ fn a_restart_waits_until_the_restarted_peer_has_copied_the_objects() -> Result<(
 
 /// The daemons that are removed need seconds to hand over their objects, and a second signal would end them at once.
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn an_edit_waits_until_removed_daemons_have_handed_over_their_objects() -> Result<()> {
     let manifest = |spec: &str| one_mesh("mesh", profile::primary(), spec).replace("timeout: 1s", "timeout: 30s");
     let mesh = Mesh::start(&manifest("replicas: 3, cache: {rate: 1Mi}"))?;

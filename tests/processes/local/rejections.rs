@@ -169,6 +169,7 @@ fn exit_when_ready_ends_with_success() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_dry_run_starts_nothing() -> Result<()> {
     let operator = programs::built("overlay-operator")?;
     let other = single("other", DRAIN);

@@ -20,6 +20,7 @@ fn restart(mesh: &Mesh, daemon: &Daemon, signal: Signal) -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_rolling_restart_of_micronodes_loses_no_object() -> Result<()> {
     let manifest = one_mesh("mesh", profile::primary(), "replicas: 3, readiness: {minPeers: 1}");
     let mesh = Mesh::start(&manifest.replace("timeout: 1s", "timeout: 1m"))?;
@@ -46,6 +47,7 @@ fn has_joined(daemon: &Daemon) -> Result<bool> {
 
 /// `tests/run soak-objects` runs it with 12 daemons and 1 GiB. The last two daemons carry the messages, and aren't killed.
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Result<()> {
     let is_soak = std::env::var_os("OVERLAY_SOAK").is_some();
     let (replicas, size, rate) = if is_soak { (12, 1 << 30, "1G") } else { (5, 20 << 20, "4M") };

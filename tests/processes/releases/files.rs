@@ -116,6 +116,7 @@ fn files(folder: &Path) -> Result<BTreeMap<String, String>> {
 
 /// Other bytes would be another content, and every program would reload after an upgrade of the source.
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn archives_are_applied_and_packed_alike() -> Result<()> {
     for recording in recorded("files")? {
         let site = Site::start(&recording)?;
@@ -137,6 +138,7 @@ fn archives_are_applied_and_packed_alike() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn reports_count_by_their_content() -> Result<()> {
     for recording in recorded("files")? {
         let site = Site::start(&recording)?;
@@ -186,6 +188,7 @@ fn folders_are_taken_over_without_a_download() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn the_last_good_version_comes_back() -> Result<()> {
     for recording in recorded("files")? {
         let site = Site::start(&recording)?;

@@ -44,6 +44,7 @@ fn run(command: &mut Command) -> Result<String> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn configuration_files_and_manifests_are_valid() -> Result<()> {
     for config in recorded("overlay.toml")? {
         let mut check = Command::new(programs::built("overlay-daemon")?);
@@ -99,6 +100,7 @@ fn certificates_and_tokens_are_accepted() -> Result<()> {
 
 /// Every line of `commands`, beside a mesh.
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn command_lines_succeed() -> Result<()> {
     for release in releases()? {
         let manifest = recorded_as_of(&release, "manifests/example.yaml")?;

@@ -192,6 +192,7 @@ fn a_recorded_template_list_decides_the_first_version_of_a_pod() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn a_follower_obeys_recorded_targets() -> Result<()> {
     for recording in recordings()? {
         let canary = Canary::restore(&recording)?;
@@ -212,6 +213,7 @@ fn a_follower_obeys_recorded_targets() -> Result<()> {
 
 /// Neither the mesh nor the kubelet's volume still has that version, so the follower knows it from its state folder.
 #[test]
+#[ignore = "takes long: tests/run releases"]
 fn a_follower_remembers_the_first_version_of_its_pod() -> Result<()> {
     for recording in recordings()? {
         let canary = Canary::restore(&recording)?;

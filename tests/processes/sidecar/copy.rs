@@ -82,6 +82,7 @@ fn random_revocation() -> String {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn reads_lists_polls_and_watches_share_one_stream() -> Result<()> {
     let target = Target::with_source()?;
     let token = target.token()?;

@@ -68,6 +68,7 @@ impl Models {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn replaced_contents_make_way_and_the_last_one_allows_a_rollback() -> Result<()> {
     let models = Models::start()?;
     let model = |version: u8| vec![version; MODEL_BYTES];

@@ -97,6 +97,7 @@ fn one_connection_has_10_000_topics() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_thousand_connections_share_a_session_and_resume_together() -> Result<()> {
     let mut setup = Setup::start()?;
     let form = |number: usize, after: &str| format!("topic=user.all&topic=user.{number}&after={after}");
@@ -121,6 +122,7 @@ fn a_thousand_connections_share_a_session_and_resume_together() -> Result<()> {
 
 /// The messages take more than the sidecar and the sockets hold.
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn a_slow_subscriber_delays_nobody_and_gets_everything() -> Result<()> {
     let setup = Setup::start()?;
     let mut fast = setup.subscribe("topic=a")?;

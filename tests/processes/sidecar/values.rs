@@ -272,6 +272,7 @@ fn a_large_value_is_an_object_without_any_right_for_objects() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn commands_need_only_the_two_variables_and_tell_absent_from_unknown() -> Result<()> {
     let app = Application::start("")?;
     let file = app.mesh.folder().join("keys.json");

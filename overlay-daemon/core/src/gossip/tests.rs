@@ -54,6 +54,7 @@ const FANOUT: u32 = 6;
 
 /// A calm mesh: every message is everywhere within a few hops, and hardly any comes twice.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_calm_mesh_delivers_fast_and_once() {
     for members in [2, 7, 32, 100] {
         let mut mesh = Mesh::new(members, 1);
@@ -126,6 +127,7 @@ fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
 /// A mesh is cut in two while publishers move from one half to the other, and heals later. What the other
 /// half published meanwhile is delivered in order, or reported as a gap.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn halves_that_meet_again_reorder_nothing() {
     for_each_seed(0..6, |seed| {
         let members = 6 + usize::try_from(seed % 5).unwrap();

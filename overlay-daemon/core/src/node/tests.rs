@@ -385,6 +385,7 @@ fn the_report_lists_every_session() {
 /// Messages accepted while a peer was away reach it, even if they are many more than its lane takes at
 /// once or than the rate limit allows in a second.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_peer_gets_all_messages_after_a_long_absence() {
     let mut sim = Sim::with(3, |config| config.overlay.per_peer_rps = 500);
     sim.configure(|config| config.gossip.burst_frames = 1_024);

@@ -417,6 +417,7 @@ fn restart_many_times(restarts: usize) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn positions_stay_short_through_a_hundred_restarts() {
     restart_many_times(100);
 }

@@ -112,6 +112,7 @@ fn with_harmless_faults(seed: u64) -> RandomScene {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn restarts_scaling_and_one_crash_cause_no_gap() {
     run_seeds(0..15, with_harmless_faults);
 }

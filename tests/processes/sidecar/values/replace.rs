@@ -217,6 +217,7 @@ fn a_source_begins_again_if_the_mesh_forgets_while_it_reads() -> Result<()> {
 
 /// A sidecar has 128 MiB by default. Each of these requests has 16 MiB, which is more than the mesh has room for.
 #[test]
+#[ignore = "takes long: tests/run processes"]
 fn several_of_the_largest_requests_fit_into_a_sidecar() -> Result<()> {
     const MEMBERS: usize = 1 << 18;
     let target = Target::start(profile::primary())?;

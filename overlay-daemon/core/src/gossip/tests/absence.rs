@@ -84,6 +84,7 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
 /// A daemon is killed and starts again while others publish, with full logs. A subscriber that asks it for the last
 /// seconds misses nothing.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_that_starts_again_gets_the_history_in_order() {
     // Any three consecutive seeds cover the three bandwidths.
     for_each_seed(0..3, |seed| {

@@ -50,6 +50,7 @@ impl Mesh {
 /// G1, G3: others' messages are neither lost nor held up for long, though the flood alone takes half of what each
 /// daemon can read.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn g3_a_flood_leaves_room_for_others() {
     for_each_seed(0..8, |seed| {
         let members = 5 + usize::try_from(seed / 4 % 8).unwrap();

@@ -215,6 +215,7 @@ fn m1_tables_are_bounded() {
 
 /// M1: a link invents thousands of origins that have one name, are each other's peers, and have lost many messages.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn m1_invented_origins_cost_bounded_work() {
     for peers in [0, 16] {
         let mut test = Scripted::new(2);

@@ -167,6 +167,7 @@ impl Mesh {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn hostile_members_cause_no_silent_loss() {
     for_each_seed(0..10, |seed| {
         let members = 8 + usize::try_from(seed % 5).unwrap();

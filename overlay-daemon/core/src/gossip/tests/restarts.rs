@@ -49,6 +49,7 @@ impl Mesh {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn restarts_of_a_busy_mesh_hold_nobody_up() {
     for (members, restarts) in [(2, 4), (3, 6), (5, 10), (16, 8), (100, 2)] {
         let mut mesh = Mesh::with_config(members, 1, small_log());
@@ -75,6 +76,7 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
 
 /// On a busy machine, the peer that is asked first may lack the last seconds, and the new daemon may stall too.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_peer_that_lags_leaves_no_hole_in_the_history() {
     for_each_seed(0..10, |seed| {
         // The stalls have their own generator, so that they don't depend on the traffic.
@@ -104,6 +106,7 @@ fn a_peer_that_lags_leaves_no_hole_in_the_history() {
 
 /// Two daemons return one right after the other, so that one may ask a peer that has only a part of the history.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
     for_each_seed(0..4, |seed| {
         let mut mesh =
@@ -130,6 +133,7 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
 /// A machine without spare processor time: everybody stalls at random, and the sessions of a daemon that starts come up
 /// one by one, and are replaced when both sides have dialed.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn restarts_on_a_starved_machine_lose_nothing() {
     for_each_seed(0..2, |seed| {
         let mut stalls = Jitter::new(!seed);
@@ -175,6 +179,7 @@ fn restarts_on_a_starved_machine_lose_nothing() {
 
 /// The first step of an upgrade from version 2 of the records, with a long log that is full.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
     let config = Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) };
     let older = BTreeMap::from([(0, PeerVersion::Two), (1, PeerVersion::Two)]);
@@ -198,6 +203,7 @@ fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
 /// A machine sleeps for longer than it could fetch message by message. Its subscriber gets everything that is left, in
 /// order, and new messages soon.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_that_slept_catches_up_at_once() {
     let sleeper = 2;
     for (asleep_ms, is_complete) in [(1_000, true), (6_000, true), (20_000, true), (60_000, false)] {

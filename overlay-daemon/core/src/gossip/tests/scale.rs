@@ -224,6 +224,7 @@ fn simulate(members: u32, seed: u64, report: impl FnMut(Figures) + 'static) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_mesh_that_loses_a_tenth_delivers_everything_and_settles() {
     for_each_seed(0..1, |seed| {
         let (report, figures) = std::sync::mpsc::sync_channel(16);

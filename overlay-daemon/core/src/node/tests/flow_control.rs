@@ -218,6 +218,7 @@ fn a_session_rejected_for_too_long_closes() {
 
 /// F4: a retry-after that means "never" is clamped, and every timer of the next hour fires.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn f4_retry_after_at_its_maximum_is_clamped() {
     for asked in [u64::MAX, u64::MAX - 1, 1 << 53, i64::MAX as u64] {
         let mut sim = Sim::with(2, |config| config.overlay.idle_timeout_ms = 3_600_000);
@@ -368,6 +369,7 @@ fn f7_an_upload_that_never_ends_is_bounded() {
 
 /// Accepted frames do not count against the budget: a client that only publishes is never paused.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn accepted_frames_are_not_throttled() {
     let mut sim = Sim::with(1, |config| {
         config.overlay.rps = 1_000_000;

@@ -9,6 +9,7 @@ use crate::record::{LogFrame, LogPage, Next, VERSION};
 /// M1: subscriptions take memory. Sessions open as many streams as they may, each with the longest
 /// topics. They are rejected once the budget is used up, and ended streams release their memory.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn m1_subscriptions_count_against_the_memory_budget() {
     let mut sim = Sim::with(1, |config| {
         config.overlay.memory_bytes = 16 << 20;
@@ -87,6 +88,7 @@ fn f6_a_flood_of_dropped_records_is_throttled() {
 /// G3, F6: a peer that floods with well-formed records of any kind is read more and more slowly, but
 /// not closed. A peer that sends as much as its token bucket allows is not slowed.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn f6_a_flooding_peer_is_throttled_and_an_honest_one_is_not() {
     let announce = |n: u64| {
         let ids = (0..1_024).map(|id| MessageId(blake3::hash(&[n, id].map(u64::to_be_bytes).concat()).into()));

@@ -112,6 +112,7 @@ proptest! {
     /// After any sequence of operations, the reserved bytes are those in use, and 0 once every session
     /// is closed.
     #[test]
+    #[ignore = "takes long: tests/run cores"]
     fn m1_reserved_memory_is_the_memory_in_use(ops in proptest::collection::vec(op(), 1..60)) {
         let mut sim = Sim::with(1, small_memory);
         let mut clients = Vec::new();
@@ -358,6 +359,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "takes long: tests/run cores"]
     fn s5_accepted_messages_are_delivered_whenever_sigterm_comes(
         sigterm in 0..400_u64, depth in 8..32_u32, fanout in 1..3_u32, burst in 20..300_u32,
     ) {

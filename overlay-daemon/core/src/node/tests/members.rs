@@ -119,6 +119,7 @@ fn a_peer_that_has_never_run_is_named_everywhere() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_link_with_late_or_missed_pings_is_shown_until_it_has_recovered() {
     let mut sim = ring(|_| {});
     sim.delays.insert((2, 3), 600);
@@ -148,6 +149,7 @@ fn offer(sim: &mut Sim, node: usize, per_second: u64, seconds: u64) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_low_cap_is_shown_and_lasting_throttling_is_logged_once() {
     let mut sim = ring(|sim| sim.configure(|config| config.gossip.burst_frames = 20));
     offer(&mut sim, 2, 10, 10);
@@ -173,6 +175,7 @@ fn a_low_cap_is_shown_and_lasting_throttling_is_logged_once() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_full_cap_is_reported_although_nothing_is_rejected() {
     let mut sim = ring(|sim| sim.configure(|config| config.gossip.burst_frames = 21));
     offer(&mut sim, 2, 20, 70);
@@ -189,6 +192,7 @@ fn a_full_cap_is_reported_although_nothing_is_rejected() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn only_a_name_that_stays_duplicate_is_a_warning() {
     let mut sim = ring(|_| {});
     let memory = sim.nodes[0].members.directory.memory();

@@ -232,6 +232,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "takes long: tests/run cores"]
     fn accepted_messages_arrive_once_and_sessions_close(
         steps in steps(),
         ending in endings(),

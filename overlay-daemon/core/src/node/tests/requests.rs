@@ -297,6 +297,7 @@ fn first_reads_of_keys_count_in_the_metrics_and_not_against_the_rate() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn the_history_of_many_small_publishers_causes_no_shedding() {
     let mut sim = with_small_budget();
     sim.configure(|config| config.readiness.shed_at_percent = 6);

@@ -407,6 +407,7 @@ proptest! {
     /// Publishing, reading and renewing in any order: every event arrives once, messages of one size
     /// arrive in order, and nothing arrives on a stream after its END.
     #[test]
+    #[ignore = "takes long: tests/run cores"]
     fn renewals_neither_lose_nor_repeat_events(steps in steps()) {
         // Above this limit, a seventeenth simultaneous renewal would be rejected, and its stream would
         // continue.

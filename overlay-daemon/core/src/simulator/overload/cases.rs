@@ -22,6 +22,7 @@ fn thin_pair() -> Mesh {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn one_publisher_fills_a_cap_that_is_below_its_window() {
     one_publisher(Mesh { profile: Profile::Macronode, ..Mesh::of(2).with_cap(32) }, &[5_000], 60_000, 85.0);
 }
@@ -57,11 +58,13 @@ fn outage_of_a_half_used_link(mbit: u64) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_behind_a_half_used_link_catches_up_after_an_outage() {
     outage_of_a_half_used_link(20);
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_behind_a_thinner_half_used_link_catches_up_after_an_outage() {
     outage_of_a_half_used_link(5);
 }
@@ -102,6 +105,7 @@ fn judge_crowd(mut scene: Scene, ms: u64, rate: f64) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn publishers_at_all_daemons_are_slowed_down() {
     let mut scene = directed(nine());
     scene.add_greedy(0..9, &[40_000]);
@@ -110,6 +114,7 @@ fn publishers_at_all_daemons_are_slowed_down() {
 
 /// Each of the four has a peer that keeps up.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn publishers_on_one_side_of_a_ring_are_slowed_down() {
     let mut scene = directed(Mesh { fanout: 2, ..nine() });
     scene.add_greedy(scene.chain(4), &[60_000]);
@@ -117,6 +122,7 @@ fn publishers_on_one_side_of_a_ring_are_slowed_down() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn publishers_of_large_messages_are_slowed_down() {
     let mut scene = directed(nine());
     scene.add_greedy(0..9, &[500_000]);
@@ -126,6 +132,7 @@ fn publishers_of_large_messages_are_slowed_down() {
 /// Each offers only 7 kB a second. Together, they offer twice what the two sessions to the rest of the ring carry, even
 /// if those pack the messages into frames of 64 KiB.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn many_small_publishers_are_slowed_down() {
     let mut scene = directed(Mesh { fanout: 2, log_bytes: Some(8 << 20), ..Mesh::of(9).with_cap(4) });
     for daemon in scene.chain(4).repeat(36) {
@@ -141,6 +148,7 @@ fn many_small_publishers_are_slowed_down() {
 
 /// The third daemon lags alone, although its link is as good as the others'.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn two_publishers_among_three_equal_daemons_wait_for_the_third() {
     let mut scene = directed(Mesh { link: Some(4 * MBIT), log_bytes: Some(8 << 20), ..Mesh::of(3) });
     scene.add_greedy(0..2, &[34_000]);
@@ -149,6 +157,7 @@ fn two_publishers_among_three_equal_daemons_wait_for_the_third() {
 
 /// One message fills the window, and its publisher is the first to know when it is confirmed.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn publishers_of_large_messages_at_one_daemon_take_turns() {
     let mut scene = directed(Mesh { log_bytes: Some(7 << 20), ..Mesh::of(2).with_cap(16) });
     scene.add_greedy([0, 0, 0], &[MIB]);
@@ -158,6 +167,7 @@ fn publishers_of_large_messages_at_one_daemon_take_turns() {
 
 /// The slow daemon leaves its neighbour one useful session, which must carry the messages of all three publishers.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn publishers_in_a_ring_wait_for_the_neighbour_of_a_slow_daemon() {
     let mut scene = directed(Mesh { fanout: 2, log_bytes: Some(10 << 20), ..Mesh::of(6).with_cap(16) });
     let ring = scene.chain(6);
@@ -168,6 +178,7 @@ fn publishers_in_a_ring_wait_for_the_neighbour_of_a_slow_daemon() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn publishers_beside_a_frozen_daemon_are_slowed_down() {
     let mut scene = directed(nine());
     scene.impair(8, Impairment::Frozen);

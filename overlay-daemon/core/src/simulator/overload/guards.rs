@@ -30,11 +30,13 @@ fn a_daemon_behind_a_thin_link_slows_nobody() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_behind_a_thin_link_slows_nobody_in_a_ring() {
     keeps_its_rate(Mesh { fanout: 2, ..Mesh::of(6) }, |scene| scene.impair(scene.chain(2)[1], THIN));
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_third_of_the_daemons_behind_thin_links_slow_nobody() {
     keeps_its_rate(Mesh::of(6), |scene| {
         scene.impair(4, THIN);
@@ -43,6 +45,7 @@ fn a_third_of_the_daemons_behind_thin_links_slow_nobody() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_daemon_behind_a_thin_link_does_not_slow_a_publisher_that_fills_the_cap() {
     let mut scene = directed(Mesh::of(3).with_cap(32));
     scene.add_greedy([0], &[8_000]);
@@ -62,6 +65,7 @@ fn a_subscriber_that_hardly_reads_slows_nobody() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn one_publisher_at_nine_daemons_gets_the_cap() {
     let mut scene = directed(Mesh::of(9).with_cap(16));
     scene.add_greedy([0], &[40_000]);
@@ -70,6 +74,7 @@ fn one_publisher_at_nine_daemons_gets_the_cap() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_burst_of_three_times_the_cap_at_each_daemon_passes() {
     let mut scene = directed(Mesh::of(9).with_cap(16));
     for daemon in 0..9 {
@@ -80,6 +85,7 @@ fn a_burst_of_three_times_the_cap_at_each_daemon_passes() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn writes_go_on_in_a_partition_and_while_others_catch_up() {
     let mut scene = directed(Mesh::of(5).with_cap(16));
     for daemon in [0, 3] {

@@ -33,6 +33,7 @@ fn small_messages_pass_the_bulk_on_their_way_to_a_slow_daemon() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn forty_small_events_a_second_pass_the_bulk_too() {
     let mut scene = directed(Mesh::of(3));
     scene.impair(2, Impairment::Thin { bytes_per_ms: 5 * MBIT });
@@ -54,6 +55,7 @@ fn judge_burst(mut scene: Scene, slow: &[Host]) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_burst_does_not_outrun_three_slow_daemons_of_five() {
     for profile in [Profile::Micronode, Profile::Macronode] {
         judge_burst(directed(Mesh { profile, ..Mesh::of(5) }), &[2, 3, 4]);
@@ -61,6 +63,7 @@ fn a_burst_does_not_outrun_three_slow_daemons_of_five() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_burst_does_not_outrun_the_far_side_of_a_ring() {
     let scene = directed(Mesh { fanout: 2, ..Mesh::of(9) });
     let ring = scene.chain(9);
@@ -68,6 +71,7 @@ fn a_burst_does_not_outrun_the_far_side_of_a_ring() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_quiet_publisher_of_large_messages_does_not_wait_for_a_flood() {
     let one_at_a_time = Load { concurrency: 1, ..Load::paced(&[MIB], 200) };
     for (quiet_daemon, flood) in [(0, one_at_a_time), (1, one_at_a_time), (0, Load::greedy(&[60_000]))] {
@@ -131,6 +135,7 @@ fn run(seed: u64) -> Figures {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn the_mesh_waits_for_many_slow_daemons_and_serves_quiet_applications() {
     judge_seeds(0..10, run);
 }

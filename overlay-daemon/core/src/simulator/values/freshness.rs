@@ -144,6 +144,7 @@ fn add_hop(scene: &mut Scene) {
 /// One frame blocks the links to daemon 2 for 6 s. The announcements and the answer to a ping come next, so the links
 /// stay fresh although the data is still far behind. With four daemons, that of the readers has no slow link itself.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn an_announcement_that_has_waited_in_a_fresh_link_gets_no_new_time() {
     for daemons in [3, 4] {
         let mut fresh_runs = 0;

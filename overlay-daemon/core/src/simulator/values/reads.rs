@@ -190,6 +190,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn whatever_fails_a_copy_answers_what_the_history_allows() {
     let mut copied = 0;
     let mut runs = 0;

@@ -108,6 +108,7 @@ impl Sites {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn tiny_changes_during_a_cut_do_not_resend_the_table() {
     for_each_seed(0..2, |seed| {
         for far_daemons in [1, 3] {
@@ -121,6 +122,7 @@ fn tiny_changes_during_a_cut_do_not_resend_the_table() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_table_of_tiny_values_is_not_listed_whole() {
     let mut sites = Sites::new(1, 1, values("table/", 0..20_000, 10));
     sites.change_during_cut(values("new/", 0..1_000, 10));
@@ -130,6 +132,7 @@ fn a_table_of_tiny_values_is_not_listed_whole() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_returning_daemon_gets_new_content_once_and_sends_neither_that_nor_its_outdated_content() {
     for_each_seed(0..2, |seed| {
         // With the long timeout, the sessions outlast the cut, and no comparison follows it.

@@ -272,6 +272,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn replaces_and_purges_keep_every_answered_write_whatever_fails() {
     for_each_seed(0..6, with_replaces_and_faults);
 }

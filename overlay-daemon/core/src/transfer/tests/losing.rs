@@ -98,6 +98,7 @@ fn a_removal_is_reported_also_if_it_comes_before_the_value() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn an_object_that_is_out_of_reach_is_unavailable_and_not_lost() {
     for shape in SHAPES {
         for fault in [Fault::Cut, Fault::Pause, Fault::Restart] {

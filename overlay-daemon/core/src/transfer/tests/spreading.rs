@@ -93,6 +93,7 @@ fn the_end_of_an_object_comes_without_what_is_before_it() {
 
 /// Each daemon sends at most 20 MB/s of virtual time. The percentages compare with sending one copy at that rate.
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn everybody_at_once_takes_little_longer_than_one() {
     for (members, size, max_percent) in [(3, 20_000_000, 120), (16, 40_000_000, 120), (100, 6_000_000, 200)] {
         let mut mesh = Mesh::new(Shape::mesh(members), 1, LIMITS);

@@ -103,6 +103,7 @@ fn in_one_zone_a_daemon_that_starts_while_two_peers_are_down_accepts_writes() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn a_peer_without_the_rule_reports_no_gap_for_a_lost_zone() {
     for_each_seed(0..8, |seed| {
         let mut site = Site::start(in_zones(Random::new(seed), &[2, 1, 1, 3], FANOUT));

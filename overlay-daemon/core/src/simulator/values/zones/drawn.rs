@@ -163,6 +163,7 @@ fn lose_a_zone(seed: u64) -> bool {
 }
 
 #[test]
+#[ignore = "takes long: tests/run cores"]
 fn the_loss_of_a_zone_harms_no_other_where_that_is_promised_and_is_never_silent() {
     let mut seeds = 0;
     let mut promised = 0;

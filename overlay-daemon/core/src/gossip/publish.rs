@@ -35,11 +35,6 @@ const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
     500,
 );
-const EVICTED: Rejection = Rejection::retry_after(
-    Status::Unavailable,
-    "this daemon has evicted the message before a peer confirmed it: repeat it at another daemon",
-    500,
-);
 const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");
 
@@ -55,7 +50,8 @@ pub(super) fn publish(
 ) -> Result<Outcome, Rejection> {
     check_admission(cx, tenant, &envelope, now, out)?;
     let id = envelope.id(tenant);
-    if cx.log.knows(&id) {
+    let is_known = cx.log.knows(&id);
+    if is_known && !cx.log.is_evicted_unconfirmed(&id) {
         return repeat(cx, &mut pipeline.confirmations, id, now, out);
     }
 
@@ -67,6 +63,11 @@ pub(super) fn publish(
     pipeline.accept(cx, arrival, now, out).map_err(|_| TOO_MANY_WAIT)?;
     if cx.log.is_late(&id) {
         return Err(STALE);
+    }
+    // The repeat takes the place of the only copy, under a new number. Its entry is hidden from local subscribers, and so
+    // from the Ack too. So the ledger assumes now that it will be confirmed, which at worst causes a needless gap.
+    if is_known && let Some(ledger) = cx.ledgers.get_mut(&tenant) {
+        ledger.handle_confirmed(ledger.have(cx.daemon));
     }
 
     let needs_confirmation = !cx.peers.is_empty();
@@ -125,9 +126,6 @@ fn repeat(
 ) -> Result<Outcome, Rejection> {
     if cx.log.is_late(&id) {
         return Err(STALE);
-    }
-    if cx.log.is_evicted_unconfirmed(&id) {
-        return Err(EVICTED);
     }
     let unconfirmed = cx.log.get(&id).filter(|entry| !entry.is_confirmed && !is_held_apart(cx, entry));
     let Some(message) = unconfirmed.and_then(Entry::message).cloned() else {

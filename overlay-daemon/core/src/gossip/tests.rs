@@ -193,7 +193,7 @@ fn the_repeat_of_an_evicted_message_is_accepted_only_if_a_peer_has_had_it() {
     let publish = |test: &mut scripted::Scripted, (envelope, payload): &scripted::Published| {
         let time = Time { now: test.now, unix_ms: 0 };
         let outcome = test.engine.publish(TENANT, Envelope::clone(envelope), payload.clone(), time, &mut test.out);
-        outcome.map(|(_, is_confirmed)| is_confirmed).map_err(|rejection| rejection.status.code())
+        outcome.map(|(_, is_confirmed)| is_confirmed)
     };
     let of_peer = scripted::message(1);
     let only_here = scripted::message(2);
@@ -203,5 +203,7 @@ fn the_repeat_of_an_evicted_message_is_accepted_only_if_a_peer_has_had_it() {
     test.run(test.engine.cx().config.dedupe_window_ms + 2_000);
     assert_eq!(test.engine.cx().log.len(), 0);
     assert_eq!(publish(&mut test, &of_peer), Ok(true));
-    assert_eq!(publish(&mut test, &only_here), Err(503));
+    test.sent(scripted::LINK_A);
+    assert_eq!(publish(&mut test, &only_here), Ok(false));
+    assert!(test.sent(scripted::LINK_A).iter().any(|record| matches!(record, Record::Numbered { .. })));
 }

@@ -200,8 +200,8 @@ pub enum DialError {
 fn timeout_hint(address: &str, error: &HandshakeError) -> &'static str {
     match error {
         HandshakeError::Timeout if !is_onion(address) => {
-            " (unless the other side is frozen or overloaded, check the network's MTU: a post-quantum hello needs \
-             packets of full size)"
+            " (unless the other side is frozen, overloaded or no daemon, check the network's MTU: a post-quantum \
+             hello needs packets of full size)"
         }
         _ => "",
     }

@@ -44,7 +44,7 @@ pub(crate) fn they_can_read_what_the_operator_writes(world: &World) -> Result<()
         {
             ensure!(known.contains(&format!("\n{field} = ")), "{} doesn't know {field}", release.display());
         }
-        let stored: Value = serde_json::from_str(&fs::read_to_string(recorded_as_of(&release, "overlaynode.json")?)?)?;
+        let stored: Value = serde_json::from_str(&fs::read_to_string(release.join("overlaynode.json"))?)?;
         for part in ["/status/effective", "/status/effective/limits"] {
             for field in stored.pointer(part).and_then(Value::as_object).context(part)?.keys() {
                 ensure!(node.pointer(&format!("{part}/{field}")).is_some(), "{} needs {field}", release.display());

@@ -48,10 +48,11 @@ impl Interest {
                 .as_ref()
                 .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "the token's claims cannot be read"))?;
             if let Some(topic) = allowed.first_uncovered(&topics) {
+                let client = token.claims().map(|claims| claims.sub).unwrap_or_default();
                 return Err(Problem::new(
                     StatusCode::FORBIDDEN,
                     format!(
-                        "the token does not allow the topic {:?}: add it to subscribe of its holder",
+                        "the token does not allow the topic {:?}: add it to subscribe of its holder. Client: {client}",
                         topic.as_str()
                     ),
                 ));

@@ -1,5 +1,5 @@
-//! The rows of "Many sidecars" in the manual, while one daemon restarts. Each case is one of the remaining daemons, with
-//! its share of all pods. A subscription stands for the one session of a folder too.
+//! The rows of `charts/overlay-operator/docs/production.md#many-sidecars`, while one daemon restarts. Each case is one of
+//! the remaining daemons, with its share of all pods. A subscription stands for the one session of a folder too.
 
 use anyhow::{Context, Result, ensure};
 use overlay_protocol::config::{DaemonConfig, Profile};

@@ -22,7 +22,7 @@ impl Mirror {
     /// Whether the mirror has no interests, and so needs no session.
     #[must_use]
     pub fn is_unused(&self) -> bool {
-        self.interests.all().len() == 0
+        self.interests.all().is_empty()
     }
 
     pub(crate) fn interest_count(&self) -> usize {

@@ -10,7 +10,7 @@ use crate::identity::TenantId;
 use crate::limits::CONFIRM_MS;
 use crate::message::Envelope;
 
-/// The path of a message. None for a repetition that would meet a bottleneck, since it adds no traffic.
+/// The path of a message. None for a repetition that would meet a bottleneck, but adds no traffic.
 pub(super) fn find(
     cx: &Context,
     confirmations: &Confirmations,
@@ -36,6 +36,6 @@ pub(super) fn find(
         flow_usage: previous.map(|previous| previous.flow_usage).unwrap_or_default(),
     };
     let has_bottleneck = Bottleneck::ALL.into_iter().any(|bottleneck| path.has(bottleneck));
-    let is_exempt = has_bottleneck && cx.log.knows(&envelope.id(tenant));
+    let is_exempt = has_bottleneck && !cx.log.needs_publishing(&envelope.id(tenant));
     (!is_exempt).then_some(path)
 }

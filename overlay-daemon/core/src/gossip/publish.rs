@@ -50,11 +50,11 @@ pub(super) fn publish(
 ) -> Result<Outcome, Rejection> {
     check_admission(cx, tenant, &envelope, now, out)?;
     let id = envelope.id(tenant);
-    let is_known = cx.log.knows(&id);
-    if is_known && !cx.log.is_evicted_unconfirmed(&id) {
+    if !cx.log.needs_publishing(&id) {
         return repeat(cx, &mut pipeline.confirmations, id, now, out);
     }
 
+    let is_known = cx.log.knows(&id);
     let origin = Origin { daemon: cx.daemon, time_ms: unix_ms };
     let envelope = Arc::new(envelope);
     let frames = encode(origin, &envelope, payload);

@@ -210,9 +210,10 @@ impl Log {
         Some(self.seen.get(id)?.delivered?.number)
     }
 
-    /// Whether a message was evicted before it had a second holder.
-    pub(in crate::gossip) fn is_evicted_unconfirmed(&self, id: &MessageId) -> bool {
-        self.seen.get(id).and_then(|seen| seen.delivered).is_some_and(|delivered| delivered.is_evicted_unconfirmed)
+    /// Whether publishing a message would send it. It is new, or was evicted before it had a second holder.
+    pub(in crate::gossip) fn needs_publishing(&self, id: &MessageId) -> bool {
+        let Some(seen) = self.seen.get(id) else { return !self.held.contains_key(id) };
+        seen.delivered.is_some_and(|delivered| delivered.is_evicted_unconfirmed)
     }
 
     /// Whether a message came, but could not be delivered.

@@ -102,6 +102,26 @@ fn reports_of_lag_expire_and_spare_repetitions_and_older_peers() {
 }
 
 #[test]
+fn a_repetition_that_must_be_sent_anew_is_not_spared() {
+    let mut test = Scripted::new(2);
+    publish(&mut test, &message(1));
+    test.run(test.engine.cx().config.dedupe_window_ms + 2_000);
+    assert_eq!(test.engine.cx().log.len(), 0);
+
+    let reports = [LINK_A, LINK_B].map(|link| LagReport {
+        author: peer(link).origin,
+        version: 1,
+        lag: Lag::Several,
+        speed: 0,
+        outrun: Vec::new(),
+    });
+    test.receive(LINK_A, Record::Lag(reports.into())).unwrap();
+    test.run(4_000);
+    assert_eq!(bottleneck(&test, 2), Some(Bottleneck::Mesh));
+    assert_eq!(bottleneck(&test, 1), Some(Bottleneck::Mesh));
+}
+
+#[test]
 fn an_empty_answer_is_no_failure_while_the_wanted_message_arrives() {
     let mut test = Scripted::new(1);
     test.offer(LINK_A, 1);

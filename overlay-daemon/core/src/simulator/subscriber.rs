@@ -262,7 +262,7 @@ impl Subscriber {
                     trace!(network, "{} moves to the live feed", application.checker.name);
                     *number = LIVE;
                 }
-                Read::Evicted => {
+                Read::Evicted | Read::MayRepeat => {
                     self.leave(index, 0, network, truth);
                     return;
                 }

@@ -6,7 +6,7 @@
 //! B2, the last place up to which its counts cover everything. It then gets B3, and skips A7.
 //!
 //! If A7 had overtaken A6, it would have come without its number, and the reader could not tell that it has had it. Such
-//! a reader does not join. It gets a feed of its own, whose daemon knows all numbers.
+//! a reader does not join, or leaves when A7 comes. It gets a feed of its own, whose daemon knows all numbers.
 //!
 //! Times are milliseconds since 1970.
 

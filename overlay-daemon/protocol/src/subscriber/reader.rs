@@ -30,6 +30,8 @@ pub enum Read<T> {
     CaughtUp,
     /// What it needs next was evicted. It has to resume at its position, in another buffer.
     Evicted,
+    /// Only a daemon can tell whether it has had the next message. It has to resume as after an eviction.
+    MayRepeat,
 }
 
 /// A cursor in one buffer at a time. It hands out each message once, also when it moves to another buffer.
@@ -161,10 +163,28 @@ impl Reader {
                 self.skip_to(buffer.head().clone());
                 return Read::CaughtUp;
             };
+            if self.may_have_had(entry, &wants) {
+                return Read::MayRepeat;
+            }
             if let Some(item) = self.read_entry(entry, &wants, &buffer.counter, now) {
                 return Read::Item(item);
             }
         }
+    }
+
+    /// Whether the entry at the cursor may be a message from before the reader's position, which neither its counts nor
+    /// its flows recognise. [`Buffer::may_repeat`] has checked only the entries that were there when the reader joined.
+    fn may_have_had<T>(&self, entry: &Entry<T>, wants: impl Fn(&Topic) -> bool) -> bool {
+        let Some(record) = &entry.record else { return false };
+        let lacks_number = record.message().serial.is_none();
+        lacks_number && self.is_ahead_of_feed() && wants(record.topic()) && !self.flows.can_judge(record)
+    }
+
+    /// Whether its position has higher counts than the feed. An origin that the feed does not list is left out of that
+    /// position, so resuming would not help with it.
+    fn is_ahead_of_feed(&self) -> bool {
+        let Some(feed_counts) = &self.point.cursor.state.position.counts else { return false };
+        self.point.covered.iter().any(|serial| feed_counts.lists(serial.origin) && !feed_counts.covers(serial))
     }
 
     /// Moves past the entry at the cursor, and returns its item if the reader needs that. If a gap must come first, it

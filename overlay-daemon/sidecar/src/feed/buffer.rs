@@ -21,7 +21,7 @@ pub(crate) type Item = subscriber::Item<Bytes>;
 /// Why a reader gets nothing more from a buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// What it needs next is only at the daemon.
+    /// Only a daemon has what it needs next, or knows what that is.
     Evicted,
     /// The feed's task has panicked, so another feed has to go on.
     Panicked,
@@ -138,7 +138,7 @@ impl Buffer {
         Poll::Ready(match (reader.read(&self.events, |topic| topics.contains(topic), now), &self.end) {
             (Read::Item(item), _) => Ok(Some(item)),
             (Read::Doubt, _) => Ok(None),
-            (Read::Evicted, _) => Err(End::Evicted),
+            (Read::Evicted | Read::MayRepeat, _) => Err(End::Evicted),
             (Read::CaughtUp, Some(end)) => Err(end.clone()),
             (Read::CaughtUp, None) => {
                 self.waiters.insert(id, Waiter { topics: Arc::clone(topics), waker: waker.clone(), next: None });

@@ -49,7 +49,7 @@ fn read_all(reader: &mut Reader, buffer: &Buffer<()>) -> String {
             Read::Item(Item::Message { publisher, .. }) => publisher.0[0].to_string(),
             Read::Item(Item::Gap { .. }) => "gap".to_owned(),
             Read::Doubt => reader.doubt().map_or("current", |doubt| doubt.cause.label()).to_owned(),
-            Read::CaughtUp | Read::Evicted => return words.join(" "),
+            Read::CaughtUp | Read::Evicted | Read::MayRepeat => return words.join(" "),
         };
         words.push(word);
     }
@@ -283,4 +283,23 @@ fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
         assert!(reader.move_to(&live, |_| true, false), "it recognises what it has read itself");
         assert_eq!(read_all(&mut reader, &live), "");
     }
+}
+
+#[test]
+fn a_reader_that_is_ahead_of_its_feed_leaves_at_a_message_that_it_may_have_had() {
+    let mut live = feed(&[(1, 0)]);
+    let join = |position: &Position| Reader::new(live.seek(position, |_| true).unwrap(), 1, EPOCH);
+    let mut ahead = join(&exact_position(&[(1, 3)]));
+    let mut ahead_on_other_topics = join(&exact_position(&[(1, 3)]));
+    let mut level = join(&exact_position(&[(1, 0)]));
+    let mut with_unlisted_origin = Reader::new(feed(&[(1, 0), (2, 5)]).seek_head(), 1, EPOCH);
+    assert!(with_unlisted_origin.move_to(&live, |_| true, false));
+    push(&mut live, 1, None, inexact_after(1, &[(1, 0)]));
+
+    assert_eq!(ahead.read(&live, |_| true, EPOCH), Read::MayRepeat);
+    assert_eq!(ahead.position().counts, Some(counts(&[(1, 3)])));
+    assert_eq!(resumed(&live, &ahead.position()), None, "it must not come back to this feed");
+    assert_eq!(ahead_on_other_topics.read(&live, |_| false, EPOCH), Read::CaughtUp);
+    assert_eq!(read_all(&mut level, &live), "1");
+    assert_eq!(read_all(&mut with_unlisted_origin, &live), "1");
 }

@@ -198,11 +198,12 @@ impl Watch {
                  raise this process's memory limit",
                 self.max_bytes >> 20
             )),
-            ReadError::Forbidden => ValueError::Rejected(Rejection {
+            ReadError::Forbidden(keys) => ValueError::Rejected(Rejection {
                 code: 403,
                 name: "forbidden".into(),
-                message: "the new token does not allow reading these keys: add them to values.read of its holder"
-                    .into(),
+                message: format!(
+                    "the new token does not allow reading these keys: add them to values.read of its holder. Key: {keys}"
+                ),
                 retry_after: None,
             }),
         }

@@ -31,14 +31,14 @@ const MAX_OVERSIZED: usize = 64;
 pub struct ReaderId(pub(crate) u64);
 
 /// Why a reader can't go on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadError {
     /// The reader was so slow that a tombstone was purged before it had read it.
     TooSlow,
     /// The reader's values were evicted, because they do not fit into the client's memory for values.
     TooLarge,
-    /// The client has a new token, which does not allow the reader's keys.
-    Forbidden,
+    /// The client has a new token, which does not allow this key or prefix of the reader.
+    Forbidden(TopicFilter),
 }
 
 /// How much a mirror has of an interest's values.
@@ -133,10 +133,10 @@ impl Interests {
     }
 
     /// Ends the readers of an interest: they are woken, and `error` then gives them the reason.
-    pub(crate) fn end_readers(&mut self, filter: &TopicFilter, error: ReadError) {
+    pub(crate) fn end_readers(&mut self, filter: &TopicFilter, error: &ReadError) {
         let Some(interest) = self.by_filter.get(filter) else { return };
         for reader in &interest.readers {
-            self.readers.insert(*reader, Some(error));
+            self.readers.insert(*reader, Some(error.clone()));
             self.woken.insert(*reader);
         }
     }
@@ -204,7 +204,7 @@ impl Interests {
     /// Why a reader can't go on, if it has read the changes of its interests up to `position`.
     pub(crate) fn error(&self, reader: ReaderId, filters: &[TopicFilter], position: u64) -> Option<ReadError> {
         if let Some(Some(error)) = self.readers.get(&reader) {
-            return Some(*error);
+            return Some(error.clone());
         }
         let mut interests = filters.iter().filter_map(|filter| self.by_filter.get(filter));
         let has_missed_deletion = interests.any(|interest| interest.purged_position > position);

@@ -152,7 +152,7 @@ impl Mirror {
         self.readable = readable.to_vec();
         let forbidden = self.interests.all().filters().filter(|filter| !self.is_readable(filter));
         for filter in forbidden.cloned().collect::<Vec<_>>() {
-            self.interests.end_readers(&filter, ReadError::Forbidden);
+            self.interests.end_readers(&filter, &ReadError::Forbidden(filter.clone()));
             self.remove_interest(&filter);
         }
     }

@@ -150,7 +150,7 @@ impl Mirror {
         let target_bytes = self.store().bytes().saturating_sub(bytes);
         let mut evicted = Vec::new();
         for filter in evictable {
-            self.interests.end_readers(&filter, ReadError::TooLarge);
+            self.interests.end_readers(&filter, &ReadError::TooLarge);
             self.remove_interest(&filter);
             evicted.push(filter);
             if self.store().bytes() <= target_bytes {

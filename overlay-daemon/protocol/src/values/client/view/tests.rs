@@ -222,6 +222,18 @@ fn reads_make_way_before_any_watch_ends_and_then_only_the_largest_does() {
 }
 
 #[test]
+fn a_narrower_token_ends_a_watch_with_the_keys_that_it_forbids() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let allowed = watch(&mut view, id, &["a"], &[]);
+    let partly_allowed = watch(&mut view, id, &["b", "c*"], &[]);
+    let mirror = view.mirror(id).unwrap();
+    mirror.handle_rights(&filters(&["a", "b"]));
+    assert_eq!(mirror.error(&allowed), None);
+    assert_eq!(mirror.error(&partly_allowed), Some(ReadError::Forbidden("c*".parse().unwrap())));
+}
+
+#[test]
 fn a_change_wakes_only_the_readers_of_its_key() {
     let mut view = View::default();
     let id = add_accepted_mirror(&mut view, &["*"], DAEMON);

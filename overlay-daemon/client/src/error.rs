@@ -9,7 +9,7 @@ use overlay_protocol::control::parse;
 use overlay_protocol::frame::Frame;
 use overlay_protocol::status::ErrorBody;
 use overlay_protocol::values::UNCONFIRMED;
-use overlay_transport::is_closed;
+use overlay_transport::{TlsAlert, is_closed};
 
 /// Why a session, or a request in it, failed.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +21,7 @@ pub enum SessionError {
     #[error("the daemon closed the connection")]
     Closed,
     /// Reading from the connection failed.
-    #[error("the connection failed: {0}")]
+    #[error("the connection failed: {0}{hint}", hint = certificate_hint(.0))]
     Io(io::Error),
     /// The daemon sent bytes that are not a frame.
     #[error("the daemon does not speak OAP/1: {0}")]
@@ -32,6 +32,14 @@ pub enum SessionError {
     /// The daemon did not answer the named request in time.
     #[error("the daemon did not answer {0} within {seconds} s", seconds = .1.as_secs())]
     Timeout(&'static str, Duration),
+}
+
+fn certificate_hint(error: &io::Error) -> &'static str {
+    if TlsAlert::of_read(error).is_some_and(TlsAlert::refuses_certificate) {
+        " (the daemon refuses this client's certificate: use a valid one from the CA of this mesh)"
+    } else {
+        ""
+    }
 }
 
 impl From<io::Error> for SessionError {

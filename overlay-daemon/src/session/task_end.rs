@@ -2,8 +2,7 @@
 
 use std::io;
 
-use quinn::{ConnectionError, ReadError};
-use rustls::AlertDescription;
+use overlay_transport::TlsAlert;
 
 /// Reasons that the log gives for the end of a session.
 pub(super) const DAEMON_STOPS: &str = "the daemon stops";
@@ -29,39 +28,10 @@ pub(super) enum TaskEnd {
 }
 
 impl TaskEnd {
-    /// The end by a read that failed. With TLS 1.3, the side that dialed learns only by its first read that the other
-    /// one refuses its certificate.
+    /// The end by a read that failed.
     pub(super) fn of_read(error: &io::Error) -> Self {
-        use AlertDescription as Alert;
-        let Some(alert) = alert(error) else { return Self::Failed(CONNECTION_LOST) };
-        let is_refusal = matches!(
-            alert,
-            Alert::BadCertificate
-                | Alert::UnsupportedCertificate
-                | Alert::CertificateRevoked
-                | Alert::CertificateExpired
-                | Alert::CertificateUnknown
-                | Alert::CertificateRequired
-                | Alert::UnknownCA
-                | Alert::AccessDenied
-                | Alert::DecryptError // its signature isn't valid
-        );
-        let what = if is_refusal { "refuses this daemon's certificate" } else { "ended TLS" };
-        Self::TlsAlert(format!("the other side {what} (alert {alert:?})"))
+        let Some(alert) = TlsAlert::of_read(error) else { return Self::Failed(CONNECTION_LOST) };
+        let what = if alert.refuses_certificate() { "refuses this daemon's certificate" } else { "ended TLS" };
+        Self::TlsAlert(format!("the other side {what} (alert {alert})"))
     }
-}
-
-/// The alert of TLS, over TCP or QUIC, that ended a connection.
-fn alert(error: &io::Error) -> Option<AlertDescription> {
-    /// QUIC's error codes for alerts of TLS (RFC 9001, section 4.8).
-    const CRYPTO_ERRORS: std::ops::Range<u64> = 0x100..0x200;
-    let inner = error.get_ref()?;
-    if let Some(rustls::Error::AlertReceived(alert)) = inner.downcast_ref() {
-        return Some(*alert);
-    }
-    let Some(ReadError::ConnectionLost(ConnectionError::ConnectionClosed(close))) = inner.downcast_ref() else {
-        return None;
-    };
-    let code = Some(u64::from(close.error_code)).filter(|code| CRYPTO_ERRORS.contains(code))?;
-    u8::try_from(code - CRYPTO_ERRORS.start).ok().map(AlertDescription::from)
 }

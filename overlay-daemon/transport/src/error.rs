@@ -53,10 +53,11 @@ pub enum HandshakeError {
 
 /// The setting to look at, for errors whose own text names none.
 fn likely_cause(error: &rustls::Error) -> &'static str {
-    use rustls::CertificateError::BadSignature;
+    use rustls::CertificateError::{BadSignature, UnknownIssuer};
     use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible};
     match error {
         InvalidCertificate(BadSignature) => " (another CA with the same name signed it: compare tls.ca on both sides)",
+        InvalidCertificate(UnknownIssuer) => " (this side does not trust the other's CA: compare tls.ca on both sides)",
         AlertReceived(rustls::AlertDescription::HandshakeFailure)
         | PeerIncompatible(rustls::PeerIncompatible::NoKxGroupsInCommon) => " (compare tls.key_exchange on both sides)",
         AlertReceived(rustls::AlertDescription::DecodeError) => {

@@ -23,6 +23,7 @@ mod descriptors;
 mod accept_backoff;
 mod socks;
 mod error;
+mod alert;
 mod pending;
 mod handshakes;
 mod stream;
@@ -41,6 +42,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use alert::TlsAlert;
 pub use config::{LiveConfig, TransportConfig, TransportConfigs};
 pub use connection::Connection;
 pub use descriptors::{DescriptorLimit, DescriptorPermit};

@@ -6,7 +6,7 @@ use overlay_protocol::grant::Claims;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::files::replace;
 use overlay_tests::http;
-use overlay_tests::trust::{Authority, leaf_params};
+use overlay_tests::trust::{Authority, ca_params, leaf_params};
 
 use super::*;
 
@@ -109,6 +109,33 @@ fn a_certificate_without_its_key_is_reported_and_does_not_count() -> Result<()> 
     for client in clients {
         wait::until_text("match again", || Ok(client.log()))?;
         ensure!(client.log().matches("is not the private key").count() == 1, "{}", client.log());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_foreign_ca_is_named_with_the_side_that_distrusts_it() -> Result<()> {
+    let daemon = Daemon::start(profile::primary(), |_| {})?;
+    let folder = tempfile::tempdir()?;
+    let mut params = ca_params();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "foreign");
+    let foreign = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate()?)?;
+    let key = rcgen::KeyPair::generate()?;
+    fs::write(folder.path().join("tls.crt"), leaf_params(CLIENT)?.signed_by(&key, &foreign)?.pem())?;
+    fs::write(folder.path().join("tls.key"), key.serialize_pem())?;
+    fs::write(folder.path().join("token"), daemon.token(CLIENT)?)?;
+
+    for (trusted, expected) in [
+        (foreign.pem(), "this side does not trust the other's CA"),
+        (foreign.pem() + daemon.authority.ca_pem(), "the daemon refuses this client's certificate"),
+    ] {
+        fs::write(folder.path().join("ca.crt"), trusted)?;
+        // A reset of the connection may overtake the daemon's alert.
+        wait::until_text(expected, || {
+            let mut publisher = start_client(&daemon, folder.path(), "publisher", "pub news hello")?;
+            ensure!(!publisher.wait()?.success(), "{}", publisher.log());
+            Ok(publisher.log())
+        })?;
     }
     Ok(())
 }

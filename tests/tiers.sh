@@ -144,7 +144,8 @@ tier_images() { need git buildah mmdebstrap docker-registry && limit=2h tests_in
 tier upgrades on-demand "from each release to this version and back, on a real node under load; needs root"
 tier_upgrades() {
     need git || return
-    limit=2h tests_in nodes upgrades::
+    # A first run also builds every release, which takes about 50 minutes of CPU time.
+    limit=170m tests_in nodes upgrades::
     tests_in namespaces beside_daemons_of --ignored
 }
 

@@ -40,6 +40,10 @@ pub(in crate::gossip) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &
     if buffer.first_held_before(message).is_some() {
         return true;
     }
+    // The previous message has come already, although too late to be delivered.
+    if cx.log.is_late(&message.envelope.previous) {
+        return false;
+    }
     if message.label.continues {
         // The previous message has a lower number of the same origin, so it can still come only if such a number is
         // missing or taken.

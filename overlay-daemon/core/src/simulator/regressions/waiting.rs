@@ -3,7 +3,7 @@
 use super::{await_sessions, is_starting, mesh, slow_down, with_retention};
 use crate::counts::Cause;
 use crate::simulator::directed::{NEWS, assert_cause, assert_got, assert_got_with_gap, started, subscribe};
-use crate::simulator::ground_truth::Gaps;
+use crate::simulator::ground_truth::{Gaps, RECOVERY_MS};
 use crate::simulator::network::{Crash, Host};
 use crate::simulator::publisher::{LARGE, SMALL};
 use crate::simulator::world::{At, World};
@@ -149,5 +149,29 @@ fn a_fetched_message_that_has_no_room_to_wait_does_not_pass_the_earlier_ones() {
     // Only the lack of room has ended the wait, which otherwise lasts for 10 s in a partition.
     assert_cause(&mut world, applications, Some(Cause::Partition));
     assert_got(&mut world, applications, 7);
+    world.finish();
+}
+
+/// What a frozen daemon finds in its sockets looks new, so only the first of these messages counts as too late.
+#[test]
+fn a_message_does_not_wait_for_a_predecessor_that_came_too_late() {
+    let mut world = started(mesh(3, Gaps::Allowed));
+    let publisher = world.add_publisher("news", At::Only(0), None);
+    world.publish(publisher, 1, SMALL);
+    world.run(1_000);
+    world.pause(2);
+    world.publish(publisher, 2, SMALL);
+    world.crash_together(&[0, 1], Crash::Process);
+    world.start_all();
+    world.run(RECOVERY_MS);
+    let applications = subscribe(&mut world, NEWS, At::Only(1));
+    world.publish(publisher, 1, SMALL);
+    world.run(15_000);
+    assert_got(&mut world, applications, 1);
+
+    world.unpause(2);
+    world.run(10_000);
+    assert_cause(&mut world, applications, None);
+    assert_got_with_gap(&mut world, applications, 1);
     world.finish();
 }

@@ -50,7 +50,7 @@ pub(super) struct Currency {
     lag: LagTracker,
     /// When the mesh last had an older daemon, or was still recovering from that. None once it has recovered.
     mixed_at: Option<Millis>,
-    /// When the daemon was last isolated or in a partition.
+    /// When the daemon was last isolated or in a split mesh.
     cut_at: Option<Millis>,
     /// Until when it was last isolated.
     isolated_until: Option<Millis>,
@@ -132,9 +132,10 @@ impl Currency {
             cause = Some(Cause::OlderPeer);
         }
         self.set_cause(cause, now);
-        // A daemon that is starting reports only that, even if it is in a partition too.
-        let starts_in_partition = cause == Some(Cause::Starting) && reachability.may_hide_messages();
-        if starts_in_partition || matches!(cause, Some(Cause::Isolated | Cause::Partition)) {
+        // A daemon that is starting reports only that, even if the mesh is split too. A gap that is due is no cut: its
+        // retirement waits for the messages that a cut would hold back.
+        let is_split = reachability.is_split && matches!(cause, Some(Cause::Starting | Cause::Partition));
+        if is_split || cause == Some(Cause::Isolated) {
             self.cut_at = Some(now);
         }
 

@@ -452,6 +452,16 @@ fn a_missing_daemon_and_its_peer_are_one_gap_once_that_peer_is_replaced() {
     }
 }
 
+/// Messages wait for their predecessors during a cut, and a retirement waits for the messages of its origin. If the gap
+/// that is due with it counted as a cut, they would wait for each other.
+#[test]
+fn a_gap_that_is_due_is_no_cut() {
+    let mut test = ledger_with_missing_peer(missing_and_replaced_rows().to_vec());
+    test.run_seconds(4);
+    assert_eq!(test.cause(), Some(Cause::Partition));
+    assert_eq!(test.ledger.cut_at(), None);
+}
+
 /// The missing daemon brings a later row of the crashed one, and is within reach only a moment after that.
 #[test]
 fn a_daemon_that_returns_right_after_the_gap_of_its_pair_causes_no_second_one() {

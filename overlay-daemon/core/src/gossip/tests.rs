@@ -18,6 +18,7 @@ mod reviews;
 mod hostile;
 mod hostile_members;
 mod older;
+mod order;
 mod positions;
 mod restarts;
 mod resuming;

@@ -172,7 +172,7 @@ impl Sequencer {
         if let Turn::AfterMissing(count) = turn {
             *missed = count;
         }
-        if turn == Turn::Late {
+        if matches!(turn, Turn::Late | Turn::AfterTooMany) {
             entry.disposition = Disposition::Late;
         } else {
             self.buffer.handle_delivery(message, turn, now);

@@ -87,6 +87,8 @@ pub(super) enum Turn {
     Now,
     /// It does not follow the last delivered message. The value is the number of messages between the two.
     AfterMissing(u64),
+    /// So many messages lie between the last delivered one and it, that it counts as an invention unless they come.
+    AfterTooMany,
     /// It is not the first of its flow, but no earlier one is known.
     AfterUnknown,
     /// Never: later messages were delivered, or its number can't be right.
@@ -163,7 +165,12 @@ impl ReorderBuffer {
         let numbers_between = number.saturating_sub(last.number).saturating_sub(1);
         let missed = numbers_between.max(1);
         let is_plausible = missed <= MAX_MISSED + MAX_MISSED_PER_MS * now.since(last.late_before);
-        if is_plausible { Turn::AfterMissing(missed) } else { Turn::Late }
+        if is_plausible { Turn::AfterMissing(missed) } else { Turn::AfterTooMany }
+    }
+
+    /// Whether the last delivered message in the flow of this one has its number, or a higher one.
+    pub(super) fn has_passed(&self, message: &Message) -> bool {
+        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| message.envelope.number <= last.number)
     }
 
     /// A loss was logged.

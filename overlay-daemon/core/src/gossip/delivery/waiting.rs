@@ -34,14 +34,14 @@ pub(in crate::gossip) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &
     }
     let is_flow_known = match buffer.turn(message, &cx.log, now) {
         Turn::Now | Turn::Late => return false,
-        Turn::AfterMissing(_) => true,
+        Turn::AfterMissing(_) | Turn::AfterTooMany => true,
         Turn::AfterUnknown => false,
     };
     if buffer.first_held_before(message).is_some() {
         return true;
     }
-    // The previous message has come already, although too late to be delivered.
-    if cx.log.is_late(&message.envelope.previous) {
+    // The previous message has come too late, and later ones are delivered, so no order is left to keep.
+    if cx.log.is_late(&message.envelope.previous) && buffer.has_passed(message) {
         return false;
     }
     if message.label.continues {

@@ -50,7 +50,7 @@ pub(super) struct Currency {
     lag: LagTracker,
     /// When the mesh last had an older daemon, or was still recovering from that. None once it has recovered.
     mixed_at: Option<Millis>,
-    /// When the daemon was last isolated or in a split mesh.
+    /// When the daemon was last in doubt because it was isolated, or because the mesh was split.
     cut_at: Option<Millis>,
     /// Until when it was last isolated.
     isolated_until: Option<Millis>,
@@ -132,10 +132,10 @@ impl Currency {
             cause = Some(Cause::OlderPeer);
         }
         self.set_cause(cause, now);
-        // A daemon that is starting reports only that, even if the mesh is split too. A gap that is due is no cut: its
-        // retirement waits for the messages that a cut would hold back.
-        let is_split = reachability.is_split && matches!(cause, Some(Cause::Starting | Cause::Partition));
-        if is_split || cause == Some(Cause::Isolated) {
+        // A daemon that is starting reports only that, even if it is in a partition too.
+        let may_be_in_partition = matches!(cause, Some(Cause::Starting | Cause::Partition));
+        // A gap that is due is no cut. It comes with a retirement, which waits for the messages that a cut holds back.
+        if cause == Some(Cause::Isolated) || (may_be_in_partition && reachability.is_split) {
             self.cut_at = Some(now);
         }
 

@@ -207,7 +207,7 @@ impl Ledger {
         self.currency.may_lack_retirements(now)
     }
 
-    /// When the daemon was last isolated or in a split mesh.
+    /// When the daemon was last in doubt because it was isolated, or because the mesh was split.
     pub(super) fn cut_at(&self) -> Option<Millis> {
         self.currency.cut_at()
     }

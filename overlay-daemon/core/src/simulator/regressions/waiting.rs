@@ -152,7 +152,8 @@ fn a_fetched_message_that_has_no_room_to_wait_does_not_pass_the_earlier_ones() {
     world.finish();
 }
 
-/// What a frozen daemon finds in its sockets looks new, so only the first of these messages counts as too late.
+/// The message from before the pause comes too late. Its two successors have waited in the frozen daemon's socket, and
+/// so look new.
 #[test]
 fn a_message_does_not_wait_for_a_predecessor_that_came_too_late() {
     let mut world = started(mesh(3, Gaps::Allowed));
@@ -170,7 +171,11 @@ fn a_message_does_not_wait_for_a_predecessor_that_came_too_late() {
     assert_got(&mut world, applications, 1);
 
     world.unpause(2);
-    world.run(10_000);
+    world.run(2_000);
+    // The gap for the two crashes is not due yet, so this one is for the late message.
+    assert_cause(&mut world, applications, Some(Cause::Partition));
+    assert_got_with_gap(&mut world, applications, 1);
+    world.run(8_000);
     assert_cause(&mut world, applications, None);
     assert_got_with_gap(&mut world, applications, 1);
     world.finish();

@@ -171,9 +171,10 @@ impl Subscriber {
         let position = self.applications[index].subscribe(network, truth);
 
         let live_buffer = self.feeds[&LIVE].buffer();
+        let is_wanted = |topic: &Topic| topics.contains(&topic.as_str());
         let point_in_live_buffer = match &position {
-            Some(position) => live_buffer.seek(position, |topic| topics.contains(&topic.as_str())),
-            None => Some(live_buffer.seek_head().since(unix_ms)),
+            Some(position) => live_buffer.seek(position, is_wanted),
+            None => Some(live_buffer.seek_start(is_wanted, unix_ms).since(unix_ms)),
         };
         let number = match point_in_live_buffer {
             Some(_) => LIVE,
@@ -182,7 +183,7 @@ impl Subscriber {
         let feed = &self.feeds[&number];
         let point = point_in_live_buffer.unwrap_or_else(|| feed.buffer().seek_head());
         let mut reader = Box::new(Reader::new(point, topics.len(), unix_ms));
-        reader.settle(feed.buffer(), |topic| topics.contains(&topic.as_str()));
+        reader.settle(feed.buffer(), is_wanted);
 
         let application = &mut self.applications[index];
         trace!(network, "{} reads feed {number}", application.checker.name);

@@ -121,7 +121,9 @@ impl Feeds {
             {
                 // A newer one may have ended before any reader moved there.
                 feed.buffer().set_superseded(false);
-                Ok((Arc::clone(feed), feed.buffer().events.seek_head()))
+                let now = self.unix_ms();
+                let point = feed.buffer().events.seek_start(|topic| interest.topics.contains(topic), now);
+                Ok((Arc::clone(feed), point))
             }
             _ => {
                 let topics = interest.feed_topics(&live, live.len() >= MANY_LIVE);

@@ -285,6 +285,41 @@ fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
     }
 }
 
+/// A feed in which the second and the third message have overtaken one of their origin.
+fn feed_with_overtakers() -> Buffer<()> {
+    let mut buffer = feed(&[(1, 0)]);
+    push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1)]));
+    push(&mut buffer, 2, None, inexact_after(2, &[(1, 1)]));
+    push(&mut buffer, 3, None, inexact_after(3, &[(1, 1)]));
+    buffer
+}
+
+/// What a new subscription gets at once.
+fn started(buffer: &Buffer<()>, wants: bool, now: u64) -> String {
+    read_all(&mut Reader::new(buffer.seek_start(|_| wants, now), 1, now), buffer)
+}
+
+#[test]
+fn a_new_subscription_gets_the_recent_messages_that_its_first_position_does_not_cover() {
+    let live = feed_with_overtakers();
+    assert_eq!(started(&live, true, EPOCH + 10), "2 3");
+    assert_eq!(started(&live, false, EPOCH + 10), "", "they are on other topics");
+    assert_eq!(started(&live, true, EPOCH + 2_000), "", "they are old");
+}
+
+#[test]
+fn a_new_subscription_begins_after_exact_counts_a_gap_and_a_change_of_doubt() {
+    let inexact = inexact_after(3, &[(1, 1)]);
+    let gap = (Item::Gap { missed: 0, topic: None }, 0);
+    for (item, position, doubt) in
+        [(None, exact_after(3, &[(1, 4)]), None), (Some(gap), inexact.clone(), None), (None, inexact, Some(PARTITION))]
+    {
+        let mut live = feed_with_overtakers();
+        live.advance(item, position, doubt, EPOCH + 5);
+        assert_eq!(started(&live, true, EPOCH + 10), "");
+    }
+}
+
 #[test]
 fn a_reader_that_is_ahead_of_its_feed_leaves_at_a_message_that_it_may_have_had() {
     let mut live = feed(&[(1, 0)]);

@@ -32,7 +32,7 @@ const STATE_BYTES: usize = 192;
 const COUNT_BYTES: usize = 32;
 /// How long an entry is kept. Readers join a feed by their positions, and those lag by up to 20 s.
 const MAX_AGE_MS: u64 = 30_000;
-/// How far a new subscription may begin in the past. The repair of a lost push usually takes less time.
+/// How far a new subscription may begin in the past. Applications don't expect history that they haven't asked for.
 const MAX_REWIND_MS: u64 = 1_000;
 
 /// What a reader gets.
@@ -289,29 +289,40 @@ impl<T> Buffer<T> {
     }
 
     /// Where a new subscription begins: at the head, or before the messages on its topics that have just overtaken
-    /// others. The counts don't cover those, so it would otherwise get them when it resumes, after their successors.
+    /// others. The counts may not cover those, and it would then get them when it resumes, after their successors.
     #[must_use]
     pub fn seek_start(&self, wants: impl Fn(&Topic) -> bool, now: u64) -> JoinPoint {
-        let mut start = self.head.clone();
-        let indexes = (self.base.index..self.head.index).rev();
-        let states_before = self.entries.iter().rev().skip(1).map(|entry| &entry.state).chain([&self.base.state]);
-        for ((entry, index), before) in self.entries.iter().rev().zip(indexes).zip(states_before) {
-            let position = &entry.state.position;
-            let has_inexact_counts = position.counts.is_some() && !position.is_exact;
-            let is_recent = now.saturating_sub(entry.received_at) <= MAX_REWIND_MS;
-            if !has_inexact_counts || !is_recent || before.doubt != self.doubt() {
-                break;
+        let Some(start) = self.before_first_overtaker(wants) else { return self.seek_head() };
+        let doubt = self.doubt();
+        let mut cursor = start.clone();
+        while let Some(entry) = self.get(&cursor) {
+            let is_old = now.saturating_sub(entry.received_at) > MAX_REWIND_MS;
+            let is_gap = matches!(entry.item, Some(Item::Gap { .. }));
+            // A part of the overtakers would itself come before the others, so it gets all or none.
+            if is_old || is_gap || cursor.state.doubt != doubt {
+                return self.seek_head();
             }
-            match &entry.item {
-                Some(Item::Gap { .. }) => break,
-                Some(Item::Message { serial: None, topic, .. }) if wants(topic) => {
-                    start = Cursor { index, state: Arc::clone(before) };
-                }
-                Some(Item::Message { .. }) | None => {}
-            }
+            cursor = cursor.after(entry);
         }
         // No doubt after this place is stale, since all are that of the head.
         JoinPoint { head_index: start.index, cursor: start, ..self.seek_head() }
+    }
+
+    /// The place before the first message on these topics that has come without its number since the counts were exact.
+    fn before_first_overtaker(&self, wants: impl Fn(&Topic) -> bool) -> Option<Cursor> {
+        let indexes = (self.base.index..self.head.index).rev();
+        let states_before = self.entries.iter().rev().skip(1).map(|entry| &entry.state).chain([&self.base.state]);
+        let mut first = None;
+        for ((entry, index), before) in self.entries.iter().rev().zip(indexes).zip(states_before) {
+            let position = &entry.state.position;
+            if position.is_exact || position.counts.is_none() {
+                break;
+            }
+            if matches!(&entry.item, Some(Item::Message { serial: None, topic, .. }) if wants(topic)) {
+                first = Some(Cursor { index, state: Arc::clone(before) });
+            }
+        }
+        first
     }
 
     /// Where a reader joins that resumes at `position`, so that it misses nothing on the topics that it `wants`. If

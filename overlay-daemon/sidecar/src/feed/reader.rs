@@ -49,7 +49,12 @@ impl Reader {
     pub(crate) async fn open(feeds: Arc<Feeds>, interest: Interest, start: Start) -> Result<Self, Problem> {
         let now = feeds.unix_ms();
         let (feed, point) = match start {
-            Start::Now => feeds.live(&interest, None).map(|(feed, point)| (feed, point.since(now)))?,
+            Start::Now => {
+                let feed = feeds.live(&interest, None)?;
+                feed.buffer().expire(now);
+                let point = feed.buffer().events.seek_start(|topic| interest.topics.contains(topic), now);
+                (feed, point.since(now))
+            }
             _ => feeds.replay(&interest, start, None, true)?,
         };
         let cursor = subscriber::Reader::new(point, interest.topics.len(), now);
@@ -184,7 +189,7 @@ impl Reader {
         if !self.feeds.may_share(&self.interest) {
             return;
         }
-        let Ok((live, _)) = self.feeds.live(&self.interest, self.live.as_ref()) else { return };
+        let Ok(live) = self.feeds.live(&self.interest, self.live.as_ref()) else { return };
         self.live = Some(Arc::clone(&live));
         let wants = |topic: &_| self.interest.topics.contains(topic);
         let has_moved = !Arc::ptr_eq(&live, &self.feed) && self.cursor.move_to(&live.buffer().events, wants, is_quiet);

@@ -108,11 +108,7 @@ impl Feeds {
     }
 
     /// The newest live feed, if it covers the topics, or else a new one. `known` is one that does cover them.
-    pub(super) fn live(
-        &self,
-        interest: &Interest,
-        known: Option<&Arc<Feed>>,
-    ) -> Result<(Arc<Feed>, JoinPoint), Problem> {
+    pub(super) fn live(&self, interest: &Interest, known: Option<&Arc<Feed>>) -> Result<Arc<Feed>, Problem> {
         let mut live = self.shared(interest);
         live.retain(|feed| feed.is_live());
         match live.last() {
@@ -121,13 +117,11 @@ impl Feeds {
             {
                 // A newer one may have ended before any reader moved there.
                 feed.buffer().set_superseded(false);
-                let now = self.unix_ms();
-                let point = feed.buffer().events.seek_start(|topic| interest.topics.contains(topic), now);
-                Ok((Arc::clone(feed), point))
+                Ok(Arc::clone(feed))
             }
             _ => {
                 let topics = interest.feed_topics(&live, live.len() >= MANY_LIVE);
-                let newest = self.open(interest, topics, Start::Now, self.doubt(Cause::Disconnected))?;
+                let (newest, _) = self.open(interest, topics, Start::Now, self.doubt(Cause::Disconnected))?;
                 live.iter().for_each(|feed| feed.buffer().set_superseded(true));
                 Ok(newest)
             }

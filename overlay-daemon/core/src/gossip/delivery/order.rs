@@ -23,8 +23,8 @@ use crate::time::Millis;
 /// How long a push may be under way. A message that is older than this when a later one of its flow is delivered is too
 /// late.
 const LATE_MS: u64 = 500;
-/// How many messages may be missing between two of a flow. A message that skips more is taken for an invention. If it
-/// were delivered, subscribers would drop the real messages after it as old.
+/// How many messages may be missing between two of a flow once the wait is over. A message that skips more is taken
+/// for an invention. If it were delivered, subscribers would drop the real messages after it as old.
 const MAX_MISSED: u64 = 10_000;
 /// How many more may be missing for each millisecond between the two.
 const MAX_MISSED_PER_MS: u64 = 100;
@@ -87,7 +87,7 @@ pub(super) enum Turn {
     Now,
     /// It does not follow the last delivered message. The value is the number of messages between the two.
     AfterMissing(u64),
-    /// So many messages lie between the last delivered one and it, that it counts as an invention unless they come.
+    /// It is implausibly far ahead. It waits like any other, and is refused if it is still too far ahead then.
     AfterTooMany,
     /// It is not the first of its flow, but no earlier one is known.
     AfterUnknown,

@@ -20,7 +20,7 @@ fn a_message_that_is_far_ahead_waits_for_the_backlog() {
     assert!(delivered.into_iter().eq(1..=LAST));
 }
 
-/// The second message is refused, since it claims a number that does not follow that of the first.
+/// A message is refused if it claims a number that does not follow that of its predecessor.
 #[test]
 fn the_successor_of_a_refused_message_does_not_overtake_the_backlog() {
     let mut test = Scripted::new(1);

@@ -301,22 +301,28 @@ fn started(buffer: &Buffer<()>, wants: bool, now: u64) -> String {
 
 #[test]
 fn a_new_subscription_gets_the_recent_messages_that_its_first_position_does_not_cover() {
-    let live = feed_with_overtakers();
-    assert_eq!(started(&live, true, EPOCH + 10), "2 3");
+    let mut live = feed_with_overtakers();
+    let first_position = Reader::new(live.seek_start(|_| true, EPOCH + 10), 1, EPOCH).position();
+    assert_eq!((first_position.counts, first_position.is_exact), (Some(counts(&[(1, 1)])), true));
+    push(&mut live, 4, Some(serial(1, 2)), inexact_after(4, &[(1, 2)]));
+    assert_eq!(started(&live, true, EPOCH + 10), "2 3 4");
     assert_eq!(started(&live, false, EPOCH + 10), "", "they are on other topics");
-    assert_eq!(started(&live, true, EPOCH + 2_000), "", "they are old");
+    assert_eq!(started(&live, true, EPOCH + 1_003), "", "the first of them is old");
 }
 
 #[test]
 fn a_new_subscription_begins_after_exact_counts_a_gap_and_a_change_of_doubt() {
     let inexact = inexact_after(3, &[(1, 1)]);
     let gap = (Item::Gap { missed: 0, topic: None }, 0);
-    for (item, position, doubt) in
-        [(None, exact_after(3, &[(1, 4)]), None), (Some(gap), inexact.clone(), None), (None, inexact, Some(PARTITION))]
-    {
+    for (item, position, doubt, case) in [
+        (None, exact_after(3, &[(1, 4)]), None, "exact counts"),
+        (None, Position::uncounted(EPOCH, None), None, "no counts"),
+        (Some(gap), inexact.clone(), None, "a gap"),
+        (None, inexact, Some(PARTITION), "a doubt"),
+    ] {
         let mut live = feed_with_overtakers();
         live.advance(item, position, doubt, EPOCH + 5);
-        assert_eq!(started(&live, true, EPOCH + 10), "");
+        assert_eq!(started(&live, true, EPOCH + 10), "", "{case}");
     }
 }
 

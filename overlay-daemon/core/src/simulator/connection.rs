@@ -335,6 +335,7 @@ impl Connection {
         trace!(network, "client {} gets {} {:?}", self.host, frame.code, frame.payload);
         let is_expected = match frame.code {
             200 | 429 | 503 => true,
+            400 if is_too_late(frame) => true,
             400 | 409 => frame.app == AppProto::VALUES,
             _ => false,
         };
@@ -404,4 +405,10 @@ impl Connection {
         self.state = State::Closed { dials_at: network.now + delay_ms };
         self.backoff_ms = MAX_BACKOFF_MS.min(2 * self.backoff_ms);
     }
+}
+
+/// Whether a daemon refuses a repeated message, because it has delivered later ones. The publisher judges whether that
+/// was justified.
+pub(super) fn is_too_late(frame: &Frame) -> bool {
+    frame.code == 400 && String::from_utf8_lossy(&frame.payload).contains("later messages of this publisher")
 }

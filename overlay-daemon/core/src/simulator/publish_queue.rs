@@ -172,13 +172,25 @@ impl PublishQueue {
 
     /// Drops the messages that a daemon may have, if all have timed out. Returns whether it did.
     pub(super) fn give_up(&mut self) -> bool {
-        let unanswered = self.messages.iter().take_while(|message| message.may_be_accepted).count().max(self.sent);
+        let unanswered = self.unanswered();
         if unanswered == 0 || self.messages.range(..unanswered).any(|message| message.deadline.is_some()) {
             return false;
         }
-        self.messages.drain(..unanswered);
+        self.give_up_sent();
+        true
+    }
+
+    /// Drops the messages that a daemon may have. Returns the first of them.
+    pub(super) fn give_up_sent(&mut self) -> MessageIndex {
+        let first = self.messages[0].index;
+        self.messages.drain(..self.unanswered());
         self.sent = 0;
         self.rejected = 0;
-        true
+        first
+    }
+
+    /// How many messages a daemon may have.
+    fn unanswered(&self) -> usize {
+        self.messages.iter().take_while(|message| message.may_be_accepted).count().max(self.sent)
     }
 }

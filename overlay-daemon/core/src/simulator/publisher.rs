@@ -2,7 +2,8 @@
 //! are, as the client library does: it repeats a message that has no answer, at another daemon if need be, and counts
 //! only 200 as accepted.
 
-use super::connection::{Connection, Notice};
+use super::connection::{Connection, Notice, is_too_late};
+use super::excuses::Loss;
 use super::ground_truth::{GroundTruth, MessageIndex, PublisherMove};
 use super::load::{Caller, DEFAULT_TIMEOUT_MS};
 use super::network::{Host, Input, Network};
@@ -157,6 +158,7 @@ impl Publisher {
                 let id = MessageId(frame.payload[..].try_into().unwrap());
                 self.handle_accepted(id, network, truth);
             }
+            Some(Notice::Frame(frame)) if is_too_late(&frame) => self.handle_too_late(network, truth),
             Some(Notice::Frame(frame)) => self.handle_rejection(&frame, network),
             Some(Notice::Lost) => self.handle_disconnect(),
             Some(Notice::Pong(_) | Notice::Finished(_)) | None => {}
@@ -185,6 +187,18 @@ impl Publisher {
                 self.enqueue(size, call, now, truth);
             }
         }
+    }
+
+    /// A repeated message comes after later ones. That is justified only if a daemon may have evicted it meanwhile. The
+    /// library then gives up all that it has sent, and goes on as a new publisher.
+    fn handle_too_late(&mut self, network: &mut Network, truth: &GroundTruth) {
+        let now = network.now;
+        let index = self.queue.give_up_sent();
+        let loss = truth.loss(index, truth.log_filled_since(), ProcessSet::ALL, now);
+        assert!(matches!(loss, Some(Loss::Expired | Loss::Evicted)), "{now}: message {index} is too late: {loss:?}");
+        self.connection.end_stream(network);
+        self.stream = Stream::Closed;
+        self.take_new_nonce(network);
     }
 
     /// The daemon has rejected a message or the stream, or has ended the stream.

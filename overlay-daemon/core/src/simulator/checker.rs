@@ -24,6 +24,8 @@ struct Beginning {
     /// tell its old messages from new ones. So during a disturbance, the set shrinks to what the application's daemons
     /// have heard of.
     known_holders: ProcessSet,
+    /// [`GroundTruth::lost_retirements`] at that time. The application's positions can rely only on later ones.
+    lost_retirements: ProcessSet,
 }
 
 /// A gap that the application was told.
@@ -124,7 +126,8 @@ impl Checker {
         // A daemon in doubt lets messages wait for their predecessors, and a new subscription gets those that overtake.
         let undisturbed_until = truth.disturbed_since.unwrap_or(now).min(truth.two_down_since.unwrap_or(now));
         let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(DELAY_MS);
-        self.beginning = Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL });
+        let lost_retirements = truth.lost_retirements;
+        self.beginning = Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL, lost_retirements });
         let is_own_history = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
         truth.coverage.history += truth.messages.iter().filter(is_own_history).count() as u64;
     }
@@ -133,6 +136,13 @@ impl Checker {
         let Some(beginning) = self.beginning else { return false };
         let is_old = message.accepted_at.is_some_and(|at| at < beginning.history_until);
         is_old && message.holders.is_subset_of(beginning.known_holders)
+    }
+
+    /// Whether its position may have left out the origin of this message, for a retirement that is lost since. The
+    /// message then comes as new, which is a limit of the promise.
+    fn has_lost_retirement(&self, message: &Message, truth: &GroundTruth) -> bool {
+        let Some(beginning) = self.beginning else { return false };
+        message.holders.overlaps(truth.lost_retirements.without(beginning.lost_retirements))
     }
 
     /// The application has a position with counts. Only the first such position matters.
@@ -203,7 +213,8 @@ impl Checker {
         let name = &self.name;
         let message = &truth.messages[index];
         assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {index} {message:?}");
-        assert!(!self.is_history(message), "{now}: {name} gets history: {index} {message:?}");
+        let is_unwanted = self.is_history(message) && !self.has_lost_retirement(message, truth);
+        assert!(!is_unwanted, "{now}: {name} gets history: {index} {message:?}");
         let is_new = self.subscription.delivered.insert(index);
         assert!(is_new, "{now}: {name} gets a message twice: {index} {message:?}");
         let previous = self.subscription.last_by_publisher.insert(message.publisher, index);

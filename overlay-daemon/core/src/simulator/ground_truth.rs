@@ -92,6 +92,9 @@ pub(super) struct GroundTruth {
     drained: ProcessSet,
     /// The processes that have a successor on the same host.
     pub(super) replaced: ProcessSet,
+    /// The processes that were replaced by the time that only one daemon was left during a cut. That one may have missed
+    /// their retirements, which are then lost.
+    pub(super) lost_retirements: ProcessSet,
     /// The processes whose predecessor on the same host has drained.
     pub(super) started_after_drain: ProcessSet,
     /// The first process of each newcomer.
@@ -130,6 +133,7 @@ impl GroundTruth {
             heard_by_survivors: ProcessSet::EMPTY,
             drained: ProcessSet::EMPTY,
             replaced: ProcessSet::EMPTY,
+            lost_retirements: ProcessSet::EMPTY,
             started_after_drain: ProcessSet::EMPTY,
             added: ProcessSet::EMPTY,
             latest_process: [ProcessSet::EMPTY; MAX_DAEMONS],
@@ -171,6 +175,9 @@ impl GroundTruth {
 
     pub(super) fn handle_end(&mut self, daemon: Host) {
         self.living = self.living.without(self.latest_process[daemon]);
+        if self.living.is_single() && self.disturbed_since.is_some() {
+            self.lost_retirements.add(self.replaced);
+        }
     }
 
     /// Records a message that has not been sent yet.

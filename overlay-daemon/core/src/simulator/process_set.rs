@@ -30,6 +30,10 @@ impl ProcessSet {
         Self(self.0 & other.0)
     }
 
+    pub(super) fn is_single(self) -> bool {
+        self.0.is_power_of_two()
+    }
+
     pub(super) fn overlaps(self, other: Self) -> bool {
         self.intersection(other) != Self::EMPTY
     }

@@ -153,3 +153,22 @@ fn the_message_of_a_missing_daemon_is_not_given_up_before_a_cut_can_be_noticed()
     let unnoticed_ms = [0, 1_000, 2_000, 3_000, 4_000].map(hide_last_holder);
     assert!(unnoticed_ms.iter().any(|ms| *ms > 6_000), "{unnoticed_ms:?}");
 }
+
+/// This is a limit of the promise.
+#[test]
+fn an_old_message_comes_as_new_if_only_a_daemon_that_missed_the_retirement_of_its_origin_survives() {
+    let mut world = started(mesh(3, Gaps::Allowed));
+    let publisher = world.add_publisher("news", At::Only(2), None);
+    world.publish(publisher, 1, SMALL);
+    world.run(1_000);
+    world.crash(2, Crash::Process);
+    world.start(2);
+    world.run(3_000);
+    world.cut(&[1], &[0, 2]);
+    world.run(45_000);
+    let application = subscribe_with_library(&mut world, At::Only(0));
+    assert_got(&mut world, [application], 0);
+    world.crash_together(&[0, 2], Crash::Process);
+    world.finish();
+    assert_got_with_gap(&mut world, [application], 1);
+}

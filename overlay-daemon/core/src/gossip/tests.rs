@@ -11,6 +11,7 @@ mod scripted;
 mod absence;
 mod bookkeeping;
 mod calm;
+mod confirmations;
 mod false_claims;
 mod flood;
 mod full_links;

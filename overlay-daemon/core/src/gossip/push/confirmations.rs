@@ -189,12 +189,15 @@ impl Confirmations {
 /// Notes in the log and in the ledger that a second daemon has a message.
 fn mark_confirmed(cx: &mut Context, id: MessageId) {
     let Some(entry) = cx.log.get_mut(&id) else { return };
-    let Some(message) = entry.message() else { return };
     if entry.is_confirmed {
         return;
     }
-    if let Some(ledger) = cx.ledgers.get_mut(&entry.tenant) {
-        ledger.handle_confirmed(message.label.serial.number);
+    // A repeated message may have come from a peer first, and then has only that peer's number.
+    let own_serial = entry.serials().find(|serial| serial.origin == cx.daemon);
+    if let Some(serial) = own_serial
+        && let Some(ledger) = cx.ledgers.get_mut(&entry.tenant)
+    {
+        ledger.handle_confirmed(serial.number);
     }
     entry.is_confirmed = true;
 }

@@ -167,12 +167,21 @@ impl Scripted {
         test
     }
 
-    pub(super) fn connect(&mut self, Peer { origin, name }: Peer, version: PeerVersion) -> LinkId {
+    pub(super) fn connect(&mut self, peer: Peer, version: PeerVersion) -> LinkId {
+        self.connect_at(peer, version, Proximity::Apart)
+    }
+
+    pub(super) fn connect_at(
+        &mut self,
+        Peer { origin, name }: Peer,
+        version: PeerVersion,
+        proximity: Proximity,
+    ) -> LinkId {
         let remote = Remote {
             daemon: origin,
             name,
             version,
-            proximity: Proximity::Apart,
+            proximity,
             silence_timeout_ms: u64::MAX,
             fresh_ms: u64::MAX,
             knows_overdue: false,

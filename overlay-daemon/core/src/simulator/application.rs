@@ -121,6 +121,8 @@ impl Application {
         }
         if !first_position.has_counts() && self.cause() == Some(Cause::Isolated) {
             self.checker.handle_counts_from_isolated_daemon();
+        } else if !first_position.has_counts() {
+            self.checker.handle_counts_after_time(truth);
         } else {
             self.checker.handle_counts(truth);
         }

@@ -153,6 +153,20 @@ impl Checker {
         }
     }
 
+    /// An application that began at a time has a position with counts, which end the filter by time. If daemons have
+    /// ended together during a cut, the others may lack their messages, and so can't tell their age. Those then come
+    /// as new with the daemon that was cut off, which is a limit of the promise.
+    pub(super) fn handle_counts_after_time(&mut self, truth: &GroundTruth) {
+        let may_lack_history = truth.disturbed_since.is_some() && truth.two_down_since.is_some();
+        if !self.has_counts
+            && may_lack_history
+            && let Some(beginning) = &mut self.beginning
+        {
+            beginning.known_holders = beginning.known_holders.intersection(truth.living);
+        }
+        self.handle_counts(truth);
+    }
+
     /// An application that began at a time has a position with counts from an isolated daemon. If these are its first
     /// counts, they end the filter by time before that daemon could fetch the old messages. So it may get any history,
     /// which is a limit of the promise.

@@ -23,6 +23,7 @@ on_both_profiles!(
 struct Target {
     mesh: Mesh,
     daemon: Daemon,
+    peer: Daemon,
 }
 
 impl Target {
@@ -33,8 +34,10 @@ impl Target {
     fn start_with(profile: Profile, more: &str) -> Result<Self> {
         let spec = format!("replicas: 2, readiness: {{minPeers: 1}}{more}");
         let mesh = Mesh::start(&one_mesh("two", profile, &spec))?;
-        let daemon = mesh.ready()?.remove(0);
-        Ok(Self { mesh, daemon })
+        let mut daemons = mesh.ready()?;
+        let daemon = daemons.remove(0);
+        let peer = daemons.remove(0);
+        Ok(Self { mesh, daemon, peer })
     }
 
     /// Replaces text in `overlay.toml`.
@@ -55,11 +58,32 @@ impl Target {
         wait::until_true(&format!("another {which} to run"), || Ok(self.running_hash(which)? != old))
     }
 
-    /// The id of the session with the peer.
-    fn peer_session(&self) -> Result<Value> {
+    /// The id of the newest session with the peer.
+    fn peer_session(&self) -> Result<u64> {
         let status = report(&self.daemon.socket, None)?;
         let sessions = status["sessions"].as_array().context("no sessions")?;
-        Ok(sessions.iter().find(|session| session["kind"] == "peer").context("no peer")?["id"].clone())
+        let with_peer = sessions.iter().filter(|session| session["kind"] == "peer");
+        with_peer.filter_map(|session| session["id"].as_u64()).max().context("no peer")
+    }
+
+    /// Returns the id of a session with the peer that nothing will replace.
+    ///
+    /// Both daemons dial when they start, and the slower dial may replace the first session at any time. So this daemon
+    /// gets an address at which nothing listens, and the peer starts again.
+    fn lasting_peer_session(&self) -> Result<u64> {
+        let path = self.daemon.file("peers-two-0.toml");
+        let text = fs::read_to_string(&path)?;
+        let old = self.running_hash("peers")?;
+        replace(&path, text.replace(&self.peer.address.to_string(), "127.0.0.1:1"))?;
+        self.wait_for_change("peers", &old)?;
+
+        let killed = self.mesh.process_of(&self.peer)?;
+        kill_process(killed, Signal::KILL)?;
+        wait::until_true("the peer to start again", || {
+            let is_replaced = self.mesh.process_of(&self.peer).is_ok_and(|process| process != killed);
+            Ok(is_replaced && self.peer.is_ready())
+        })?;
+        self.peer_session()
     }
 
     fn failed_reloads(&self) -> Result<f64> {
@@ -74,7 +98,7 @@ impl Target {
 fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
     let old = target.running_hash("config")?;
-    let session = target.peer_session()?;
+    let session = target.lasting_peer_session()?;
     let rate = match profile {
         Profile::Micronode => 200,
         Profile::Macronode => 500,
@@ -127,7 +151,7 @@ fn a_removed_peer_drains_and_can_return(profile: Profile) -> Result<()> {
 fn settings_that_need_a_restart_are_counted_once(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
     let old = target.running_hash("config")?;
-    let session = target.peer_session()?;
+    let session = target.lasting_peer_session()?;
     target.edit_config("delay_ms = 0", "delay_ms = 7")?;
     target.wait_for_failed_reloads(1.0)?;
     ensure!(target.running_hash("config")? == old, "a setting that needs a restart is reported as running");

@@ -69,6 +69,8 @@ pub(crate) use links::LinkSet;
 pub use links::{LinkId, MAX_LINKS, PeerVersion, Remote};
 pub use message::Message;
 pub(crate) use overview::Overview;
+#[cfg(test)]
+pub(crate) use publish::STALE;
 pub(crate) use situation::Situation;
 pub(crate) use state::announce_timer::MAX_ANNOUNCE_MS;
 pub use state::context::GossipStats;

@@ -35,7 +35,7 @@ const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
     500,
 );
-const STALE: Rejection =
+pub(crate) const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");
 
 /// Publishes a message. Its outcome says whether it is confirmed already.

@@ -119,10 +119,9 @@ impl Application {
         if position.counts.is_none() {
             return;
         }
-        if !first_position.has_counts() && self.cause() == Some(Cause::Isolated) {
-            self.checker.handle_counts_from_isolated_daemon();
-        } else if !first_position.has_counts() {
-            self.checker.handle_counts_after_time(truth);
+        let may_lack_history = || self.cause() == Some(Cause::Isolated) || self.checker.is_cut_off_from_history(truth);
+        if !first_position.has_counts() && may_lack_history() {
+            self.checker.handle_counts_without_history();
         } else {
             self.checker.handle_counts(truth);
         }

@@ -9,8 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::Drift;
+use super::connection::Connection;
 use super::excuses::{Exemption, Separation};
 use super::ground_truth::{DELAY_MS, Gaps, GroundTruth, Message, MessageIndex};
+use super::network::Host;
 use super::process_set::ProcessSet;
 
 /// What the first position of an application means for the checks.
@@ -24,8 +26,8 @@ struct Beginning {
     /// tell its old messages from new ones. So during a disturbance, the set shrinks to what the application's daemons
     /// have heard of.
     known_holders: ProcessSet,
-    /// [`GroundTruth::lost_retirements`] at that time. The application's positions can rely only on later ones.
-    lost_retirements: ProcessSet,
+    /// [`GroundTruth::doubtful_retirements`] at that time. The application's positions can rely only on later ones.
+    doubtful_retirements: ProcessSet,
 }
 
 /// A gap that the application was told.
@@ -87,6 +89,8 @@ pub(super) struct Checker {
     /// What `overtaking_topics` held when it last resumed. On these topics, the subscription can't tell a message that
     /// it has had from a lost one.
     ambiguous_topics: BTreeSet<&'static str>,
+    /// The daemon that last served it.
+    daemon: Option<Host>,
     /// The processes that any of its daemons had heard of.
     heard: ProcessSet,
     /// The processes that its present daemon has heard of.
@@ -110,15 +114,21 @@ impl Checker {
             may_skip_until: 0,
             overtaking_topics: BTreeSet::new(),
             ambiguous_topics: BTreeSet::new(),
+            daemon: None,
             heard: ProcessSet::EMPTY,
             heard_by_daemon: ProcessSet::EMPTY,
         }
     }
 
-    /// Records what the application's present daemon has heard of.
-    pub(super) fn hear(&mut self, heard_by_daemon: ProcessSet) {
-        self.heard.add(heard_by_daemon);
-        self.heard_by_daemon = heard_by_daemon;
+    /// Records the application's present daemon, and what that has heard of.
+    pub(super) fn hear(&mut self, connection: &Connection) {
+        self.daemon = connection.daemon().or(self.daemon);
+        self.heard.add(connection.heard);
+        self.heard_by_daemon = connection.heard;
+    }
+
+    pub(super) fn is_cut_off_from_history(&self, truth: &GroundTruth) -> bool {
+        self.daemon.is_some_and(|daemon| truth.is_cut_off_from_history(daemon))
     }
 
     /// The application gets its first position, from a feed that was last up to date at `up_to_date_at`.
@@ -126,8 +136,9 @@ impl Checker {
         // A daemon in doubt lets messages wait for their predecessors, and a new subscription gets those that overtake.
         let undisturbed_until = truth.disturbed_since.unwrap_or(now).min(truth.two_down_since.unwrap_or(now));
         let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(DELAY_MS);
-        let lost_retirements = truth.lost_retirements;
-        self.beginning = Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL, lost_retirements });
+        let doubtful_retirements = truth.doubtful_retirements;
+        self.beginning =
+            Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL, doubtful_retirements });
         let is_own_history = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
         truth.coverage.history += truth.messages.iter().filter(is_own_history).count() as u64;
     }
@@ -138,11 +149,11 @@ impl Checker {
         is_old && message.holders.is_subset_of(beginning.known_holders)
     }
 
-    /// Whether its position may have left out the origin of this message, for a retirement that is lost since. The
-    /// message then comes as new, which is a limit of the promise.
-    fn has_lost_retirement(&self, message: &Message, truth: &GroundTruth) -> bool {
+    /// Whether the mesh may have lost the retirement of a holder of this message, after the application's position had
+    /// left that holder out. The message then comes as new, which is a limit of the promise.
+    fn may_have_lost_retirement(&self, message: &Message, truth: &GroundTruth) -> bool {
         let Some(beginning) = self.beginning else { return false };
-        message.holders.overlaps(truth.lost_retirements.without(beginning.lost_retirements))
+        message.holders.overlaps(truth.doubtful_retirements.without(beginning.doubtful_retirements))
     }
 
     /// The application has a position with counts. Only the first such position matters.
@@ -153,24 +164,10 @@ impl Checker {
         }
     }
 
-    /// An application that began at a time has a position with counts, which end the filter by time. If daemons have
-    /// ended together during a cut, the others may lack their messages, and so can't tell their age. Those then come
-    /// as new with the daemon that was cut off, which is a limit of the promise.
-    pub(super) fn handle_counts_after_time(&mut self, truth: &GroundTruth) {
-        let may_lack_history = truth.disturbed_since.is_some() && truth.two_down_since.is_some();
-        if !self.has_counts
-            && may_lack_history
-            && let Some(beginning) = &mut self.beginning
-        {
-            beginning.known_holders = beginning.known_holders.intersection(truth.living);
-        }
-        self.handle_counts(truth);
-    }
-
-    /// An application that began at a time has a position with counts from an isolated daemon. If these are its first
-    /// counts, they end the filter by time before that daemon could fetch the old messages. So it may get any history,
-    /// which is a limit of the promise.
-    pub(super) fn handle_counts_from_isolated_daemon(&mut self) {
+    /// An application that began at a time has a position with counts, from a daemon that a cut has kept from the old
+    /// messages. If these are its first counts, they end the filter by time before that daemon could fetch those
+    /// messages. So it may get any history, which is a limit of the promise.
+    pub(super) fn handle_counts_without_history(&mut self) {
         if self.has_counts {
             return;
         }
@@ -227,7 +224,7 @@ impl Checker {
         let name = &self.name;
         let message = &truth.messages[index];
         assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {index} {message:?}");
-        let is_unwanted = self.is_history(message) && !self.has_lost_retirement(message, truth);
+        let is_unwanted = self.is_history(message) && !self.may_have_lost_retirement(message, truth);
         assert!(!is_unwanted, "{now}: {name} gets history: {index} {message:?}");
         let is_new = self.subscription.delivered.insert(index);
         assert!(is_new, "{now}: {name} gets a message twice: {index} {message:?}");

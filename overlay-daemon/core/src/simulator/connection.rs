@@ -8,6 +8,7 @@ use super::process_set::ProcessSet;
 use crate::control::{Hello, HelloReply, json, parse};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::freshness::{EARLY_PING_MS, PING_MS};
+use crate::gossip::STALE;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::VERSION;
 
@@ -410,5 +411,5 @@ impl Connection {
 /// Whether a daemon refuses a repeated message, because it has delivered later ones. The publisher judges whether that
 /// was justified.
 pub(super) fn is_too_late(frame: &Frame) -> bool {
-    frame.code == 400 && String::from_utf8_lossy(&frame.payload).contains("later messages of this publisher")
+    frame.code == 400 && String::from_utf8_lossy(&frame.payload).contains(STALE.message)
 }

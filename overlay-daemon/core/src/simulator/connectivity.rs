@@ -215,8 +215,7 @@ impl Connectivity {
     pub(super) fn advance(&self, now: u64, truth: &mut GroundTruth) {
         self.record_unreachable(now, truth);
         if self.is_settled(now) {
-            truth.disturbed_since = None;
-            truth.two_down_since = None;
+            truth.handle_settled();
         }
     }
 

@@ -92,9 +92,12 @@ pub(super) struct GroundTruth {
     drained: ProcessSet,
     /// The processes that have a successor on the same host.
     pub(super) replaced: ProcessSet,
-    /// The processes that were replaced by the time that only one daemon was left during a cut. That one may have missed
-    /// their retirements, which are then lost.
-    pub(super) lost_retirements: ProcessSet,
+    /// The processes that had been replaced when the mesh was last settled. Every daemon knows their retirements.
+    retired: ProcessSet,
+    /// The processes whose retirements may be lost: all daemons have ended but one, which a cut may have kept from them.
+    pub(super) doubtful_retirements: ProcessSet,
+    /// The processes that surely have the old messages. They ran before the first one, or when the mesh was last settled.
+    with_history: ProcessSet,
     /// The processes whose predecessor on the same host has drained.
     pub(super) started_after_drain: ProcessSet,
     /// The first process of each newcomer.
@@ -133,7 +136,9 @@ impl GroundTruth {
             heard_by_survivors: ProcessSet::EMPTY,
             drained: ProcessSet::EMPTY,
             replaced: ProcessSet::EMPTY,
-            lost_retirements: ProcessSet::EMPTY,
+            retired: ProcessSet::EMPTY,
+            doubtful_retirements: ProcessSet::EMPTY,
+            with_history: ProcessSet::EMPTY,
             started_after_drain: ProcessSet::EMPTY,
             added: ProcessSet::EMPTY,
             latest_process: [ProcessSet::EMPTY; MAX_DAEMONS],
@@ -161,6 +166,9 @@ impl GroundTruth {
         self.replaced.add(predecessor);
         self.latest_process[daemon] = process;
         self.living.add(process);
+        if self.messages.is_empty() {
+            self.with_history.add(process);
+        }
         self.retention = self.retention.min(retention);
         process
     }
@@ -175,9 +183,36 @@ impl GroundTruth {
 
     pub(super) fn handle_end(&mut self, daemon: Host) {
         self.living = self.living.without(self.latest_process[daemon]);
-        if self.living.is_single() && self.disturbed_since.is_some() {
-            self.lost_retirements.add(self.replaced);
+        let was_cut_off = |survivor| (0..MAX_DAEMONS).any(|other| self.was_unreachable(other, survivor));
+        if self.living.is_single() && self.hosts_of(self.living).any(was_cut_off) {
+            self.doubtful_retirements.add(self.replaced.without(self.retired));
         }
+    }
+
+    /// Records that the mesh has been whole for [`RECOVERY_MS`].
+    pub(super) fn handle_settled(&mut self) {
+        self.disturbed_since = None;
+        self.two_down_since = None;
+        self.retired = self.replaced;
+        self.with_history = self.living;
+    }
+
+    /// Whether a daemon is new, and has been cut off from all processes that surely have the old messages.
+    pub(super) fn is_cut_off_from_history(&self, daemon: Host) -> bool {
+        let is_new = !self.latest_process[daemon].overlaps(self.with_history);
+        let mut keepers = self.hosts_of(self.living.intersection(self.with_history));
+        is_new && self.disturbed_since.is_some() && keepers.all(|keeper| self.was_unreachable(keeper, daemon))
+    }
+
+    /// The daemons whose latest process is one of these.
+    fn hosts_of(&self, processes: ProcessSet) -> impl Iterator<Item = Host> {
+        (0..MAX_DAEMONS).filter(move |host| self.latest_process[*host].overlaps(processes))
+    }
+
+    /// Whether no path led from one daemon to another at some time of the present disturbance.
+    fn was_unreachable(&self, from: Host, to: Host) -> bool {
+        let Some(since) = self.disturbed_since else { return false };
+        self.last_unreachable_at.get(&(from, to)).is_some_and(|at| *at >= since)
     }
 
     /// Records a message that has not been sent yet.

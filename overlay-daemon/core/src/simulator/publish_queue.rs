@@ -176,17 +176,20 @@ impl PublishQueue {
         if unanswered == 0 || self.messages.range(..unanswered).any(|message| message.deadline.is_some()) {
             return false;
         }
-        self.give_up_sent();
+        self.give_up_unanswered();
         true
     }
 
-    /// Drops the messages that a daemon may have. Returns the first of them.
-    pub(super) fn give_up_sent(&mut self) -> MessageIndex {
-        let first = self.messages[0].index;
+    /// The oldest message, if it is a repeat of one that an earlier daemon may have accepted.
+    pub(super) fn oldest_repeat(&self) -> Option<MessageIndex> {
+        self.messages.front().filter(|message| message.may_be_accepted).map(|message| message.index)
+    }
+
+    /// Drops the messages that a daemon may have.
+    pub(super) fn give_up_unanswered(&mut self) {
         self.messages.drain(..self.unanswered());
         self.sent = 0;
         self.rejected = 0;
-        first
     }
 
     /// How many messages a daemon may have.

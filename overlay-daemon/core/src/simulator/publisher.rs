@@ -193,9 +193,10 @@ impl Publisher {
     /// library then gives up all that it has sent, and goes on as a new publisher.
     fn handle_too_late(&mut self, network: &mut Network, truth: &GroundTruth) {
         let now = network.now;
-        let index = self.queue.give_up_sent();
+        let Some(index) = self.queue.oldest_repeat() else { panic!("{now}: a message that is no repeat is too late") };
         let loss = truth.loss(index, truth.log_filled_since(), ProcessSet::ALL, now);
         assert!(matches!(loss, Some(Loss::Expired | Loss::Evicted)), "{now}: message {index} is too late: {loss:?}");
+        self.queue.give_up_unanswered();
         self.connection.end_stream(network);
         self.stream = Stream::Closed;
         self.take_new_nonce(network);

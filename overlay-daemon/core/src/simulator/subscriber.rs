@@ -187,7 +187,7 @@ impl Subscriber {
 
         let application = &mut self.applications[index];
         trace!(network, "{} reads feed {number}", application.checker.name);
-        application.checker.hear(feed.connection.heard);
+        application.checker.hear(&feed.connection);
         if !application.has_begun() {
             application.begin(&reader.position(), feed.up_to_date_at(network.now), network, truth);
         }
@@ -216,7 +216,7 @@ impl Subscriber {
         let feed = self.feeds.get_mut(&number).unwrap();
         let owner = self.applications.iter_mut().find(|application| application.feed() == Some(number));
         let Some(application) = owner else { return };
-        application.checker.hear(feed.connection.heard);
+        application.checker.hear(&feed.connection);
         if feed.has_started && !application.has_begun() {
             application.begin(&feed.subscription.position(time), network.now, network, truth);
         }
@@ -240,7 +240,7 @@ impl Subscriber {
         while let Source::Sidecar { feed: number, reader } = &mut application.source {
             let feed = &self.feeds[number];
             let is_live = *number == LIVE;
-            application.checker.hear(feed.connection.heard);
+            application.checker.hear(&feed.connection);
             match reader.read(feed.buffer(), is_wanted, unix_ms) {
                 Read::Item(Item::Gap { topic: None, .. }) if is_live => {
                     // The live feed may have counted messages on topics that this application does not want.

@@ -304,7 +304,7 @@ impl<T> Buffer<T> {
             }
             cursor = cursor.after(entry);
         }
-        // No doubt after this place is stale, since all are that of the head.
+        // Every entry from here on has the doubt of the head, so the reader need not skip a stale one.
         JoinPoint { head_index: start.index, cursor: start, ..self.seek_head() }
     }
 

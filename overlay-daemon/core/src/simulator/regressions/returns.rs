@@ -4,7 +4,7 @@ use super::{await_sessions, mesh, slow_down, subscribe_with_library};
 use crate::counts::Cause;
 use crate::simulator::application::UNTIL_RESUMED;
 use crate::simulator::clients::ApplicationId;
-use crate::simulator::directed::{assert_cause, assert_got, assert_got_with_gap, started};
+use crate::simulator::directed::{NEWS, assert_cause, assert_got, assert_got_with_gap, started};
 use crate::simulator::ground_truth::{CURRENT_MS, Gaps, RECOVERY_MS};
 use crate::simulator::network::Crash;
 use crate::simulator::publisher::{LARGE, SMALL};
@@ -170,5 +170,26 @@ fn an_old_message_comes_as_new_if_only_a_daemon_that_missed_the_retirement_of_it
     assert_got(&mut world, [application], 0);
     world.crash_together(&[0, 2], Crash::Process);
     world.finish();
+    assert_got_with_gap(&mut world, [application], 1);
+}
+
+/// This is a limit of the promise.
+#[test]
+fn an_old_message_comes_as_new_if_a_subscription_begins_while_only_a_paused_daemon_has_it() {
+    let mut world = started(mesh(4, Gaps::Allowed));
+    let publisher = world.add_publisher("news", At::Only(2), None);
+    world.publish(publisher, 1, LARGE);
+    world.run(5_000);
+    world.pause(2);
+    // The new daemons hear of the message, but do not get it.
+    world.crash_together(&[0, 3], Crash::Process);
+    slow_down(&mut world, &[1], &[0, 3], 20);
+    world.start(0);
+    world.start(3);
+    world.run(1_000);
+    world.crash(1, Crash::Process);
+    let application = world.add_library_application(NEWS, At::Only(0));
+    world.run_until("the cut is noticed", |world| world.application_ref(application).cause() == Some(Cause::Partition));
+    assert_eq!(world.finish().history, 1);
     assert_got_with_gap(&mut world, [application], 1);
 }

@@ -23,8 +23,8 @@ fn a_command_gets_the_default_mesh_and_its_exit_code_is_passed_on() -> Result<()
     let folder = runtime_folder()?;
     let script = r#"set -e
         curl --noproxy '*' -fsS -H "Authorization: Bearer $(cat token)" -d one $OVERLAY_URL/topics/news >&2
-        $CLIENT pub news two >&2
-        $CLIENT sub news --since 1m --count 2 | sort
+        "$CLIENT" pub news two >&2
+        "$CLIENT" sub news --since 1m --count 2 | sort
         exit 7"#;
     let arguments = ["--ready-timeout", "5m", "--token-file", "token", "--", "sh", "-c", script];
     let output = local(folder.path(), &arguments)?.output()?;
@@ -38,14 +38,14 @@ fn a_command_gets_the_default_mesh_and_its_exit_code_is_passed_on() -> Result<()
 fn runs_with_a_command_get_a_mesh_each() -> Result<()> {
     let folder = runtime_folder()?;
     let script = r#"set -e
-        $CLIENT value set owner first >&2
+        "$CLIENT" value set owner first >&2
         "$OPERATOR" local --token-file token -- true 2>&1 | grep -o "is running already"
         mkdir -m 700 overlay-3 && touch overlay-3/killed.mesh.lock overlay-3/killed.mesh.token-root
         "$OPERATOR" local --ready-timeout 5m -- sh -ec '
-            $CLIENT value set owner second >&2
-            $CLIENT status >&2
-            $CLIENT value get owner'
-        $CLIENT value get owner"#;
+            "$CLIENT" value set owner second >&2
+            "$CLIENT" status >&2
+            "$CLIENT" value get owner'
+        "$CLIENT" value get owner"#;
     let mut first = local(folder.path(), &["--ready-timeout", "5m", "--", "sh", "-c", script])?;
     let output = first.env("OPERATOR", programs::built("overlay-operator")?).output()?;
     ensure!(output.status.success() && output.stdout == b"is running already\nsecondfirst", "{output:?}");

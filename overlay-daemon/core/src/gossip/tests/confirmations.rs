@@ -5,8 +5,8 @@ use super::*;
 use crate::failure_domain::Proximity;
 use crate::record::Name;
 
-/// A message from a peer on the same node is not confirmed yet, and may be so later, as when its publisher repeats it. If
-/// the daemon then took the peer's number for its own, the whole mesh would wait for messages that don't exist.
+/// A message from a peer on the same node still needs a second holder. If the daemon took the peer's number for its own
+/// when that holder answers, the whole mesh would wait for messages that don't exist.
 #[test]
 fn the_ack_for_a_message_of_another_origin_says_nothing_about_the_own_numbers() {
     let mut test = Scripted::new(1);

@@ -116,11 +116,7 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
     says("trusted 2")?;
     sidecar.kill()?;
     says("untrusted 2")?;
-    let old = mesh.process_of(&daemon)?;
-    local_mesh::kill(old)?;
-    wait::until_true("another daemon", || {
-        Ok(mesh.process_of(&daemon).is_ok_and(|new| new != old) && daemon.is_ready())
-    })?;
+    mesh.restart_daemon(&daemon, Signal::KILL)?;
     export(r#"{"revoked/3": true}"#)?;
     let _sidecar = start_sidecar(&mesh, &daemon, &address)?;
     says("trusted 1")

@@ -77,12 +77,7 @@ impl Target {
         replace(&path, text.replace(&self.peer.address.to_string(), "127.0.0.1:1"))?;
         self.wait_for_change("peers", &old)?;
 
-        let killed = self.mesh.process_of(&self.peer)?;
-        kill_process(killed, Signal::KILL)?;
-        wait::until_true("the peer to start again", || {
-            let is_replaced = self.mesh.process_of(&self.peer).is_ok_and(|process| process != killed);
-            Ok(is_replaced && self.peer.is_ready())
-        })?;
+        self.mesh.restart_daemon(&self.peer, Signal::KILL)?;
         self.peer_session()
     }
 

@@ -193,6 +193,26 @@ impl Mesh {
         all.find(is_daemon).and_then(Pid::from_raw).context("the daemon does not run")
     }
 
+    /// Ends a daemon with a signal, and waits until its next process is ready.
+    ///
+    /// # Errors
+    /// It does not run, or does not come back.
+    pub fn restart_daemon(&self, daemon: &Daemon, signal: Signal) -> Result<()> {
+        let old = self.process_of(daemon)?;
+        kill_process(old, signal)?;
+        self.wait_for_successor(daemon, old)
+    }
+
+    /// Waits until a daemon is ready in another process than `old`.
+    ///
+    /// # Errors
+    /// It does not come back.
+    pub fn wait_for_successor(&self, daemon: &Daemon, old: Pid) -> Result<()> {
+        wait::until_true("the daemon to be back", || {
+            Ok(self.process_of(daemon).is_ok_and(|new| new != old) && daemon.is_ready())
+        })
+    }
+
     /// Replaces the manifest of a mesh that runs.
     ///
     /// # Errors

@@ -9,15 +9,7 @@ use overlay_protocol::grant::Claims;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::trust::{Authority, NODE};
 use overlay_tests::{daemon, http, objects, probe, profile, sanitizer, wait};
-use rustix::process::{Signal, kill_process};
-
-fn restart(mesh: &Mesh, daemon: &Daemon, signal: Signal) -> Result<()> {
-    let stopped = mesh.process_of(daemon)?;
-    kill_process(stopped, signal)?;
-    wait::until_true("the daemon to be back", || {
-        Ok(mesh.process_of(daemon).is_ok_and(|new| new != stopped) && daemon.is_ready())
-    })
-}
+use rustix::process::Signal;
 
 #[test]
 #[ignore = "takes long: tests/run processes"]
@@ -27,7 +19,7 @@ fn a_rolling_restart_of_micronodes_loses_no_object() -> Result<()> {
     let daemons = mesh.ready()?;
     let names = daemons.iter().zip(2_000_000..).map(|(daemon, size)| objects::put(&daemon.socket, size));
     let names: Vec<_> = names.collect::<Result<_>>()?;
-    daemons.iter().try_for_each(|daemon| restart(&mesh, daemon, Signal::TERM))?;
+    daemons.iter().try_for_each(|daemon| mesh.restart_daemon(daemon, Signal::TERM))?;
     names.into_iter().try_for_each(|name| objects::get(&daemons[2].socket, name))
 }
 
@@ -73,7 +65,7 @@ fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Re
             }
             for daemon in killed {
                 peak = peak.max(peak_mib(&mesh, daemon)?);
-                restart(&mesh, daemon, Signal::KILL)?;
+                mesh.restart_daemon(daemon, Signal::KILL)?;
                 // If a peer crashes before it has met the new process, the two have ended together, which causes a gap.
                 wait::until_true("the new process to meet its peers", || has_joined(daemon))?;
             }

@@ -122,9 +122,7 @@ fn a_value_whose_keepers_have_crashed_becomes_unknown_without_being_read() -> Re
     keepers.iter().try_for_each(|(_, process)| kill_process(*process, Signal::STOP))?;
     keepers.iter().try_for_each(|(_, process)| kill(*process))?;
     for (daemon, killed) in keepers {
-        wait::until_true("the daemon to be back", || {
-            Ok(models.mesh.process_of(daemon).is_ok_and(|new| new != killed) && daemon.is_ready())
-        })?;
+        models.mesh.wait_for_successor(daemon, killed)?;
     }
     models.expect_loss("prod", &content)
 }

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
+use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::sanitizer::clear_environment;
 use overlay_tests::{http, profile, programs, wait};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use ureq::Body;
 use ureq::http::{Request, Response};
@@ -172,11 +173,7 @@ fn a_watcher_gets_the_present_state_and_then_each_change_once_through_restarts()
     expect(json!({"type": "set", "key": "flags/a", "data": "2"}))?;
     expect(json!({"type": "synced", "current": true, "complete": true}))?;
     for (number, daemon) in app.daemons.iter().enumerate() {
-        let old = app.mesh.process_of(daemon)?;
-        local_mesh::kill(old)?;
-        wait::until_true("another process", || {
-            Ok(app.mesh.process_of(daemon).is_ok_and(|new| new != old) && daemon.is_ready())
-        })?;
+        app.mesh.restart_daemon(daemon, Signal::KILL)?;
         app.expect("PUT", "/values/flags/b", &number.to_string(), (200, ""))?;
         expect(json!({"key": "flags/b", "data": number.to_string()}))?;
     }

@@ -200,11 +200,7 @@ fn a_source_begins_again_if_the_mesh_forgets_while_it_reads() -> Result<()> {
             command.args(["--", "sh", "-c", export]).current_dir(folder);
         })?;
     wait::until_true("the export to begin", || source.check().map(|()| folder.join("began").exists()))?;
-    let old = target.mesh.process_of(daemon)?;
-    local_mesh::kill(old)?;
-    wait::until_true("another daemon", || {
-        Ok(target.mesh.process_of(daemon).is_ok_and(|new| new != old) && daemon.is_ready())
-    })?;
+    target.mesh.restart_daemon(daemon, Signal::KILL)?;
 
     let mut outdated = send("PUT", &format!("/values?prefix=a/*&version={version}"), r#"{"a/old": 1}"#)?;
     ensure!(outdated.status() == 409, "{}", outdated.body_mut().read_to_string()?);

@@ -209,13 +209,14 @@ tier_openapi() {
 # libraries COMMAND...: runs tests/libraries/run, on the programs that cargo has built.
 libraries() { OVERLAY_PROGRAMS=$builds/debug tests/libraries/run "$@"; }
 
-tier sdk ci,release "the libraries for Python, Node.js and Go: linters, types, and each package with its first example"
+tier sdk ci,release "the libraries for Python, Node.js and Go: linters, types, first examples, and programs for released versions"
 tier_sdk() {
     need_languages || return
     check "linters and types" libraries lint
     need_programs || return
     check "first examples" libraries suite -k the_built_package_runs_the_first_example
     check "the README's cache" libraries suite -k "survives_the_reconnect and threads"
+    check "programs for released versions" libraries released
 }
 
 tier sdk-suite on-demand,release "one suite judges those libraries while sidecars, tokens and the mesh fail"

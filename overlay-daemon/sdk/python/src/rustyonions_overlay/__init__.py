@@ -5,10 +5,12 @@ The manual is overlay-daemon/docs/libraries.md.
 
 from ._cache import AsyncCache, Cache
 from ._client import AsyncClient, Client
+from ._entries import CacheStats
 from ._publisher import AsyncPublisher, Publisher
 from ._sidecar import OverlayError
 from ._subscription import AsyncSubscription, Gap, Message, Subscription
-from ._values import Answer, Listing, Value, Watch
+from ._values import Answer, Listing, Value
+from ._watch import AsyncWatch, Watch
 
 __all__ = [
     "Answer",
@@ -16,7 +18,9 @@ __all__ = [
     "AsyncClient",
     "AsyncPublisher",
     "AsyncSubscription",
+    "AsyncWatch",
     "Cache",
+    "CacheStats",
     "Client",
     "Gap",
     "Listing",

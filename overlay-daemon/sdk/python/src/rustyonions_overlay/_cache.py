@@ -2,140 +2,51 @@
 
 import inspect
 import math
-import time
-from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Sequence
+from enum import Enum
 from typing import Generic, TypeVar
 
-from ._encoding import JSON, check_seconds, encode_json
+from ._encoding import check_seconds, plain
+from ._entries import CacheStats, Entries, Entry, Load
+from ._outbox import Outbox
 from ._process import PerProcess
-from ._publisher import publish_request
-from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar
-from ._stream import Connection, Event, Follower, stream_request
-from ._subscription import GAP, handle_notice, is_pack
+from ._sidecar import TIMEOUT, Sidecar
+from ._waiting import Sleeps, Wake, block, suspend
 
 V = TypeVar("V")
 
 _ASYNC_LOADER = "the loader is asynchronous: use the cache of an AsyncClient"
 
 
-def _check_key(key: str, advice: str = "") -> None:
+def _checked_key(key: str, advice: str = "") -> str:
     # With another type, no message could ever name the key.
     if not isinstance(key, str):
         raise TypeError(f"the keys of a cache are strings{advice}")
-
-
-def _invalidated_keys(event: Event) -> list[str] | None:
-    """Returns None unless the message is an array of strings, or a pack of such arrays and strings."""
-    keys = event.get("data")
-    if is_pack(event):
-        keys = [key for item in event["data"] for key in (item if isinstance(item, list) else [item])]
-    return keys if isinstance(keys, list) and all(isinstance(key, str) for key in keys) else None
-
-
-@dataclass(slots=True)
-class _Entry(Generic[V]):
-    value: V
-    expires: float
-
-
-class _Entries(Follower, Generic[V]):
-    """The cache of one process. When it is full, it evicts the least recently used entry."""
-
-    def __init__(self, sidecar: Sidecar, topic: str, max_entries: int, ttl: float) -> None:
-        super().__init__(sidecar, [topic])
-        self._topic = topic
-        self._max_entries = max_entries
-        self._ttl = ttl
-        self._position = ""
-        self._entries: OrderedDict[str, _Entry[V]] = OrderedDict()
-        # A ticket for each key that is being loaded. An invalidation removes it, so that the result is not kept.
-        self._tickets: dict[str, object] = {}
-
-    def connect(self, timeout: float) -> Connection:
-        if not self._position:
-            self.drop(None)
-        query = [("topic", self._topic), ("after", self._position)]
-        try:
-            return Connection(self.sidecar.send(stream_request("/messages", query, timeout, self.closed)))
-        except OverlayError as error:
-            # After a rollback, the sidecar may not understand the position.
-            if error.status == 400:
-                self._position = ""
-            raise
-
-    def handle(self, event: Event, connection: Connection) -> None:
-        # Repeats are not skipped, because a publisher may use an id again.
-        if "overlaytopic" in event:
-            self.drop(_invalidated_keys(event))
-        elif event["type"] == GAP:
-            self.drop(None)
-        else:
-            handle_notice(event, connection)
-        self._position = event["overlayposition"]
-
-    def drop(self, keys: Sequence[str] | None) -> None:
-        """None stands for all keys."""
-        with self.lock:
-            if keys is None:
-                self._entries.clear()
-                self._tickets.clear()
-            for key in keys or ():
-                self._entries.pop(key, None)
-                self._tickets.pop(key, None)
-
-    def find(self, key: str) -> _Entry[V] | None:
-        self.start()
-        with self.lock:
-            entry = self._entries.get(key) if self.current else None
-            if entry is None or entry.expires <= time.monotonic():
-                return None
-            self._entries.move_to_end(key)
-            return entry
-
-    @contextmanager
-    def loading(self, key: str) -> Iterator[Callable[[V], V]]:
-        """Surrounds a load. The function that it yields keeps the result, unless an invalidation has come meanwhile."""
-        expires = time.monotonic() + self._ttl
-        with self.lock:
-            if self.current:
-                ticket = self._tickets.setdefault(key, object())
-            else:
-                # This load may see a newer value, and the cache must not go back to an older one afterwards.
-                self._entries.pop(key, None)
-                self._tickets.pop(key, None)
-                ticket = object()
-
-        def keep(value: V) -> V:
-            with self.lock:
-                if self._tickets.get(key) is ticket:
-                    self._entries[key] = _Entry(value, expires)
-                    self._entries.move_to_end(key)
-                if len(self._entries) > self._max_entries:
-                    self._entries.popitem(last=False)
-            return value
-
-        try:
-            yield keep
-        finally:
-            with self.lock:
-                if self._tickets.get(key) is ticket:
-                    del self._tickets[key]
+    return plain(key)
 
 
 class _BaseCache(Generic[V]):
     def __init__(self, sidecar: Sidecar, topic: str, load: object, max_entries: int, ttl: float | None) -> None:
         if not callable(load):
             raise TypeError("a cache needs a function that loads a key, as in cache(topic, load)")
+        if isinstance(topic, str):
+            topic = plain(topic)
+        if isinstance(topic, Enum):
+            raise TypeError("the topic of a cache is a string: pass the member's value")
         if ttl is not None:
             check_seconds(ttl)
         if max_entries < 1 or (ttl is not None and ttl <= 0):
             raise ValueError("max_entries and ttl must be positive")
-        self._sidecar = sidecar
-        self._topic = topic
-        self._entries = PerProcess(lambda: _Entries[V](sidecar, topic, max_entries, ttl or math.inf))
+        self._is_closed = False
+
+        def new_entries() -> Entries[V]:
+            entries = Entries[V](sidecar, topic, max_entries, ttl or math.inf)
+            if self._is_closed:
+                entries.close()
+            return entries
+
+        self._entries = PerProcess(new_entries)
+        self._outbox = PerProcess(lambda: Outbox(sidecar, topic))
 
     @property
     def current(self) -> bool:
@@ -144,21 +55,27 @@ class _BaseCache(Generic[V]):
         entries.start()
         return entries.current
 
+    @property
+    def stats(self) -> CacheStats:
+        """The numbers of hits, misses and bypassed reads so far. A forked process counts from 0."""
+        return self._entries.get().stats
+
     def close(self) -> None:
-        """Ends the subscription. From then on, each `get` calls the loader."""
+        """Ends the subscription. From then on, each `get` calls the loader. Invalidations are still sent."""
+        self._is_closed = True
         entries = self._entries.get()
         entries.close()
         entries.drop(None)
 
-    def _find(self, key: str) -> _Entry[V] | None:
-        _check_key(key)
-        return self._entries.get().find(key)
+    def _until_current(self, wake: Wake, timeout: float) -> Sleeps[None]:
+        return self._entries.get().until_current("cache", wake, timeout)
 
-    def _begin_invalidation(self, keys: Sequence[str], timeout: float) -> Request:
-        for key in keys:
-            _check_key(key, ": pass several as separate arguments, as in invalidate(*keys)")
+    def _invalidate(self, keys: Sequence[str] | None, wake: Wake, timeout: float) -> Sleeps[None]:
+        """None stands for all keys."""
+        if keys is not None:
+            keys = [_checked_key(key, ": pass several as separate arguments, as in invalidate(*keys)") for key in keys]
         self._entries.get().drop(keys)
-        return publish_request(self._topic, encode_json(keys), JSON, {}, timeout)
+        return self._outbox.get().send(keys, wake, timeout)
 
 
 class Cache(_BaseCache[V]):
@@ -173,20 +90,40 @@ class Cache(_BaseCache[V]):
         self._load = load
 
     def get(self, key: str) -> V:
-        """Returns the cached value, or else the loader's."""
-        if entry := self._find(key):
-            return entry.value
-        with self._entries.get().loading(key) as keep:
+        """Returns the cached value, or else the loader's. Callers that miss the same key share one load."""
+        entries = self._entries.get()
+        name = key if type(key) is str else _checked_key(key)
+        entry = entries.hit(name)
+        return self._miss(entries, name, key) if entry is None else entry.value
+
+    def _miss(self, entries: Entries[V], name: str, key: str) -> V:
+        outcome: Entry[V] | Load[V] | None = entries.bypass(name)
+        if outcome is None:
+            outcome = block(lambda wake: entries.share(name, wake))
+        if isinstance(outcome, Entry):
+            return outcome.value
+        with entries.loading(outcome):
             value = self._load(key)
             # A lambda can hide an asynchronous function.
             if inspect.iscoroutine(value):
                 value.close()
                 raise TypeError(_ASYNC_LOADER)
-            return keep(value)
+            return entries.succeed(outcome, value)
 
     def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
-        """Drops the keys here at once, and publishes them for all other replicas. Change the database first."""
-        self._sidecar.send(self._begin_invalidation(keys, timeout))
+        """Drops the keys here at once, and publishes them for all other replicas. Change the database first.
+
+        If it raises OverlayError, the cache goes on sending the keys, unless the sidecar has refused them for good.
+        """
+        block(lambda wake: self._invalidate(keys, wake, timeout))
+
+    def clear(self, *, timeout: float = TIMEOUT) -> None:
+        """Does what `invalidate` does, for all keys."""
+        block(lambda wake: self._invalidate(None, wake, timeout))
+
+    def wait_until_current(self, timeout: float = TIMEOUT) -> None:
+        """Raises OverlayError, with the reason, if the cache is closed or is not current within `timeout` seconds."""
+        block(lambda wake: self._until_current(wake, timeout))
 
 
 class AsyncCache(_BaseCache[V]):
@@ -199,12 +136,33 @@ class AsyncCache(_BaseCache[V]):
         self._load = load
 
     async def get(self, key: str) -> V:
-        """Returns the cached value, or else the loader's."""
-        if entry := self._find(key):
-            return entry.value
-        with self._entries.get().loading(key) as keep:
-            return keep(await self._load(key))
+        """Returns the cached value, or else the loader's. Callers that miss the same key share one load."""
+        entries = self._entries.get()
+        name = key if type(key) is str else _checked_key(key)
+        entry = entries.hit(name)
+        return await self._miss(entries, name, key) if entry is None else entry.value
+
+    async def _miss(self, entries: Entries[V], name: str, key: str) -> V:
+        outcome: Entry[V] | Load[V] | None = entries.bypass(name)
+        if outcome is None:
+            outcome = await suspend(lambda wake: entries.share(name, wake))
+        if isinstance(outcome, Entry):
+            return outcome.value
+        with entries.loading(outcome):
+            return entries.succeed(outcome, await self._load(key))
 
     async def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
-        """Drops the keys here at once, and publishes them for all other replicas. Change the database first."""
-        await self._sidecar.send_async(self._begin_invalidation(keys, timeout))
+        """Drops the keys here at once, and publishes them for all other replicas. Change the database first.
+
+        If it raises OverlayError or is cancelled, the cache goes on sending the keys, unless the sidecar has refused
+        them for good.
+        """
+        await suspend(lambda wake: self._invalidate(keys, wake, timeout))
+
+    async def clear(self, *, timeout: float = TIMEOUT) -> None:
+        """Does what `invalidate` does, for all keys."""
+        await suspend(lambda wake: self._invalidate(None, wake, timeout))
+
+    async def wait_until_current(self, timeout: float = TIMEOUT) -> None:
+        """Raises OverlayError, with the reason, if the cache is closed or is not current within `timeout` seconds."""
+        await suspend(lambda wake: self._until_current(wake, timeout))

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack
 from typing import TypeVar
@@ -9,12 +10,21 @@ from typing import TypeVar
 from . import _values
 from ._cache import AsyncCache, Cache
 from ._encoding import encode, message_headers
+from ._memory import InMemorySidecar
+from ._outbox import Outbox
 from ._publisher import AsyncPublisher, Publisher, publish_request
 from ._sidecar import READ_TIMEOUT, TIMEOUT, Sidecar
+from ._stream import Follower
 from ._subscription import AsyncSubscription, Subscription
-from ._values import Answer, Listing, OnChange, Value, Watch
+from ._values import Answer, Listing, OnChange, Value
+from ._waiting import Sleeps, Wake, block, suspend
+from ._watch import AsyncWatch, Watch
 
 V = TypeVar("V")
+C = TypeVar("C", bound="_BaseClient")
+
+# Closing a client waits for so long for the invalidations of all its caches.
+_FLUSH_TIMEOUT = 5.0
 
 
 class _BaseClient:
@@ -23,6 +33,19 @@ class _BaseClient:
     ) -> None:
         """The defaults are `OVERLAY_URL` and `OVERLAY_TOKEN_FILE`. Nothing is sent yet."""
         self._sidecar = Sidecar(url, token, token_file)
+
+    @classmethod
+    def in_memory(cls: type[C]) -> C:
+        """Returns a client for tests. It needs no sidecar, and its messages and values reach only itself."""
+        client = cls.__new__(cls)
+        client._sidecar = InMemorySidecar()
+        return client
+
+    def _flush_invalidations(self, wake: Wake) -> Sleeps[None]:
+        deadline = time.monotonic() + _FLUSH_TIMEOUT
+        for part in self._sidecar.parts():
+            if isinstance(part, Outbox):
+                yield from part.until_empty(wake, deadline)
 
 
 class Client(_BaseClient):
@@ -75,7 +98,7 @@ class Client(_BaseClient):
     def watch(self, *keys: str, on_change: OnChange | None = None, timeout: float = TIMEOUT) -> Watch:
         """Returns a map that follows keys and prefixes. Its thread calls `on_change` with each key and new value."""
         watch = Watch(self._sidecar, keys, on_change)
-        watch._open(timeout)
+        block(lambda wake: watch._open(wake, timeout))
         return watch
 
     def cache(
@@ -85,11 +108,12 @@ class Client(_BaseClient):
         return Cache(self._sidecar, topic, load, max_entries, ttl)
 
     def close(self) -> None:
-        """Flushes the client's publishers, and closes everything that it has opened."""
+        """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""
         with ExitStack() as stack:
             stack.callback(self._sidecar.close)
             for part in self._sidecar.parts():
                 stack.callback(part.close)
+            block(self._flush_invalidations)
 
     def __enter__(self) -> "Client":
         return self
@@ -145,14 +169,10 @@ class AsyncClient(_BaseClient):
         large = {key: await self.get(key, timeout=timeout) for key in _values.large_keys(members)}
         return _values.read_listing(members, large)
 
-    async def watch(self, *keys: str, on_change: OnChange | None = None, timeout: float = TIMEOUT) -> Watch:
+    async def watch(self, *keys: str, on_change: OnChange | None = None, timeout: float = TIMEOUT) -> AsyncWatch:
         """Returns a map that follows keys and prefixes. The event loop calls `on_change` with each key and value."""
-        watch = Watch(self._sidecar, keys, on_change and _in_running_loop(on_change))
-        try:
-            await asyncio.to_thread(watch._open, timeout)
-        except asyncio.CancelledError:
-            watch.close()
-            raise
+        watch = AsyncWatch(self._sidecar, keys, on_change and _in_running_loop(on_change))
+        await suspend(lambda wake: watch._open(wake, timeout))
         return watch
 
     def cache(
@@ -162,14 +182,17 @@ class AsyncClient(_BaseClient):
         return AsyncCache(self._sidecar, topic, load, max_entries, ttl)
 
     async def close(self) -> None:
-        """Flushes the client's publishers, and closes everything that it has opened."""
+        """Waits up to 5 s for unsent invalidations, flushes the publishers, and closes all that is open."""
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._sidecar.close_async)
             for part in self._sidecar.parts():
                 if isinstance(part, AsyncSubscription):
                     stack.push_async_callback(part.close)
+                elif isinstance(part, Follower | Outbox):
+                    stack.callback(part.close)
                 else:
                     stack.push_async_callback(asyncio.to_thread, part.close)
+            await suspend(self._flush_invalidations)
 
     async def __aenter__(self) -> "AsyncClient":
         return self

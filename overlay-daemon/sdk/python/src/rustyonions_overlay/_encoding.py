@@ -45,6 +45,11 @@ def encode_json(data: object) -> bytes:
     return body
 
 
+def plain(name: str) -> str:
+    """The characters of a topic or key. For a member of a `(str, Enum)`, `str(name)` would give the member's name."""
+    return str.__str__(name)
+
+
 def segment(name: str) -> str:
     """A topic or key as one segment of a path. httpx would resolve the segments `.` and `..`."""
     return quote(name, safe="").replace(".", "%2E")
@@ -54,7 +59,7 @@ def repeated(parameter: str, names: Sequence[str]) -> list[tuple[str, str]]:
     """A query that repeats one parameter. `urlencode` would turn a list into a name that nobody uses."""
     if not all(isinstance(name, str) for name in names):
         raise TypeError(f"a {parameter} must be a string: pass several as separate arguments")
-    return [(parameter, name) for name in names]
+    return [(parameter, plain(name)) for name in names]
 
 
 def check_seconds(seconds: object) -> None:

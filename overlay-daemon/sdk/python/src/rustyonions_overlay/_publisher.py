@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from ._encoding import PACK, encode, encode_json, message_headers, segment
-from ._process import PerProcess
+from ._process import LibraryThread, PerProcess
 from ._sidecar import OverlayError, Request, Sidecar
 
 _MAX_QUEUED_EVENTS = 10_000
@@ -63,7 +63,7 @@ class _Queue:
             if self._refusal:
                 raise OverlayError(self._refusal.detail, self._refusal.status)
             if not self._is_sending:
-                self._thread = threading.Thread(target=self._run, name="overlay-publisher", daemon=False)
+                self._thread = LibraryThread(target=self._run, name="overlay-publisher", daemon=False)
                 self._thread.start()
                 self._is_sending = True
             self._events.append(event)

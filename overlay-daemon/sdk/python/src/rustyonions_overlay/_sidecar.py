@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import logging
 import os
 import re
 import ssl
@@ -10,24 +9,23 @@ import threading
 import time
 import uuid
 import weakref
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
 import httpx
 
-from ._process import PerProcess
-
-log = logging.getLogger("rustyonions_overlay")
+from ._connection import AsyncConnection, AsyncHttpConnection, HttpConnection, SyncConnection
+from ._pool import AsyncPool
+from ._process import PerProcess, warn
 
 # Default timeouts, in seconds. That of a read allows for the 4 s in which the sidecar looks for a daemon.
 TIMEOUT = 30.0
 READ_TIMEOUT = 5.0
-# A stream counts as alive for so long after its last event. The sidecar sends at least one each second.
-SILENCE = 5.0
 # The pause before a request without an answer is repeated, and before a stream reconnects.
 RETRY_PAUSE = 0.25
-# The pause before a stream that the sidecar has refused tries again.
+# The pause before a stream or an invalidation that the sidecar has refused tries again.
 REFUSAL_PAUSE = 1.0
 # The same warning is logged only once in this time.
 _WARNING_INTERVAL = 60.0
@@ -64,9 +62,12 @@ class Request:
     timeout: float
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes = b""
-    is_stream: bool = False
     # Ends the retries.
     closed: threading.Event | None = None
+    # Gets each failure after which the request is repeated.
+    on_retry: Callable[[OverlayError], None] | None = None
+    # Whether a stream's reader never runs the application's code, so that a writer in memory can wait for it.
+    is_read_promptly: bool = False
 
 
 class _Part(Protocol):
@@ -82,11 +83,15 @@ class _Resources:
     parts: "weakref.WeakSet[_Part]" = field(default_factory=weakref.WeakSet)
     parts_lock: threading.Lock = field(default_factory=threading.Lock)
     # Asynchronous connections work only in the loop that has opened them.
-    of_loop: tuple[asyncio.AbstractEventLoop, httpx.AsyncHTTPTransport] | None = None
+    async_pool: AsyncPool | None = None
+    # Wakes the threads that pause before a retry.
+    closed: threading.Event = field(default_factory=threading.Event)
 
 
 class Sidecar:
     """The address, token and connections of one client. It uses httpx's transports, which know no proxy or redirect."""
+
+    is_in_memory = False
 
     def __init__(self, url: str | None, token: str | None, token_file: str | os.PathLike[str] | None) -> None:
         self.url = (url or os.environ.get("OVERLAY_URL", "")).rstrip("/")
@@ -99,7 +104,7 @@ class Sidecar:
         if not token and not self._token_file:
             raise ValueError("set OVERLAY_TOKEN_FILE, or pass token_file or token")
         self.is_token_renewable = not token
-        self.closed = threading.Event()
+        self.is_closed = False
         # Loading the system's certificates is slow, and plain HTTP needs none.
         is_tls = self.url.startswith("https")
         self._tls = ssl.create_default_context() if is_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -116,13 +121,15 @@ class Sidecar:
             raise _TokenError("the token is empty, or has characters that no token has")
         return token
 
-    def warn(self, text: str) -> None:
+    def warn(self, text: str, error: Exception | None = None) -> None:
         if time.monotonic() < self._warned.get(text, 0):
             return
         if len(self._warned) >= 64:
             self._warned.clear()
         self._warned[text] = time.monotonic() + _WARNING_INTERVAL
-        log.warning("%s", text)
+        # A broken filter or handler of the application must not end the thread that warns.
+        with contextlib.suppress(Exception):
+            warn(text, error)
 
     def read_json(self, response: httpx.Response) -> dict[str, Any]:
         """Returns the members of an answer, and logs its warnings."""
@@ -132,26 +139,41 @@ class Sidecar:
         return members
 
     def send(self, request: Request) -> httpx.Response:
+        return self._send(_Attempts(self, request), is_stream=False)
+
+    async def send_async(self, request: Request) -> httpx.Response:
+        return await self._send_async(_Attempts(self, request), is_stream=False)
+
+    def connect(self, request: Request) -> SyncConnection:
+        """Opens a stream."""
         attempts = _Attempts(self, request)
+        response = self._send(attempts, is_stream=True)
+        return HttpConnection(response, attempts.last_began)
+
+    async def connect_async(self, request: Request) -> AsyncConnection:
+        """Opens a stream."""
+        attempts = _Attempts(self, request)
+        response = await self._send_async(attempts, is_stream=True)
+        return AsyncHttpConnection(response, attempts.last_began)
+
+    def _send(self, attempts: "_Attempts", *, is_stream: bool) -> httpx.Response:
+        resources = self._resources.get()
         while True:
             try:
-                response = self._resources.get().pool.handle_request(attempts.begin())
-                if not (request.is_stream and response.is_success):
+                response = resources.pool.handle_request(attempts.begin())
+                if not (is_stream and response.is_success):
                     response.read()
                 pause = attempts.handle_response(response)
                 if pause is None:
                     return response
             except (httpx.RequestError, OSError) as error:
                 pause = attempts.handle_no_answer(error)
-            (request.closed or self.closed).wait(pause)
+            (attempts.request.closed or resources.closed).wait(pause)
 
-    async def send_async(self, request: Request) -> httpx.Response:
-        attempts = _Attempts(self, request)
+    async def _send_async(self, attempts: "_Attempts", *, is_stream: bool) -> httpx.Response:
         while True:
             try:
-                response = await self._async_pool().handle_async_request(attempts.begin())
-                if not (request.is_stream and response.is_success):
-                    await response.aread()
+                response = await self._async_pool().exchange(attempts.begin(), is_stream=is_stream)
                 pause = attempts.handle_response(response)
                 if pause is None:
                     return response
@@ -159,13 +181,12 @@ class Sidecar:
                 pause = attempts.handle_no_answer(error)
             await asyncio.sleep(pause)
 
-    def _async_pool(self) -> httpx.AsyncHTTPTransport:
+    def _async_pool(self) -> AsyncPool:
         resources = self._resources.get()
-        loop = asyncio.get_running_loop()
-        of_loop = resources.of_loop
-        if of_loop is None or of_loop[0] is not loop:
-            of_loop = resources.of_loop = (loop, httpx.AsyncHTTPTransport(verify=self._tls, limits=_LIMITS))
-        return of_loop[1]
+        pool = resources.async_pool
+        if pool is None or pool.loop is not asyncio.get_running_loop():
+            pool = resources.async_pool = AsyncPool(self._tls)
+        return pool
 
     def adopt(self, part: _Part) -> None:
         """Notes something that must be closed with the client."""
@@ -179,15 +200,26 @@ class Sidecar:
             return list(resources.parts)
 
     def close(self) -> None:
-        self.closed.set()
+        self.is_closed = True
+        self._resources.get().closed.set()
         # httpx 0.23 closes its connections, and then raises if a thread has yet to release one.
         with contextlib.suppress(RuntimeError):
             self._resources.get().pool.close()
 
     async def close_async(self) -> None:
         self.close()
-        with contextlib.suppress(RuntimeError):
-            await self._async_pool().aclose()
+        await self._async_pool().close()
+
+
+class _Timeouts(dict[str, float]):
+    """httpx looks a timeout up for each step of a request. Each gets the time that is left, or they would add up."""
+
+    def __init__(self, deadline: float) -> None:
+        self._deadline = deadline
+        super().__init__(dict.fromkeys(("connect", "read", "write", "pool"), self.get()))
+
+    def get(self, *_: object) -> float:
+        return min(max(self._deadline - time.monotonic(), 0.001), TIMEOUT)
 
 
 class _Attempts:
@@ -195,31 +227,30 @@ class _Attempts:
 
     def __init__(self, sidecar: Sidecar, request: Request) -> None:
         self._sidecar = sidecar
-        self._request = request
+        self.request = request
+        self.last_began = time.monotonic()
         self._deadline = time.monotonic() + request.timeout
         self._idempotency_key = None if request.method == "GET" else str(uuid.uuid4())
         self._token = ""
         self._maybe_accepted = False
         self._status: int | None = None
         self._detail = ""
-        self._timeouts: dict[str, float] = {}
 
     def begin(self) -> httpx.Request:
-        request = self._request
-        if self._sidecar.closed.is_set() or (request.closed and request.closed.is_set()):
+        request = self.request
+        self.last_began = time.monotonic()
+        if self._sidecar.is_closed or (request.closed and request.closed.is_set()):
             raise OverlayError("the client is closed", None, self._maybe_accepted)
         self._token = self._sidecar.read_token()
         headers = request.headers | {"Authorization": f"Bearer {self._token}"}
         if self._idempotency_key:
             headers["Idempotency-Key"] = self._idempotency_key
-        seconds = min(max(self._deadline - time.monotonic(), 0.001), TIMEOUT)
-        self._timeouts = dict.fromkeys(("connect", "read", "write", "pool"), seconds)
         return httpx.Request(
             request.method,
             self._sidecar.url + request.path,
             headers=[(name.encode(), value.encode()) for name, value in headers.items()],
             content=request.body,
-            extensions={"timeout": self._timeouts},
+            extensions={"timeout": _Timeouts(self._deadline)},
         )
 
     def handle_response(self, response: httpx.Response) -> float | None:
@@ -229,8 +260,6 @@ class _Attempts:
         status = response.status_code
         # Only the 404 of an absent key has this header. Any other comes from a wrong path.
         if response.is_success or (status == 404 and "Overlay-Current" in response.headers):
-            # httpx looks this up again when it begins to read the body of a stream.
-            self._timeouts["read"] = SILENCE
             return None
         self._status = status
         try:
@@ -261,6 +290,8 @@ class _Attempts:
         if time.monotonic() + seconds >= self._deadline:
             raise self._error() from None
         self._sidecar.warn(f"trying again: {self._detail}")
+        if self.request.on_retry:
+            self.request.on_retry(self._error())
         return seconds
 
     def _error(self) -> OverlayError:

@@ -1,163 +1,166 @@
-"""The connection of a subscription or watch, and the deadline until which it is current."""
+"""The request for a stream, and the thread that follows one."""
 
 import contextlib
-import json
-import os
-import socket
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import AsyncIterator, Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 from urllib.parse import urlencode
 
-import httpx
-
-from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, SILENCE, TIMEOUT, OverlayError, Request, Sidecar
-
-Event = dict[str, Any]
-
-# An event has at most 6 MiB.
-_MAX_LINE_BYTES = 8 << 20
-# What ends a connection. Another one may work.
-BROKEN = (httpx.RequestError, OSError, ValueError)
+from ._connection import BROKEN, Connection, Event, SyncConnection
+from ._process import LibraryThread
+from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
+from ._waiting import Sleeps, Wake
 
 
 def stream_request(path: str, query: list[tuple[str, str]], timeout: float, closed: threading.Event) -> Request:
     headers = {"Accept": "application/x-ndjson", "Connection": "close"}
     path += "?" + urlencode([*query, ("heartbeat", "1s")])
-    return Request("GET", path, timeout, headers, is_stream=True, closed=closed)
+    return Request("GET", path, timeout, headers, closed=closed)
 
 
 def reconnect_warning(names: Sequence[str], error: Exception) -> str:
-    return f"connecting again for {', '.join(names)}: {str(error) or type(error).__name__}"
+    return f"connecting again for {', '.join(map(str, names))}: {str(error) or type(error).__name__}"
 
 
-class Connection:
-    """One response with lines of JSON. The reader takes an event only when it has handled the one before."""
-
-    def __init__(self, response: httpx.Response) -> None:
-        self.response = response
-        # What the sidecar has said last.
-        self.says_current = response.headers.get("Overlay-Current") == "true"
-        self._pid = os.getpid()
-        self._deadline = time.monotonic() + SILENCE
-        self._lines: deque[bytes] = deque()
-        self._partial = b""
-        self._chunks: Iterator[bytes] | None = None
-        self._async_chunks: AsyncIterator[bytes] | None = None
-
-    @property
-    def is_inherited(self) -> bool:
-        return self._pid != os.getpid()
-
-    @property
-    def is_alive(self) -> bool:
-        """Once false, it stays false: old heartbeats may be waiting in a buffer, ahead of newer changes."""
-        return time.monotonic() < self._deadline and not self.is_inherited
-
-    @property
-    def current(self) -> bool:
-        return self.says_current and self.is_alive
-
-    def read(self) -> Event:
-        self._chunks = self._chunks or self.response.iter_raw()
-        while not self._lines:
-            self._add(next(self._chunks, None))
-        return self._take()
-
-    async def read_async(self) -> Event:
-        self._async_chunks = self._async_chunks or self.response.aiter_raw()
-        while not self._lines:
-            self._add(await anext(self._async_chunks, None))
-        return self._take()
-
-    def _add(self, chunk: bytes | None) -> None:
-        if chunk is None:
-            raise ConnectionError("the sidecar has ended the response")
-        *lines, self._partial = (self._partial + chunk).split(b"\n")
-        self._lines.extend(lines)
-        if len(self._partial) > _MAX_LINE_BYTES:
-            raise ValueError("an event is too long")
-
-    def _take(self) -> Event:
-        event: Event = json.loads(self._lines.popleft())
-        if self.is_alive:
-            self._deadline = time.monotonic() + SILENCE
-        return event
-
-    def expire(self) -> None:
-        self._deadline = 0
-
-    def interrupt(self) -> None:
-        """Wakes the thread that reads."""
-        self.expire()
-        if not self.is_inherited:
-            with contextlib.suppress(OSError):
-                self.response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        self.expire()
-        if not self.is_inherited:
-            self.response.close()
-
-    async def close_async(self) -> None:
-        self.expire()
-        if not self.is_inherited:
-            await self.response.aclose()
+def doubt_of(state: Event) -> str:
+    """Why the sidecar says that a stream is not current."""
+    return str(state.get("detail") or state.get("unknown") or state.get("reason") or "the sidecar says so")
 
 
 class Follower(ABC):
-    """Reads a stream in a thread of its own, and reconnects until it is closed. It belongs to one process."""
+    """Reads a stream in a thread of its own, and reconnects until it is closed. It belongs to one process.
+
+    That thread needs no lock to handle an event. Python's locks are not fair, so busy threads could starve it.
+    """
 
     def __init__(self, sidecar: Sidecar, names: Sequence[str]) -> None:
         self.sidecar = sidecar
-        self._names = names
         self.closed = threading.Event()
-        # Guards the subclass's data too. It is never held during I/O, or while the application's code runs.
-        self.lock = threading.Lock()
-        self._connection: Connection | None = None
+        # Until there is a real connection, this one is never current.
+        self.connection = Connection({}, 0.0)
+        # Why the last connection has ended, or the last attempt has failed.
+        self.failure: Exception | None = None
+        self._names = names
+        self._start_lock = threading.Lock()
         self._is_started = False
+        self._waiters: dict[Wake, Callable[[], bool]] = {}
         sidecar.adopt(self)
 
     @abstractmethod
-    def connect(self, timeout: float) -> Connection: ...
+    def request(self) -> Request:
+        """Prepares for a new connection."""
 
     @abstractmethod
     def handle(self, event: Event, connection: Connection) -> None: ...
 
+    @abstractmethod
+    def handle_failure(self, error: Exception) -> None: ...
+
+    @property
+    def runs_callbacks(self) -> bool:
+        return False
+
     @property
     def current(self) -> bool:
-        connection = self._connection
-        return connection is not None and connection.current and not self.closed.is_set()
+        return time.monotonic() < self.connection.current_until
 
-    def start(self, connection: Connection | None = None) -> None:
-        with self.lock:
+    @property
+    def has_connected(self) -> bool:
+        return isinstance(self.connection, SyncConnection)
+
+    @property
+    def is_closed(self) -> bool:
+        return self.closed.is_set() or self.sidecar.is_closed
+
+    def start(self) -> None:
+        if self._is_started or self.is_closed:
+            return
+        with self._start_lock:
             if not self._is_started:
-                threading.Thread(target=self._run, args=[connection], name="overlay-follower", daemon=True).start()
+                # In memory, connecting takes no time, and so a test needs no waiting.
+                connection = self._connect() if self.sidecar.is_in_memory else None
+                LibraryThread(target=self._run, args=[connection], name="overlay-follower", daemon=True).start()
                 self._is_started = True
 
     def close(self) -> None:
         self.closed.set()
-        if connection := self._connection:
+        connection = self.connection
+        if isinstance(connection, SyncConnection):
             connection.interrupt()
+        self._wake_waiters()
 
-    def _run(self, connection: Connection | None) -> None:
-        while connection or not (self.closed.is_set() or self.sidecar.closed.is_set()):
-            pause = RETRY_PAUSE
+    def until(self, condition: Callable[[], bool], wake: Wake, deadline: float) -> Sleeps[bool]:
+        """Returns false if the deadline passes or the follower is closed first."""
+        self._waiters[wake] = condition
+        try:
+            self.start()
+            while not condition():
+                remaining = deadline - time.monotonic()
+                if remaining <= 0 or self.is_closed:
+                    return False
+                yield remaining
+            return True
+        finally:
+            del self._waiters[wake]
+
+    def until_current(self, name: str, wake: Wake, timeout: float) -> Sleeps[None]:
+        if (yield from self.until(lambda: self.current, wake, time.monotonic() + timeout)):
+            return
+        if self.is_closed:
+            raise OverlayError(f"the {name} is closed")
+        status = self.failure.status if isinstance(self.failure, OverlayError) else None
+        raise OverlayError(f"the {name} is not current after {timeout} s: {self._why_not_current()}", status)
+
+    def _why_not_current(self) -> str:
+        if failure := self.failure:
+            return failure.detail if isinstance(failure, OverlayError) else str(failure) or type(failure).__name__
+        if not self.has_connected:
+            return f"no answer from the sidecar at {self.sidecar.url}"
+        return self.connection.doubt or "it is over 5 s behind its sidecar, or the sidecar hangs"
+
+    def _wake_waiters(self) -> None:
+        for wake, condition in self._waiters.copy().items():
+            if condition() or self.is_closed:
+                wake()
+
+    def _note_failure(self, error: Exception) -> None:
+        self.failure = error
+
+    def _run(self, connection: SyncConnection | None) -> None:
+        while connection or not self.is_closed:
             try:
-                self._follow(connection or self.connect(TIMEOUT))
-            except (*BROKEN, OverlayError) as error:
-                if isinstance(error, OverlayError):
-                    pause = REFUSAL_PAUSE
-                if not self.closed.is_set():
-                    self.sidecar.warn(reconnect_warning(self._names, error))
+                self._follow(connection or self._connect())
+            except Exception as error:
+                self._recover(error)
             connection = None
-            self.closed.wait(pause)
+        self._wake_waiters()
 
-    def _follow(self, connection: Connection) -> None:
-        self._connection = connection
+    def _connect(self) -> SyncConnection:
+        request = self.request()
+        request.on_retry = self._note_failure
+        request.is_read_promptly = not self.runs_callbacks
+        connection = self.sidecar.connect(request)
+        self.failure = None
+        self.connection = connection
+        # `close` may have missed this connection.
+        if self.is_closed:
+            connection.expire()
+        return connection
+
+    def _follow(self, connection: SyncConnection) -> None:
         with contextlib.closing(connection):
-            while connection.is_alive and not self.closed.is_set():
+            while not self.is_closed:
+                if self._waiters:
+                    self._wake_waiters()
                 self.handle(connection.read(), connection)
+
+    def _recover(self, error: Exception) -> None:
+        if self.is_closed:
+            return
+        self.failure = error
+        self.handle_failure(error)
+        if not self.is_closed:
+            is_expected = isinstance(error, (*BROKEN, OverlayError))
+            self.sidecar.warn(reconnect_warning(self._names, error), None if is_expected else error)
+            self.closed.wait(RETRY_PAUSE if isinstance(error, BROKEN) else REFUSAL_PAUSE)

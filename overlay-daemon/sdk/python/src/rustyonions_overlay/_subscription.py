@@ -9,12 +9,16 @@ from abc import ABC, abstractmethod
 from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Generic, TypeVar
 
+from ._connection import BROKEN, AsyncConnection, Connection, Event, SyncConnection
 from ._encoding import PACK, duration, repeated
 from ._sidecar import REFUSAL_PAUSE, RETRY_PAUSE, OverlayError, Request, Sidecar
-from ._stream import BROKEN, Connection, Event, reconnect_warning, stream_request
+from ._stream import doubt_of, reconnect_warning, stream_request
 
+C = TypeVar("C", bound=Connection)
+
+POSITION = "io.rustyonions.overlay.position"
 GAP = "io.rustyonions.overlay.gap"
 # Repeats are recognised among so many messages.
 _MAX_SEEN = 10_000
@@ -45,8 +49,8 @@ def is_pack(event: Event) -> bool:
 
 def handle_notice(event: Event, connection: Connection) -> None:
     """Handles an event that is neither a message nor a gap. Later sidecars may send other types."""
-    if event["type"] == "io.rustyonions.overlay.position":
-        connection.says_current = event["data"]["current"]
+    if event["type"] == POSITION:
+        connection.set_doubt(None if event["data"]["current"] else doubt_of(event["data"]))
     elif event["type"] == "io.rustyonions.overlay.error":
         raise ConnectionError(event["data"]["detail"])
 
@@ -64,7 +68,7 @@ def _unpack(event: Event) -> list[Message]:
     return [Message(topic=topic, data=data, id=id, sender=sender, traceparent=traceparent) for id, data in items]
 
 
-class _BaseSubscription(ABC):
+class _BaseSubscription(ABC, Generic[C]):
     """Everything but I/O."""
 
     def __init__(self, sidecar: Sidecar, topics: Sequence[str], since: float | None, after: str | None) -> None:
@@ -74,8 +78,8 @@ class _BaseSubscription(ABC):
         if since is not None:
             self._query.append(("since", duration(since)))
         self._position = after or ""
-        self._gap_position: str | None = None
-        self._connection: Connection | None = None
+        self._connection: C | None = None
+        self._is_broken = False
         self._closed = threading.Event()
         self._seen: OrderedDict[bytes, None] = OrderedDict()
         # What is left of the last event, and the position after it.
@@ -88,7 +92,7 @@ class _BaseSubscription(ABC):
 
     @property
     def current(self) -> bool:
-        """Whether the subscription is current, and your loop has asked for an event within the last 5 s."""
+        """Whether the subscription is current, and your loop is less than 5 s behind the sidecar."""
         connection = self._connection
         return connection is not None and connection.current and not self._closed.is_set()
 
@@ -100,23 +104,20 @@ class _BaseSubscription(ABC):
     def _request(self, timeout: float) -> Request:
         return stream_request("/messages", [*self._query, ("after", self._position)], timeout, self._closed)
 
-    def _handle_connected(self, connection: Connection) -> None:
-        self._position = connection.response.headers["Overlay-Position"]
+    def _handle_connected(self, connection: C) -> None:
+        self._position = connection.headers["Overlay-Position"]
         self._connection = connection
+        self._is_broken = False
 
-    def _usable_connection(self) -> Connection | None:
+    def _usable_connection(self) -> C | None:
         connection = self._connection
-        if connection is None or connection.is_inherited:
-            return None
-        # Resuming at a gap repeats it, so a reader that takes long for each gap would never get any further.
-        return connection if connection.is_alive or self._position == self._gap_position else None
+        return None if connection is None or connection.is_inherited or self._is_broken else connection
 
     def _handle(self, event: Event, connection: Connection) -> None:
         if "overlaytopic" in event:
             if self._remember(event):
                 self._pending.extend(_unpack(event))
         elif event["type"] == GAP:
-            self._gap_position = event["overlayposition"]
             self._pending.append(Gap(topic=event.get("subject"), missed=event["data"]["missed"]))
         else:
             handle_notice(event, connection)
@@ -142,7 +143,7 @@ class _BaseSubscription(ABC):
 
     def _handle_error(self, error: Exception) -> float:
         """Returns the pause before the next connection, or raises the error if none can succeed."""
-        self._gap_position = None
+        self._is_broken = True
         if self._connection:
             self._connection.expire()
         if self._closed.is_set():
@@ -154,7 +155,7 @@ class _BaseSubscription(ABC):
         return REFUSAL_PAUSE if isinstance(error, OverlayError) else RETRY_PAUSE
 
 
-class Subscription(_BaseSubscription):
+class Subscription(_BaseSubscription[SyncConnection]):
     """An iterator of messages and gaps, for one thread at a time. Any thread may close it."""
 
     _is_reading = False
@@ -162,7 +163,7 @@ class Subscription(_BaseSubscription):
     def _connect(self, timeout: float) -> None:
         if self._connection:
             self._connection.close()
-        self._handle_connected(Connection(self._sidecar.send(self._request(timeout))))
+        self._handle_connected(self._sidecar.connect(self._request(timeout)))
 
     def __iter__(self) -> "Subscription":
         return self
@@ -203,7 +204,7 @@ class Subscription(_BaseSubscription):
         self.close()
 
 
-class AsyncSubscription(_BaseSubscription):
+class AsyncSubscription(_BaseSubscription[AsyncConnection]):
     """An asynchronous iterator of messages and gaps, for one task at a time. A cancelled wait loses nothing."""
 
     _reader: "asyncio.Task[None] | None" = None
@@ -211,7 +212,7 @@ class AsyncSubscription(_BaseSubscription):
     async def _connect(self, timeout: float) -> None:
         if self._connection:
             await self._connection.close_async()
-        self._handle_connected(Connection(await self._sidecar.send_async(self._request(timeout))))
+        self._handle_connected(await self._sidecar.connect_async(self._request(timeout)))
 
     def __aiter__(self) -> "AsyncSubscription":
         return self

@@ -1,8 +1,7 @@
-"""Values, the answers that have them, and the watched map."""
+"""Values, the requests for them, and the answers that have them."""
 
 import base64
 import json
-import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
@@ -11,10 +10,9 @@ from urllib.parse import urlencode
 
 import httpx
 
+from ._connection import Event
 from ._encoding import duration, encode, repeated, segment
-from ._process import PerProcess
-from ._sidecar import TIMEOUT, OverlayError, Request, Sidecar, log
-from ._stream import Connection, Event, Follower, stream_request
+from ._sidecar import Request
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -82,10 +80,10 @@ def large_keys(members: Event) -> list[str]:
 def read_listing(members: Event, large: dict[str, Answer]) -> Listing:
     values = {}
     for entry in members["values"]:
-        if value := (large[entry["key"]].value if "object" in entry else _inline_value(entry)):
+        if value := (large[entry["key"]].value if "object" in entry else inline_value(entry)):
             values[entry["key"]] = value
     current = members["current"] and all(answer.current for answer in large.values())
-    return Listing(values=values, current=current, remembers_since=_remembers_since(members))
+    return Listing(values=values, current=current, remembers_since=remembers_since_of(members))
 
 
 def _is_json(content_type: str) -> bool:
@@ -101,7 +99,7 @@ def _decode(content: bytes, content_type: str) -> Any:
         return content
 
 
-def _inline_value(entry: Event) -> Value:
+def inline_value(entry: Event) -> Value:
     """The value in a list or watch, in the same form as a read of its key has it."""
     content_type = entry.get("content_type", "")
     if "data_base64" in entry:
@@ -111,125 +109,9 @@ def _inline_value(entry: Event) -> Value:
     return Value(data=data, version=entry["version"])
 
 
-def _remembers_since(members: Event) -> datetime | None:
+def remembers_since_of(members: Event) -> datetime | None:
     if not (text := members.get("remembers_since")):
         return None
     # Python 3.10 parses neither the Z nor a fraction of any length.
     fraction = timedelta(seconds=float("0" + text[19:-1]))
     return datetime.fromisoformat(text[:19]).replace(tzinfo=timezone.utc) + fraction
-
-
-class _Map(Follower):
-    """The watched values of one process. The mesh's capacity bounds them."""
-
-    def __init__(self, sidecar: Sidecar, keys: Sequence[str], on_change: OnChange | None) -> None:
-        super().__init__(sidecar, keys)
-        self.values: dict[str, Value] = {}
-        self.remembers_since: datetime | None = None
-        self.has_state = threading.Event()
-        self._query = [*repeated("key", keys), ("watch", "true")]
-        self._on_change = on_change
-        # Keys that this connection has not mentioned. A lost value causes no `delete`, so `synced` removes them.
-        self._unconfirmed: set[str] = set()
-
-    def connect(self, timeout: float) -> Connection:
-        self._unconfirmed = set(self.values)
-        return Connection(self.sidecar.send(stream_request("/values", self._query, timeout, self.closed)))
-
-    def handle(self, event: Event, connection: Connection) -> None:
-        match event["type"]:
-            case "set":
-                self._put(event["key"], self._value(event))
-            case "delete" | "expire":
-                self._put(event["key"], None)
-            case "synced" | "unsynced":
-                is_synced = event["type"] == "synced"
-                if is_synced:
-                    for key in sorted(self._unconfirmed):
-                        self._put(key, None)
-                with self.lock:
-                    self.remembers_since = _remembers_since(event)
-                    connection.says_current = is_synced
-                self.has_state.set()
-            case "error":
-                raise ConnectionError(event["detail"])
-
-    def _value(self, event: Event) -> Value:
-        known = self.values.get(event["key"])
-        if known and known.version == event["version"]:
-            return known
-        if "object" not in event:
-            return _inline_value(event)
-        answer = read_answer(self.sidecar.send(get_request(event["key"], TIMEOUT)))
-        # The events that are waiting may be older than this answer, and would turn the map back.
-        if not answer.value or answer.value.version != event["version"]:
-            raise ConnectionError(f"{event['key']} has changed before its download")
-        return answer.value
-
-    def _put(self, key: str, value: Value | None) -> None:
-        self._unconfirmed.discard(key)
-        if self.values.get(key) == value:
-            return
-        with self.lock:
-            if value:
-                self.values[key] = value
-            else:
-                del self.values[key]
-        if self._on_change:
-            try:
-                self._on_change(key, value)
-            except Exception:
-                log.exception("on_change has failed for %s", key)
-
-
-class Watch:
-    """A map in memory that follows keys and prefixes. Its methods do no I/O, so threads and tasks may call them."""
-
-    def __init__(self, sidecar: Sidecar, keys: Sequence[str], on_change: OnChange | None) -> None:
-        self._keys = keys
-        self._map = PerProcess(lambda: _Map(sidecar, keys, on_change))
-
-    def _open(self, timeout: float) -> None:
-        map = self._map.get()
-        map.start(map.connect(timeout))
-        if not map.has_state.wait(min(timeout, threading.TIMEOUT_MAX)):
-            map.close()
-            raise OverlayError("the sidecar has not sent the values in time")
-
-    def _started(self) -> _Map:
-        map = self._map.get()
-        map.start()
-        return map
-
-    @property
-    def current(self) -> bool:
-        """Whether the map has all keys, and is current."""
-        return self._started().current
-
-    @property
-    def remembers_since(self) -> datetime | None:
-        """The time since which the mesh has lost no write."""
-        return self._started().remembers_since
-
-    def get(self, key: str) -> Answer:
-        """Looks a key up. The answer for a key that is not watched is never current."""
-        is_watched = any(key.startswith(name[:-1]) if name.endswith("*") else key == name for name in self._keys)
-        map = self._started()
-        with map.lock:
-            return Answer(value=map.values.get(key), current=is_watched and map.current)
-
-    def list(self) -> Listing:
-        """Returns a copy of the map."""
-        map = self._started()
-        with map.lock:
-            return Listing(values=dict(map.values), current=map.current, remembers_since=map.remembers_since)
-
-    def close(self) -> None:
-        """Stops following. The map keeps its values, and is no longer current."""
-        self._map.get().close()
-
-    def __enter__(self) -> "Watch":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()

@@ -1,0 +1,258 @@
+"""The invalidations of a cache that the mesh has not accepted yet."""
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from json.encoder import encode_basestring
+
+from ._encoding import JSON, segment
+from ._process import LibraryThread
+from ._publisher import publish_request
+from ._sidecar import REFUSAL_PAUSE, OverlayError, Request, Sidecar
+from ._waiting import Sleeps, Wake
+
+_MAX_KEYS = 100_000
+_MAX_BYTES = 16 << 20
+# Only a message with a single key may be larger.
+_MESSAGE_BYTES = 256 << 10
+# Any message that is no array of strings empties a cache.
+_CLEAR = b'{"clear":true}'
+
+
+@dataclass(eq=False, slots=True)
+class _Call:
+    """A caller that waits. It has succeeded when no message is left that has one of its keys."""
+
+    wake: Wake
+    error: OverlayError | None = None
+
+
+@dataclass(eq=False, slots=True)
+class _Message:
+    # Each key is a string of JSON.
+    keys: list[bytes] = field(default_factory=list)
+    # With the brackets, and a comma between the keys.
+    size: int = 1
+    is_clear: bool = False
+    calls: set[_Call] = field(default_factory=set)
+
+    def body(self) -> bytes:
+        return _CLEAR if self.is_clear else b"[%b]" % b",".join(self.keys)
+
+    def add(self, key: bytes) -> None:
+        self.keys.append(key)
+        self.size += len(key) + 1
+
+
+class Outbox:
+    """Packs the keys of one cache into messages, and sends one at a time until it is accepted or refused for good.
+
+    Beyond its bounds, one message that empties the other caches takes the place of the keys. Its thread runs only while
+    there is something to send, and doesn't keep the process from ending. It belongs to one process.
+    """
+
+    def __init__(self, sidecar: Sidecar, topic: str) -> None:
+        # Raises for a topic that no request can name.
+        segment(topic)
+        self._sidecar = sidecar
+        self._topic = topic
+        # It is reentrant, because the garbage collector may end an abandoned task's call in a thread that holds it.
+        self._lock = threading.RLock()
+        # This message takes no more keys: the mesh may already have delivered it.
+        self._in_flight: _Message | None = None
+        self._queue: deque[_Message] = deque()
+        self._queued_keys: dict[bytes, _Message] = {}
+        self._is_running = False
+        # Why the message in flight has not been accepted so far.
+        self._failure: OverlayError | None = None
+        self._flushes: set[Wake] = set()
+        self._closed = threading.Event()
+        sidecar.adopt(self)
+
+    def send(self, keys: Sequence[str] | None, wake: Wake, timeout: float) -> Sleeps[None]:
+        """Queues keys, or all for None, and waits until the mesh has accepted them. A failure leaves them queued."""
+        deadline = time.monotonic() + timeout
+        encoded = None if keys is None else [encode_basestring(key).encode() for key in keys]
+        call = _Call(wake)
+        try:
+            with self._lock:
+                if self._closed.is_set() or self._sidecar.is_closed:
+                    raise OverlayError("the client is closed")
+                self._add(encoded, call)
+                has_thread = self._start()
+            if not has_thread:
+                self._run(deadline)
+            while True:
+                with self._lock:
+                    if call.error:
+                        raise call.error
+                    if not self._is_waiting(call):
+                        return
+                    remaining = deadline - time.monotonic()
+                    if remaining <= 0:
+                        raise self._timeout_error()
+                yield remaining
+        finally:
+            with self._lock:
+                for message in self._messages():
+                    message.calls.discard(call)
+
+    def until_empty(self, wake: Wake, deadline: float) -> Sleeps[None]:
+        self._flushes.add(wake)
+        try:
+            while self._is_running and (remaining := deadline - time.monotonic()) > 0:
+                yield remaining
+        finally:
+            self._flushes.discard(wake)
+
+    def close(self) -> None:
+        """Gives up on what is left."""
+        with self._lock:
+            self._closed.set()
+            unsent = self._messages()
+            for message in unsent:
+                self._fail(message, OverlayError("the client is closed", None, message is self._in_flight))
+            self._in_flight = None
+            self._queue.clear()
+            self._queued_keys.clear()
+        if unsent:
+            self._sidecar.warn(f"the client is closed before all invalidations on {self._topic} were sent")
+
+    def _messages(self) -> list[_Message]:
+        return [self._in_flight, *self._queue] if self._in_flight else list(self._queue)
+
+    def _is_waiting(self, call: _Call) -> bool:
+        return any(call in message.calls for message in self._messages())
+
+    def _timeout_error(self) -> OverlayError:
+        failure = self._failure or OverlayError(f"no answer from the sidecar at {self._sidecar.url} in time")
+        return OverlayError(failure.detail, failure.status, maybe_accepted=True)
+
+    def _add(self, keys: list[bytes] | None, call: _Call) -> None:
+        if keys is None or (self._queue and self._queue[0].is_clear):
+            self._replace_queue().calls.add(call)
+            return
+        if not keys:
+            self._message_for(b"").calls.add(call)
+        for key in keys:
+            message = self._queued_keys.get(key)
+            if message is None:
+                message = self._queued_keys[key] = self._message_for(key)
+                message.add(key)
+            message.calls.add(call)
+            if len(self._queued_keys) > _MAX_KEYS:
+                break
+        messages = self._messages()
+        count = sum(len(message.keys) for message in messages)
+        if count > _MAX_KEYS or sum(message.size for message in messages) > _MAX_BYTES:
+            self._replace_queue()
+
+    def _message_for(self, key: bytes) -> _Message:
+        if not self._queue or (self._queue[-1].keys and self._queue[-1].size + len(key) + 1 > _MESSAGE_BYTES):
+            self._queue.append(_Message())
+        return self._queue[-1]
+
+    def _replace_queue(self) -> _Message:
+        """Returns the message that empties the other caches, which is then the only one in the queue."""
+        if not (self._queue and self._queue[0].is_clear):
+            clear = _Message(is_clear=True, calls={call for message in self._queue for call in message.calls})
+            self._queue = deque([clear])
+            self._queued_keys.clear()
+        return self._queue[0]
+
+    def _start(self) -> bool:
+        """Returns false if the caller must send for itself: some versions of Python start no thread in `atexit`."""
+        if self._is_running:
+            return True
+        self._is_running = True
+        try:
+            LibraryThread(target=self._run, args=[math.inf], name="overlay-invalidations", daemon=True).start()
+        except RuntimeError:
+            return False
+        return True
+
+    def _run(self, deadline: float) -> None:
+        while message := self._next(deadline):
+            try:
+                self._sidecar.read_json(self._sidecar.send(self._request(message, deadline)))
+            except OverlayError as error:
+                self._handle_failure(message, error)
+            except Exception as error:
+                self._handle_failure(message, OverlayError(f"the answer is not a sidecar's: {error}", None, True))
+            else:
+                self._handle_accepted(message)
+        for wake in self._flushes.copy():
+            wake()
+
+    def _next(self, deadline: float) -> _Message | None:
+        with self._lock:
+            if not self._in_flight and self._queue:
+                self._in_flight = self._queue.popleft()
+                for key in self._in_flight.keys:
+                    # The halves of a message are not listed, and their keys may be queued again.
+                    if self._queued_keys.get(key) is self._in_flight:
+                        del self._queued_keys[key]
+            self._is_running = bool(self._in_flight) and time.monotonic() < deadline and not self._sidecar.is_closed
+            return self._in_flight if self._is_running else None
+
+    def _request(self, message: _Message, deadline: float) -> Request:
+        request = publish_request(self._topic, message.body(), JSON, {}, deadline - time.monotonic())
+        request.closed = self._closed
+        request.on_retry = self._note_failure
+        return request
+
+    def _note_failure(self, error: OverlayError) -> None:
+        self._failure = error
+
+    def _handle_accepted(self, message: _Message) -> None:
+        with self._lock:
+            self._in_flight = None
+            self._failure = None
+            calls = list(message.calls)
+        for call in calls:
+            call.wake()
+
+    def _handle_failure(self, message: _Message, error: OverlayError) -> None:
+        is_too_large = error.status == 413 and not message.is_clear
+        is_final = error.status in (400, 403) or (error.status == 401 and not self._sidecar.is_token_renewable)
+        with self._lock:
+            if self._closed.is_set():
+                return
+            if is_too_large:
+                self._split(message)
+            elif is_final:
+                self._fail(message, error)
+            else:
+                # The other messages wait behind this one, so their callers would only get the same error later.
+                for unsent in self._messages():
+                    self._fail(unsent, OverlayError(error.detail, error.status, maybe_accepted=True))
+                self._failure = error
+            if is_too_large or is_final:
+                self._in_flight = None
+                self._failure = None
+        if is_final:
+            self._sidecar.warn(f"invalidations on {self._topic} are refused: {error}")
+        elif not is_too_large:
+            self._sidecar.warn(f"trying again to invalidate on {self._topic}: {error}")
+            self._closed.wait(REFUSAL_PAUSE)
+
+    def _split(self, message: _Message) -> None:
+        """A mesh or a proxy may accept less than the sidecar's usual limit."""
+        if len(message.keys) <= 1 or (self._queue and self._queue[0].is_clear):
+            self._replace_queue().calls.update(message.calls)
+            return
+        middle = len(message.keys) // 2
+        for keys in (message.keys[middle:], message.keys[:middle]):
+            half = _Message(calls=message.calls.copy())
+            for key in keys:
+                half.add(key)
+            self._queue.appendleft(half)
+
+    def _fail(self, message: _Message, error: OverlayError) -> None:
+        for call in message.calls:
+            # Each caller gets an exception of its own, since raising one changes it.
+            call.error = call.error or OverlayError(error.detail, error.status, error.maybe_accepted)
+            call.wake()

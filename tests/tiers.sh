@@ -3,7 +3,7 @@
 # Most are a folder and a filter: `tests_in FOLDER FILTER` also provides what all tests of that folder need.
 
 # Programs for overlay-client of these commits must compile with today's.
-released_libraries=(f94c602 e0edebb 28129b68 a2dc74e4 d4a72918 234da0cd ca208f0b)
+released_libraries=(f94c602 e0edebb 28129b68 a2dc74e4 d4a72918 234da0cd ca208f0b bd739969)
 
 ## Unit tests
 

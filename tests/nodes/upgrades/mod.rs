@@ -59,6 +59,7 @@ const SEVENTH: Release = Release { commit: "a2dc74e4", tag: "0.6.0", ..SIXTH };
 const EIGHTH: Release = Release { commit: "d4a72918", tag: "0.7.0", ..SEVENTH };
 const NINTH: Release = Release { commit: "234da0cd", tag: "0.8.0", ..EIGHTH };
 const TENTH: Release = Release { commit: "ca208f0b", tag: "0.9.0", ..NINTH };
+const ELEVENTH: Release = Release { commit: "bd739969", tag: "0.10.0", ..TENTH };
 
 const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
@@ -71,12 +72,14 @@ const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_d4a72918", |()| upgrade_and_rollback_lose_nothing(&EIGHTH)),
     ("upgrade_and_rollback_234da0cd", |()| upgrade_and_rollback_lose_nothing(&NINTH)),
     ("upgrade_and_rollback_ca208f0b", |()| upgrade_and_rollback_lose_nothing(&TENTH)),
+    ("upgrade_and_rollback_bd739969", |()| upgrade_and_rollback_lose_nothing(&ELEVENTH)),
     ("pods_keep_their_files_e0edebb", |()| pods_keep_their_files(&FIFTH)),
     ("pods_keep_their_files_28129b68", |()| pods_keep_their_files(&SIXTH)),
     ("pods_keep_their_files_a2dc74e4", |()| pods_keep_their_files(&SEVENTH)),
     ("pods_keep_their_files_d4a72918", |()| pods_keep_their_files(&EIGHTH)),
     ("pods_keep_their_files_234da0cd", |()| pods_keep_their_files(&NINTH)),
     ("pods_keep_their_files_ca208f0b", |()| pods_keep_their_files(&TENTH)),
+    ("pods_keep_their_files_bd739969", |()| pods_keep_their_files(&ELEVENTH)),
     ("a_recorded_rollout_goes_on_28129b68", |()| a_recorded_rollout_goes_on(&SIXTH)),
     ("a_recorded_rollout_goes_on_a2dc74e4", |()| a_recorded_rollout_goes_on(&SEVENTH)),
     ("a_recorded_rollout_goes_on_d4a72918", |()| a_recorded_rollout_goes_on(&EIGHTH)),
@@ -85,6 +88,7 @@ const CASES: &[Case<()>] = &[
     ("rollouts_survive_d4a72918", |()| rollouts_survive(&EIGHTH)),
     ("rollouts_survive_234da0cd", |()| rollouts_survive(&NINTH)),
     ("rollouts_survive_ca208f0b", |()| rollouts_survive(&TENTH)),
+    ("rollouts_survive_bd739969", |()| rollouts_survive(&ELEVENTH)),
     ("a_held_mesh_delays_no_other_f94c602", |()| a_held_mesh_delays_no_other(&FOURTH)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
@@ -96,6 +100,7 @@ const CASES: &[Case<()>] = &[
     ("pinned_daemons_d4a72918", |()| pinned_daemons_work(&EIGHTH)),
     ("pinned_daemons_234da0cd", |()| pinned_daemons_work(&NINTH)),
     ("pinned_daemons_ca208f0b", |()| pinned_daemons_work(&TENTH)),
+    ("pinned_daemons_bd739969", |()| pinned_daemons_work(&ELEVENTH)),
 ];
 
 pub(crate) fn suite() -> Suite {

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use overlay_tests::local_mesh::Mesh;
-use overlay_tests::programs::recorded;
+use overlay_tests::programs::{recorded, recorded_as_of};
 use overlay_tests::wait::DEADLINE;
 use serde_json::{Map, Value};
 use ureq::Agent;
@@ -27,7 +27,8 @@ const VARYING: [&str; 2] = ["time", "overlayposition"];
 #[test]
 fn requests_become_the_same_events_with_the_same_ids() -> Result<()> {
     for file in recorded("events.json")? {
-        let mesh = Mesh::start_file(&file.with_file_name("manifests/example.yaml"))?;
+        let release = file.parent().context("a file in no folder")?;
+        let mesh = Mesh::start_file(&recorded_as_of(release, "manifests/example.yaml")?)?;
         let sidecar = &mesh.event("ready")?["sidecars"][0];
         let [url, token] = ["url", "token_file"].map(|name| sidecar[name].as_str().context(name));
         let url = url?;

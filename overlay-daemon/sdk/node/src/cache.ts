@@ -1,11 +1,15 @@
 // A read-through cache whose keys are dropped by messages.
 
-import { encode } from "./encoding.js";
-import { CALL, checkOptions } from "./options.js";
-import { publish } from "./publisher.js";
-import { type CallOptions, OverlayError, type Sidecar } from "./sidecar.js";
-import { type Connection, Stream } from "./stream.js";
-import { type CloudEvent, GAP, handleNotice, packed } from "./subscription.js";
+import type { Connection } from "./connection.js";
+import { wellFormed } from "./encoding.js";
+import { Entries } from "./entries.js";
+import { OverlayError } from "./error.js";
+import { Flight } from "./flight.js";
+import { CALL, type CallOptions, checkOptions } from "./options.js";
+import { ALL, type Keys, Outbox } from "./outbox.js";
+import { Stream } from "./stream.js";
+import { type CloudEvent, GAP, handleNotice, isIsolated, packed } from "./subscription.js";
+import type { Transport } from "./transport.js";
 
 export interface CacheOptions {
   /** Beyond this number, the least recently used entry is evicted. The default is 10,000. */
@@ -14,35 +18,46 @@ export interface CacheOptions {
   ttl?: number;
 }
 
-/** Returns undefined unless the message is an array of strings, or a pack of such arrays and strings. */
-function invalidatedKeys(event: CloudEvent): string[] | undefined {
+/** How the calls of `get` were served. Each call counts once. */
+export interface CacheStats {
+  /** The cache had the key. */
+  hits: number;
+  /** The cache lacked the key, so the caller loaded it or shared a load. */
+  misses: number;
+  /** The cache was not current, or was closed. */
+  bypassed: number;
+}
+
+/** Understands an array of strings, and a pack of such arrays and strings. Any other message stands for all keys. */
+function invalidatedKeys(event: CloudEvent): Keys {
   const keys = packed(event)?.flat() ?? event.data;
-  return Array.isArray(keys) && keys.every((key) => typeof key === "string") ? keys : undefined;
+  return Array.isArray(keys) && keys.every((key) => typeof key === "string") ? keys : ALL;
 }
 
 /** A read-through cache. */
 export class Cache<V> {
-  readonly #sidecar: Sidecar;
   readonly #stream: Stream<CloudEvent>;
+  readonly #outbox: Outbox;
   readonly #topic: string;
   readonly #load: (key: string) => V | PromiseLike<V>;
-  readonly #maxEntries: number;
   readonly #ttl: number;
-  /** The least recently used comes first. */
-  readonly #entries = new Map<string, { value: V; expires: number }>();
-  /** A ticket for each key that is being loaded. An invalidation removes it, so that the result is not kept. */
-  readonly #tickets = new Map<string, symbol>();
+  /** It holds promises, so that a hit need not make one. */
+  readonly #entries: Entries<Promise<V>>;
+  /** The keys that are being loaded. An invalidation removes the flight, so that nobody joins it and nothing is kept. */
+  readonly #flights = new Map<string, Flight<V>>();
+  readonly #stats: CacheStats = { hits: 0, misses: 0, bypassed: 0 };
   #position = "";
 
   /** @internal */
-  constructor(sidecar: Sidecar, topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions) {
-    this.#maxEntries = options.maxEntries ?? 10_000;
+  constructor(transport: Transport, topic: string, load: (key: string) => V | PromiseLike<V>, options: CacheOptions) {
+    const maxEntries = options.maxEntries ?? 10_000;
     this.#ttl = options.ttl ?? Infinity;
-    if (!(this.#maxEntries >= 1 && this.#ttl > 0)) throw new RangeError("maxEntries and ttl must be positive");
-    this.#sidecar = sidecar;
+    if (!(maxEntries >= 1 && this.#ttl > 0)) throw new RangeError("maxEntries and ttl must be positive");
+    this.#entries = new Entries(maxEntries);
     this.#topic = topic;
     this.#load = load;
-    this.#stream = new Stream(sidecar, topic);
+    this.#outbox = new Outbox(transport, topic);
+    this.#stream = new Stream(transport, topic, { isPrompt: true });
     void this.#stream.follow(this.#connect.bind(this), this.#handle.bind(this));
   }
 
@@ -51,36 +66,39 @@ export class Cache<V> {
     return this.#stream.current;
   }
 
-  /** Returns the cached value, or else the loader's. */
-  async get(key: string): Promise<V> {
-    // With another type, no message could ever name the key.
-    if (typeof key !== "string") throw new TypeError("the keys of a cache are strings");
-    if (!this.current) {
-      // This load may see a newer value, and the cache must not go back to an older one afterwards.
-      this.#drop([key]);
-      return this.#load(key);
-    }
-    const entry = this.#entries.get(key);
-    this.#entries.delete(key);
-    if (entry && performance.now() < entry.expires) {
-      this.#entries.set(key, entry);
-      return entry.value;
-    }
-
-    const expires = performance.now() + this.#ttl;
-    const ticket = this.#tickets.get(key) ?? Symbol();
-    this.#tickets.set(key, ticket);
-    try {
-      const value = await this.#load(key);
-      if (this.#tickets.get(key) === ticket) this.#entries.set(key, { value, expires });
-      if (this.#entries.size > this.#maxEntries) this.#entries.delete(this.#entries.keys().next().value ?? "");
-      return value;
-    } finally {
-      if (this.#tickets.get(key) === ticket) this.#tickets.delete(key);
-    }
+  /** A snapshot of the counts since the cache was created. */
+  get stats(): CacheStats {
+    return { ...this.#stats };
   }
 
-  /** Drops the keys here at once, and publishes them for all other replicas. Change the database first. */
+  /** Resolves once the cache is current. It rejects with the reason when the time is over, or the cache is closed. */
+  async waitUntilCurrent(options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL);
+    await this.#stream.waitUntilCurrent("the cache", options);
+  }
+
+  /** Returns the cached value, or else the loader's. Callers that miss the same key share one load. */
+  get(key: string): Promise<V> {
+    // With another type, no message could ever name the key.
+    if (typeof key !== "string") return Promise.reject(new TypeError("the keys of a cache are strings"));
+    const now = performance.now();
+    if (!this.#stream.isCurrentAt(now)) {
+      this.#stats.bypassed++;
+      return this.#bypass(key);
+    }
+    const cached = this.#entries.get(key, now);
+    if (cached) {
+      this.#stats.hits++;
+      return cached;
+    }
+    this.#stats.misses++;
+    return (this.#flights.get(key) ?? this.#newFlight(key)).join();
+  }
+
+  /**
+   * Drops the keys here at once, and publishes them for all other replicas. Change the database first.
+   * If it rejects, the cache goes on trying in the background, unless the status is 400 or 403.
+   */
   async invalidate(keys: string | readonly string[], options: CallOptions = {}): Promise<void> {
     checkOptions(options, CALL, "pass several keys as an array, and ");
     const list = [keys].flat();
@@ -88,17 +106,47 @@ export class Cache<V> {
       throw new TypeError("the keys of a cache are strings: pass several as an array");
     }
     this.#drop(list);
-    await publish(this.#sidecar, this.#topic, { ...options, content: encode(list) });
+    for (const key of list) wellFormed(key);
+    await this.#outbox.send(list, options);
+  }
+
+  /** Like `invalidate`, for all keys. */
+  async clear(options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL);
+    this.#drop(ALL);
+    await this.#outbox.send(ALL, options);
   }
 
   /** Ends the subscription. From then on, each `get` calls the loader. */
   close(): void {
     this.#stream.close();
-    this.#drop(undefined);
+    this.#drop(ALL);
+  }
+
+  /** This load may see a newer value than the cache has or gets meanwhile, and no later read may go back to that. */
+  async #bypass(key: string): Promise<V> {
+    this.#drop([key]);
+    const value = await this.#load(key);
+    this.#drop([key]);
+    return value;
+  }
+
+  #newFlight(key: string): Flight<V> {
+    const flight: Flight<V> = new Flight({
+      load: () => this.#load(key),
+      isAttached: () => this.#flights.get(key) === flight,
+      keep: (value, loadBegan) => {
+        this.#flights.delete(key);
+        this.#entries.set(key, Promise.resolve(value), loadBegan + this.#ttl);
+      },
+      drop: () => this.#drop([key]),
+    });
+    this.#flights.set(key, flight);
+    return flight;
   }
 
   async #connect(): Promise<void> {
-    if (!this.#position) this.#drop(undefined);
+    if (!this.#position) this.#drop(ALL);
     try {
       await this.#stream.connect("/messages", new URLSearchParams({ topic: this.#topic, after: this.#position }));
     } catch (error) {
@@ -109,18 +157,21 @@ export class Cache<V> {
   }
 
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): void {
-    // Repeats are not skipped, because a publisher may use an id again.
-    if (event.overlaytopic !== undefined) this.#drop(invalidatedKeys(event));
-    else if (event.type === GAP) this.#drop(undefined);
-    else handleNotice(event, connection);
+    if (event.overlaytopic !== undefined) {
+      // Repeats are not skipped, because a publisher may use an id again.
+      this.#drop(invalidatedKeys(event));
+    } else {
+      // Behind a cut, the mesh can lose a message without a gap.
+      if (event.type === GAP || isIsolated(event)) this.#drop(ALL);
+      handleNotice(event, connection);
+    }
     this.#position = event.overlayposition;
   }
 
-  /** Undefined stands for all keys. */
-  #drop(keys: string[] | undefined): void {
-    for (const map of [this.#entries, this.#tickets]) {
-      if (keys) for (const key of keys) map.delete(key);
-      else map.clear();
+  #drop(keys: Keys): void {
+    for (const map of [this.#entries, this.#flights]) {
+      if (keys === ALL) map.clear();
+      else for (const key of keys) map.delete(key);
     }
   }
 }

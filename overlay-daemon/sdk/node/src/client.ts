@@ -2,10 +2,12 @@
 
 import { Cache, type CacheOptions } from "./cache.js";
 import { duration, encode, messageHeaders } from "./encoding.js";
-import { CALL, checkOptions } from "./options.js";
+import { Exchange } from "./exchange.js";
+import { CALL, type CallOptions, checkOptions } from "./options.js";
 import { publish, Publisher, type PublisherOptions } from "./publisher.js";
-import { type CallOptions, type ClientOptions, Sidecar } from "./sidecar.js";
+import { type ClientOptions, Sidecar } from "./sidecar.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
+import type { Transport } from "./transport.js";
 import { type Answer, get, list, type Listing, valuePath, Watch, type WatchOptions } from "./values.js";
 
 export interface PublishOptions extends CallOptions {
@@ -20,38 +22,46 @@ export interface SetOptions extends CallOptions {
   ttl?: number;
 }
 
+/** No other module has this object, so only `Client.inMemory` can pass it. */
+const IN_MEMORY: ClientOptions = {};
+
 /** A client of the sidecar. Open subscriptions, watches and caches keep the process running. */
 export class Client {
-  readonly #sidecar: Sidecar;
+  readonly #transport: Transport;
 
   /** Sends nothing yet. */
   constructor(options: ClientOptions = {}) {
     checkOptions(options, ["url", "tokenFile", "token"]);
-    this.#sidecar = new Sidecar(options);
+    this.#transport = options === IN_MEMORY ? new Exchange() : new Sidecar(options);
+  }
+
+  /** Returns a client for tests, which needs no sidecar. Its messages and values reach only what it has opened itself. */
+  static inMemory(): Client {
+    return new Client(IN_MEMORY);
   }
 
   /** Publishes bytes, text or JSON. Resolves with the message's id once the mesh has accepted it. */
   async publish(topic: string, data: unknown, options: PublishOptions = {}): Promise<string> {
     checkOptions(options, ["sender", "traceparent", ...CALL]);
-    return publish(this.#sidecar, topic, { ...options, headers: messageHeaders(options), content: encode(data) });
+    return publish(this.#transport, topic, { ...options, headers: messageHeaders(options), content: encode(data) });
   }
 
   /** Returns a publisher that keeps the order of its calls. */
   publisher(topic: string, options: PublisherOptions = {}): Publisher {
     checkOptions(options, ["sender", "timeout"]);
-    return new Publisher(this.#sidecar, topic, options);
+    return new Publisher(this.#transport, topic, options);
   }
 
   /** Subscribes to topics and prefixes. Resolves once the sidecar has accepted that. */
   async subscribe(topics: string | readonly string[], options: SubscribeOptions = {}): Promise<Subscription> {
     checkOptions(options, ["since", "after", ...CALL], "pass several topics as an array, and ");
-    return Subscription.open(this.#sidecar, topics, options);
+    return Subscription.open(this.#transport, topics, options);
   }
 
   /** Reads a key. Rejects if the mesh can't tell whether it has a value. */
   async get(key: string, options: CallOptions = {}): Promise<Answer> {
     checkOptions(options, CALL);
-    return get(this.#sidecar, key, options);
+    return get(this.#transport, key, options);
   }
 
   /** Sets a key to bytes, text or JSON. Resolves with the version. */
@@ -59,25 +69,25 @@ export class Client {
     checkOptions(options, ["ttl", ...CALL]);
     const path = valuePath(key) + (options.ttl === undefined ? "" : `?ttl=${duration(options.ttl)}`);
     const request = { ...options, method: "PUT", path, content: encode(data) } as const;
-    return (await this.#sidecar.sendForJson<{ version: string }>(request)).version;
+    return (await this.#transport.sendForJson<{ version: string }>(request)).version;
   }
 
   /** Deletes a key, whether it has a value or not. */
   async delete(key: string, options: CallOptions = {}): Promise<void> {
     checkOptions(options, CALL);
-    await this.#sidecar.send({ ...options, method: "DELETE", path: valuePath(key) });
+    await this.#transport.send({ ...options, method: "DELETE", path: valuePath(key) });
   }
 
   /** Reads keys and prefixes. Rejects if any of them are unknown. */
   async list(keys: string | readonly string[], options: CallOptions = {}): Promise<Listing> {
     checkOptions(options, CALL, "pass several keys as an array, and ");
-    return list(this.#sidecar, keys, options);
+    return list(this.#transport, keys, options);
   }
 
   /** Resolves with a map that follows keys and prefixes, once it has the values that the sidecar can get. */
   async watch(keys: string | readonly string[], options: WatchOptions = {}): Promise<Watch> {
     checkOptions(options, ["onChange", ...CALL], "pass several keys as an array, and ");
-    return Watch.open(this.#sidecar, keys, options);
+    return Watch.open(this.#transport, keys, options);
   }
 
   /** Returns a cache of what `load` returns for a key. Messages on `topic` drop its keys. */
@@ -86,13 +96,13 @@ export class Client {
       throw new TypeError("a cache needs a function that loads a key, as in cache(topic, load)");
     }
     checkOptions(options, ["maxEntries", "ttl"]);
-    return new Cache(this.#sidecar, topic, load, options);
+    return new Cache(this.#transport, topic, load, options);
   }
 
-  /** Flushes the client's publishers, and closes everything that it has opened. */
+  /** Flushes the client's publishers, waits up to 5 s for invalidations, and closes everything that it has opened. */
   async close(): Promise<void> {
-    const results = await Promise.allSettled([...this.#sidecar.parts].map((part) => part.close()));
-    this.#sidecar.close();
+    const results = await Promise.allSettled([...this.#transport.parts].map((part) => part.close()));
+    this.#transport.close();
     for (const result of results) if (result.status === "rejected") throw result.reason;
   }
 }

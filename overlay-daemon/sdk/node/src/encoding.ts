@@ -1,5 +1,7 @@
 // Turns data and names into parts of a request.
 
+import { types } from "node:util";
+
 /** The content type of a JSON array whose items are separate events. */
 export const PACK = "application/vnd.rustyonions.overlay.pack+json";
 
@@ -12,7 +14,7 @@ export interface Content {
 }
 
 export function isBinary(data: unknown): data is ArrayBufferView | ArrayBuffer {
-  return ArrayBuffer.isView(data) || data instanceof ArrayBuffer;
+  return ArrayBuffer.isView(data) || types.isArrayBuffer(data);
 }
 
 export function encode(data: unknown): Content {
@@ -47,9 +49,18 @@ export function encodeJson(data: unknown): Uint8Array {
   return Buffer.from(text);
 }
 
-function wellFormed(text: string): string {
+export function wellFormed(text: string): string {
   if (/\p{Surrogate}/u.test(text)) throw new TypeError("a string has half a surrogate pair");
   return text;
+}
+
+export function isJson(contentType: string): boolean {
+  return /^[^;]*[/+]json\s*(;|$)/i.test(contentType);
+}
+
+/** Whether one of these names and prefixes covers a key or topic. */
+export function matches(names: readonly string[], name: string): boolean {
+  return names.some((each) => (each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : name === each));
 }
 
 export function duration(milliseconds: number): string {

@@ -1,4 +1,11 @@
-// Checks options at run time, for callers that have no type checker.
+// The options of a call, and a check of all options at run time, for callers that have no type checker.
+
+export interface CallOptions {
+  /** For how many milliseconds the call goes on trying: by default 30,000, and 5,000 for `get` and `list`. */
+  timeout?: number;
+  /** Ends the call with an `OverlayError`, whose `cause` is the signal's reason. */
+  signal?: AbortSignal;
+}
 
 const TYPES = {
   after: "string",

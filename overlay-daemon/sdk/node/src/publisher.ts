@@ -1,7 +1,8 @@
 // Publishes on one topic in the order of the calls, and packs what has queued up.
 
 import { type Content, encode, encodeJson, isBinary, messageHeaders, PACK } from "./encoding.js";
-import { describe, OverlayError, type Request, type Sidecar } from "./sidecar.js";
+import { describe, OverlayError } from "./error.js";
+import type { Request, Transport } from "./transport.js";
 
 const MAX_QUEUED_EVENTS = 10_000;
 const MAX_QUEUED_BYTES = 16 << 20;
@@ -24,12 +25,12 @@ interface QueuedEvent extends Content {
 
 /** Returns the id of the message. @internal */
 export async function publish(
-  sidecar: Sidecar,
+  transport: Transport,
   topic: string,
   request: Omit<Request, "method" | "path">,
 ): Promise<string> {
   const path = `/topics/${encodeURIComponent(topic)}`;
-  return (await sidecar.sendForJson<{ id: string }>({ ...request, method: "POST", path })).id;
+  return (await transport.sendForJson<{ id: string }>({ ...request, method: "POST", path })).id;
 }
 
 function pack(events: Content[]): Content {
@@ -40,7 +41,7 @@ function pack(events: Content[]): Content {
 
 /** Publishes on one topic, in the order of the calls. */
 export class Publisher {
-  readonly #sidecar: Sidecar;
+  readonly #transport: Transport;
   readonly #topic: string;
   readonly #request: Pick<Request, "headers" | "timeout">;
   readonly #queue: QueuedEvent[] = [];
@@ -51,8 +52,8 @@ export class Publisher {
   #unreported?: OverlayError;
 
   /** @internal */
-  constructor(sidecar: Sidecar, topic: string, options: PublisherOptions) {
-    this.#sidecar = sidecar;
+  constructor(transport: Transport, topic: string, options: PublisherOptions) {
+    this.#transport = transport;
     this.#topic = topic;
     this.#request = { headers: messageHeaders(options), timeout: options.timeout };
   }
@@ -75,7 +76,7 @@ export class Publisher {
     this.#bytes += size;
     // Calls that follow each other without a pause share the first pack.
     this.#sending ??= Promise.resolve().then(() => this.#run());
-    this.#sidecar.parts.add(this);
+    this.#transport.parts.add(this);
     return result;
   }
 
@@ -83,7 +84,7 @@ export class Publisher {
   async close(): Promise<void> {
     this.#refusal ??= new OverlayError("the publisher is closed");
     await this.#sending;
-    this.#sidecar.parts.delete(this);
+    this.#transport.parts.delete(this);
     const error = this.#unreported;
     this.#unreported = undefined;
     if (error) throw error;
@@ -95,7 +96,7 @@ export class Publisher {
       const batch = this.#queue.splice(0, isPack ? this.#packLength() : 1);
       for (const event of batch) this.#bytes -= event.bytes.length;
       try {
-        const id = await publish(this.#sidecar, this.#topic, {
+        const id = await publish(this.#transport, this.#topic, {
           ...this.#request,
           content: isPack ? pack(batch) : first,
         });
@@ -106,7 +107,7 @@ export class Publisher {
     }
     this.#sending = undefined;
     // Closing the client must report a failure too.
-    if (!this.#unreported) this.#sidecar.parts.delete(this);
+    if (!this.#unreported) this.#transport.parts.delete(this);
   }
 
   #packLength(): number {
@@ -123,7 +124,7 @@ export class Publisher {
     this.#unreported ??= error;
     // The sidecar may go on trying, so a later event could overtake these.
     if (error.maybeAccepted) this.#refusal = unsent;
-    this.#sidecar.warn(`publishing on ${this.#topic} has failed: ${error.message}`);
+    this.#transport.warn(`publishing on ${this.#topic} has failed: ${error.message}`);
     for (const event of batch) event.reject(error);
     for (const event of this.#queue.splice(0)) event.reject(unsent);
     this.#bytes = 0;

@@ -1,80 +1,40 @@
-// The connection of a subscription or watch, and the deadline until which it is current.
+// A subscription or watch, across all its connections.
 
-import type { IncomingMessage } from "node:http";
-import { describe, OverlayError, pause, RETRY_PAUSE, type Sidecar } from "./sidecar.js";
+import type { Connection } from "./connection.js";
+import { describe, OverlayError } from "./error.js";
+import type { CallOptions } from "./options.js";
+import { onLimit, pause, REFUSAL_PAUSE, RETRY_PAUSE } from "./time.js";
+import type { Transport } from "./transport.js";
 
-/** A connection counts as alive for so long after its last event. The sidecar sends at least one each second. */
-const SILENCE = 5_000;
-/** The pause before a stream that the sidecar has refused tries again. */
-const REFUSAL_PAUSE = 1_000;
-/** An event has at most 6 MiB. */
-const MAX_LINE_LENGTH = 8 << 20;
-
-/** One response with lines of JSON. The reader takes an event only when it has handled the one before. */
-export class Connection<Event> {
-  /** What the sidecar has said last. */
-  saysCurrent: boolean;
-  readonly response: IncomingMessage;
-  readonly #chunks: AsyncIterator<string>;
-  /** The next line is the last of these. */
-  #lines: string[] = [];
-  #partial = "";
-  #deadline = performance.now() + SILENCE;
-
-  constructor(response: IncomingMessage) {
-    this.response = response;
-    this.saysCurrent = response.headers["overlay-current"] === "true";
-    this.#chunks = response.setEncoding("utf8")[Symbol.asyncIterator]();
-  }
-
-  /** Once false, it stays false: old heartbeats may be waiting in a buffer, ahead of newer changes. */
-  get isAlive(): boolean {
-    return performance.now() < this.#deadline && !this.response.destroyed;
-  }
-
-  get current(): boolean {
-    return this.saysCurrent && this.isAlive;
-  }
-
-  async read(): Promise<Event> {
-    let line: string | undefined;
-    while ((line = this.#lines.pop()) === undefined) await this.#fill();
-    if (this.isAlive) this.#deadline = performance.now() + SILENCE;
-    return JSON.parse(line) as Event;
-  }
-
-  async #fill(): Promise<void> {
-    const timer = setTimeout(() => this.response.destroy(new Error("the sidecar is silent")), SILENCE);
-    const chunk = await this.#chunks.next().finally(() => clearTimeout(timer));
-    if (chunk.done) throw new Error("the sidecar has ended the response");
-    const lines = chunk.value.split("\n");
-    lines[0] = this.#partial + lines[0];
-    this.#partial = lines.pop() ?? "";
-    this.#lines = lines.reverse();
-    if (this.#partial.length > MAX_LINE_LENGTH) throw new Error("an event is too long");
-  }
-
-  close(): void {
-    this.response.destroy();
-  }
+interface StreamOptions {
+  /** It closes the stream. */
+  signal?: AbortSignal;
+  /** The reader runs no code of the application. */
+  isPrompt?: boolean;
 }
 
-/** A subscription or watch, across all its connections. */
+/** Connects, reconnects, and knows whether its reader is current. */
 export class Stream<Event> {
   connection?: Connection<Event>;
-  readonly #sidecar: Sidecar;
+  readonly #transport: Transport;
   /** Its topics or keys, for warnings. */
   readonly #names: string;
   readonly #closed = new AbortController();
   readonly #signal?: AbortSignal;
+  readonly #isPrompt: boolean;
+  /** Why the stream has no connection. */
+  #failure?: unknown;
+  /** They are called whenever the stream may have become current, or is closed. */
+  readonly #observers = new Set<() => void>();
 
-  constructor(sidecar: Sidecar, names: string | readonly string[], signal?: AbortSignal) {
-    this.#sidecar = sidecar;
+  constructor(transport: Transport, names: string | readonly string[], { signal, isPrompt = false }: StreamOptions) {
+    this.#transport = transport;
     this.#names = [names].flat().join(", ");
     this.#signal = signal;
-    sidecar.parts.add(this);
+    this.#isPrompt = isPrompt;
+    transport.parts.add(this);
     signal?.addEventListener("abort", this.close);
-    if (signal?.aborted || sidecar.isClosed) this.close();
+    if (signal?.aborted || transport.closed.aborted) this.close();
   }
 
   get closed(): AbortSignal {
@@ -86,16 +46,44 @@ export class Stream<Event> {
   }
 
   get current(): boolean {
-    return this.connection?.current ?? false;
+    return this.isCurrentAt(performance.now());
+  }
+
+  isCurrentAt(now: number): boolean {
+    return this.connection ? this.connection.isCurrentAt(now) : this.#transport.isImmediate && !this.isClosed;
+  }
+
+  /** It needs `follow` to run. `subject` begins the error's text. */
+  async waitUntilCurrent(subject: string, options: CallOptions): Promise<void> {
+    if (this.current) return;
+    await new Promise<void>((resolve, reject) => {
+      const finish = () => {
+        stopLimit();
+        this.#observers.delete(observe);
+        if (this.current) resolve();
+        else reject(this.#notCurrent(subject, options.signal?.reason));
+      };
+      const observe = () => {
+        if (this.current || this.isClosed) finish();
+      };
+      const stopLimit = onLimit(options, finish);
+      this.#observers.add(observe);
+      observe();
+    });
   }
 
   async connect(path: string, query: URLSearchParams, timeout?: number): Promise<Connection<Event>> {
     this.connection?.close();
-    path = `${path}?${query.toString()}&heartbeat=1s`;
-    const headers = { accept: "application/x-ndjson" };
-    const signal = this.closed;
-    const { head } = await this.#sidecar.send({ method: "GET", path, headers, isStream: true, timeout, signal });
-    this.connection = new Connection(head);
+    this.connection = await this.#transport.connect<Event>({
+      method: "GET",
+      path: `${path}?${query.toString()}&heartbeat=1s`,
+      headers: { accept: "application/x-ndjson" },
+      timeout,
+      signal: this.closed,
+      isPrompt: this.#isPrompt,
+      onRetry: (error) => (this.#failure = error),
+    });
+    this.#failure = undefined;
     if (this.isClosed) this.connection.close();
     return this.connection;
   }
@@ -104,8 +92,9 @@ export class Stream<Event> {
   async recover(error: unknown): Promise<void> {
     this.connection?.close();
     if (this.isClosed) return;
-    this.#sidecar.warn(`connecting again for ${this.#names}: ${describe(error)}`);
-    await pause(error instanceof OverlayError ? REFUSAL_PAUSE : RETRY_PAUSE, this.closed);
+    this.#failure = error;
+    this.#transport.warn(`connecting again for ${this.#names}: ${describe(error)}`);
+    await pause(error instanceof OverlayError ? REFUSAL_PAUSE : RETRY_PAUSE, [this.closed]);
   }
 
   /** Handles all events, and reconnects until the stream is closed. It never rejects. */
@@ -116,7 +105,9 @@ export class Stream<Event> {
     while (!this.isClosed) {
       try {
         const connection = this.connection;
-        await (connection?.isAlive ? handle(await connection.read(), connection) : connect());
+        if (connection && !connection.isClosed) await handle(await connection.read(), connection);
+        else await connect();
+        for (const observe of this.#observers) observe();
       } catch (error) {
         await this.recover(error);
       }
@@ -127,6 +118,17 @@ export class Stream<Event> {
     this.#closed.abort(this.#signal?.reason);
     this.connection?.close();
     this.#signal?.removeEventListener("abort", this.close);
-    this.#sidecar.parts.delete(this);
+    this.#transport.parts.delete(this);
+    for (const observe of this.#observers) observe();
   };
+
+  #notCurrent(subject: string, cause: unknown): OverlayError {
+    if (this.isClosed) return new OverlayError(`${subject} is closed`);
+    const failure = this.#failure;
+    if (failure instanceof OverlayError) {
+      return new OverlayError(`${subject} is not current: ${failure.detail}`, failure.status, false, { cause });
+    }
+    const reason = failure ? describe(failure) : (this.connection?.reason ?? "the sidecar has not answered yet");
+    return new OverlayError(`${subject} is not current: ${reason}`, undefined, false, { cause });
+  }
 }

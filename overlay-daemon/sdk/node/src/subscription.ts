@@ -1,11 +1,15 @@
 // Subscriptions, which resume, skip repeats and unpack.
 
 import { createHash } from "node:crypto";
+import type { Connection } from "./connection.js";
 import { duration, PACK, repeated } from "./encoding.js";
-import { type CallOptions, OverlayError, type Sidecar } from "./sidecar.js";
-import { type Connection, Stream } from "./stream.js";
+import { OverlayError } from "./error.js";
+import type { CallOptions } from "./options.js";
+import { Stream } from "./stream.js";
+import type { Transport } from "./transport.js";
 
 export const GAP = "io.rustyonions.overlay.gap";
+const POSITION = "io.rustyonions.overlay.position";
 /** Repeats are recognised among so many messages. */
 const MAX_SEEN = 10_000;
 
@@ -53,15 +57,29 @@ export interface CloudEvent {
   overlayposition: string;
 }
 
+/** The data of a position event. */
+interface State {
+  current: boolean;
+  reason?: string;
+  detail?: string;
+}
+
 /** The events of a pack, or undefined for any other message. @internal */
 export function packed(event: CloudEvent): unknown[] | undefined {
   return event.datacontenttype === PACK && Array.isArray(event.data) ? event.data : undefined;
 }
 
-/** Handles an event that is neither a message nor a gap. Later sidecars may send other types. @internal */
+/** Whether an event that is no message says that the daemon reaches no peer. @internal */
+export function isIsolated(event: CloudEvent): boolean {
+  return event.type === POSITION && (event.data as State).reason === "isolated";
+}
+
+/** Handles an event that is no message. Later sidecars may send other types. @internal */
 export function handleNotice(event: CloudEvent, connection: Connection<CloudEvent>): void {
-  if (event.type === "io.rustyonions.overlay.position") {
-    connection.saysCurrent = (event.data as { current: boolean }).current;
+  if (event.type === POSITION) {
+    const state = event.data as State;
+    connection.saysCurrent = state.current;
+    connection.doubt = state.detail;
   } else if (event.type === "io.rustyonions.overlay.error") {
     throw new Error((event.data as { detail: string }).detail);
   }
@@ -77,30 +95,31 @@ function unpack(event: CloudEvent, topic: string): Message[] {
 
 /** Messages and gaps, for one `for await` loop. Leaving that loop closes the subscription. */
 export class Subscription implements AsyncIterable<Message | Gap> {
-  readonly #sidecar: Sidecar;
+  readonly #transport: Transport;
   readonly #stream: Stream<CloudEvent>;
   readonly #query: URLSearchParams;
-  /** The oldest comes first. */
   readonly #seen = new Set<string>();
-  readonly #events = this.#read();
+  /** A ring of what `#seen` has. Finding the oldest in the set itself would slow down with each deletion. */
+  readonly #seenOrder: string[] = [];
+  #seenCount = 0;
+  readonly #events = this.#closingFirst(this.#read());
   #position: string;
-  #gapPosition?: string;
 
-  private constructor(sidecar: Sidecar, topics: string | readonly string[], options: SubscribeOptions) {
-    this.#sidecar = sidecar;
+  private constructor(transport: Transport, topics: string | readonly string[], options: SubscribeOptions) {
+    this.#transport = transport;
     this.#query = repeated("topic", topics);
     if (options.since !== undefined) this.#query.set("since", duration(options.since));
     this.#position = options.after ?? "";
-    this.#stream = new Stream(sidecar, topics, options.signal);
+    this.#stream = new Stream(transport, topics, { signal: options.signal });
   }
 
   /** @internal */
   static async open(
-    sidecar: Sidecar,
+    transport: Transport,
     topics: string | readonly string[],
     options: SubscribeOptions,
   ): Promise<Subscription> {
-    const subscription = new Subscription(sidecar, topics, options);
+    const subscription = new Subscription(transport, topics, options);
     await subscription.#connect(options.timeout).catch((error: unknown) => {
       subscription.close();
       throw error;
@@ -108,7 +127,7 @@ export class Subscription implements AsyncIterable<Message | Gap> {
     return subscription;
   }
 
-  /** Whether the subscription is current, and your loop has asked for an event within the last 5 s. */
+  /** Whether the subscription is current, and your loop is at most 5 s behind the sidecar. */
   get current(): boolean {
     return this.#stream.current;
   }
@@ -130,7 +149,22 @@ export class Subscription implements AsyncIterable<Message | Gap> {
   async #connect(timeout?: number): Promise<void> {
     this.#query.set("after", this.#position);
     const connection = await this.#stream.connect("/messages", this.#query, timeout);
-    this.#position = String(connection.response.headers["overlay-position"]);
+    this.#position = String(connection.headers["overlay-position"]);
+  }
+
+  /** A generator would end only after its pending `next`, which on a quiet topic is never. */
+  #closingFirst(events: AsyncGenerator<Message | Gap, void>): AsyncGenerator<Message | Gap, void> {
+    const end = events.return.bind(events);
+    const fail = events.throw.bind(events);
+    events.return = (value) => {
+      this.close();
+      return end(value);
+    };
+    events.throw = (error: unknown) => {
+      this.close();
+      return fail(error);
+    };
+    return events;
   }
 
   async *#read(): AsyncGenerator<Message | Gap, void> {
@@ -155,16 +189,14 @@ export class Subscription implements AsyncIterable<Message | Gap> {
   async #advance(): Promise<{ items: (Message | Gap)[]; position: string }> {
     const connection = this.#stream.connection;
     try {
-      // Resuming at a gap repeats it, so a reader that takes long for each gap would never get any further.
-      if (connection && (connection.isAlive || this.#position === this.#gapPosition)) {
+      if (connection && !connection.isClosed) {
         const event = await connection.read();
         return { items: this.#handle(event, connection), position: event.overlayposition };
       }
       await this.#connect(Infinity);
     } catch (error) {
-      this.#gapPosition = undefined;
       // The token's file may be renewed late.
-      const isFinal = error instanceof OverlayError && !(error.status === 401 && this.#sidecar.isTokenRenewable);
+      const isFinal = error instanceof OverlayError && !(error.status === 401 && this.#transport.isTokenRenewable);
       if (isFinal && !this.#stream.isClosed) throw error;
       await this.#stream.recover(error);
     }
@@ -174,7 +206,6 @@ export class Subscription implements AsyncIterable<Message | Gap> {
   #handle(event: CloudEvent, connection: Connection<CloudEvent>): (Message | Gap)[] {
     if (event.overlaytopic !== undefined) return this.#remember(event) ? unpack(event, event.overlaytopic) : [];
     if (event.type === GAP) {
-      this.#gapPosition = event.overlayposition;
       return [{ type: "gap", topic: event.subject, missed: (event.data as { missed: number }).missed }];
     }
     handleNotice(event, connection);
@@ -188,7 +219,9 @@ export class Subscription implements AsyncIterable<Message | Gap> {
       .digest("base64");
     if (this.#seen.has(key)) return false;
     this.#seen.add(key);
-    if (this.#seen.size > MAX_SEEN) this.#seen.delete(this.#seen.values().next().value ?? "");
+    const slot = this.#seenCount++ % MAX_SEEN;
+    this.#seen.delete(this.#seenOrder[slot] ?? "");
+    this.#seenOrder[slot] = key;
     return true;
   }
 }

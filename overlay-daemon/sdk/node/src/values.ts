@@ -1,8 +1,12 @@
 // Values, the answers that have them, and the watched map.
 
-import { repeated } from "./encoding.js";
-import { type CallOptions, describe, OverlayError, type Sidecar, TIMEOUT } from "./sidecar.js";
-import { type Connection, Stream } from "./stream.js";
+import type { Connection } from "./connection.js";
+import { isJson, matches, repeated } from "./encoding.js";
+import { describe, OverlayError } from "./error.js";
+import { CALL, type CallOptions, checkOptions } from "./options.js";
+import { Stream } from "./stream.js";
+import { onLimit, TIMEOUT } from "./time.js";
+import type { Transport } from "./transport.js";
 
 /** It allows for the 4 s in which the sidecar looks for a daemon. */
 const READ_TIMEOUT = 5_000;
@@ -51,6 +55,9 @@ interface Entry {
 interface State {
   current: boolean;
   remembers_since?: string;
+  /** One of these says why a watch is not synced. */
+  detail?: string;
+  unknown?: string;
 }
 
 type Change =
@@ -64,31 +71,36 @@ export function valuePath(key: string): string {
 }
 
 /** @internal */
-export async function get(sidecar: Sidecar, key: string, options: CallOptions): Promise<Answer> {
+export async function get(transport: Transport, key: string, options: CallOptions): Promise<Answer> {
   const { timeout = READ_TIMEOUT, signal } = options;
-  const { head, body } = await sidecar.send({ method: "GET", path: valuePath(key), timeout, signal });
-  const current = head.headers["overlay-current"] === "true";
-  if (head.statusCode === 404) return { value: undefined, current };
-  const version = String(head.headers["overlay-version"]);
-  return { value: { data: decode(body, head.headers["content-type"] ?? ""), version }, current };
+  const { status, headers, body } = await transport.send({ method: "GET", path: valuePath(key), timeout, signal });
+  const current = headers["overlay-current"] === "true";
+  if (status === 404) return { value: undefined, current };
+  const version = String(headers["overlay-version"]);
+  return { value: { data: decode(body, headers["content-type"] ?? ""), version }, current };
 }
 
 /** @internal */
-export async function list(sidecar: Sidecar, keys: string | readonly string[], options: CallOptions): Promise<Listing> {
+export async function list(
+  transport: Transport,
+  keys: string | readonly string[],
+  options: CallOptions,
+): Promise<Listing> {
   const { timeout = READ_TIMEOUT, signal } = options;
+  const began = performance.now();
   const path = `/values?${repeated("key", keys).toString()}`;
-  const members = await sidecar.sendForJson<State & { values: Entry[] }>({ method: "GET", path, timeout, signal });
+  const members = await transport.sendForJson<State & { values: Entry[] }>({ method: "GET", path, timeout, signal });
   const listing: Listing = { values: new Map(), current: members.current, remembersSince: remembersSince(members) };
   for (const entry of members.values) {
-    const answer = entry.object ? await get(sidecar, entry.key, options) : { value: inlineValue(entry), current: true };
+    // A timeout that the caller has chosen covers the downloads too.
+    const remaining = options.timeout && options.timeout - (performance.now() - began);
+    const answer = entry.object
+      ? await get(transport, entry.key, { timeout: remaining, signal })
+      : { value: inlineValue(entry), current: true };
     if (answer.value) listing.values.set(entry.key, answer.value);
     listing.current &&= answer.current;
   }
   return listing;
-}
-
-function isJson(contentType: string): boolean {
-  return /^[^;]*[/+]json\s*(;|$)/i.test(contentType);
 }
 
 function decode(content: Buffer, contentType: string): unknown {
@@ -112,7 +124,7 @@ function remembersSince(state: State): Date | undefined {
 
 /** A map in memory that follows keys and prefixes. The mesh's capacity bounds it. */
 export class Watch {
-  readonly #sidecar: Sidecar;
+  readonly #transport: Transport;
   readonly #stream: Stream<Change>;
   readonly #keys: readonly string[];
   readonly #onChange: WatchOptions["onChange"];
@@ -122,25 +134,28 @@ export class Watch {
   #remembersSince?: Date;
   #onState?: () => void;
 
-  private constructor(sidecar: Sidecar, keys: string | readonly string[], options: WatchOptions) {
-    this.#sidecar = sidecar;
+  private constructor(transport: Transport, keys: string | readonly string[], options: WatchOptions) {
+    this.#transport = transport;
     this.#keys = [keys].flat();
     this.#onChange = options.onChange;
-    this.#stream = new Stream(sidecar, keys, options.signal);
+    this.#stream = new Stream(transport, keys, { signal: options.signal, isPrompt: !options.onChange });
   }
 
   /** @internal */
-  static async open(sidecar: Sidecar, keys: string | readonly string[], options: WatchOptions): Promise<Watch> {
-    const watch = new Watch(sidecar, keys, options);
-    let timer: NodeJS.Timeout | undefined;
+  static async open(transport: Transport, keys: string | readonly string[], options: WatchOptions): Promise<Watch> {
+    const watch = new Watch(transport, keys, options);
+    const deadline = performance.now() + (options.timeout ?? TIMEOUT);
+    let stopLimit: (() => void) | undefined;
     try {
       await watch.#connect(options.timeout);
       await new Promise<void>((resolve, reject) => {
         const fail = (detail: string) =>
           reject(new OverlayError(detail, undefined, false, { cause: options.signal?.reason }));
         watch.#onState = resolve;
-        const timeout = options.timeout ?? TIMEOUT;
-        if (timeout < 2 ** 31) timer = setTimeout(fail, timeout, "the sidecar has not sent the values in time");
+        const timeout = Math.max(deadline - performance.now(), 0);
+        stopLimit = onLimit({ timeout }, () => fail("the sidecar has not sent the values in time"));
+        // The follower may be in a callback, and would notice this only afterwards.
+        watch.#stream.closed.addEventListener("abort", () => fail("the watch is closed"));
         const connect = () => watch.#connect();
         void watch.#stream.follow(connect, watch.#handle.bind(watch)).then(() => fail("the watch is closed"));
       });
@@ -149,13 +164,19 @@ export class Watch {
       watch.close();
       throw error;
     } finally {
-      clearTimeout(timer);
+      stopLimit?.();
     }
   }
 
   /** Whether the map has all keys, and is current. */
   get current(): boolean {
     return this.#stream.current;
+  }
+
+  /** Resolves once the watch is current. It rejects with the reason when the time is over, or the watch is closed. */
+  async waitUntilCurrent(options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL);
+    await this.#stream.waitUntilCurrent("the watch", options);
   }
 
   /** The time since which the mesh has lost no write. */
@@ -165,10 +186,7 @@ export class Watch {
 
   /** Looks a key up. The answer for a key that is not watched is never current. */
   get(key: string): Answer {
-    const isWatched = this.#keys.some((name) =>
-      name.endsWith("*") ? key.startsWith(name.slice(0, -1)) : key === name,
-    );
-    return { value: this.#values.get(key), current: isWatched && this.current };
+    return { value: this.#values.get(key), current: matches(this.#keys, key) && this.current };
   }
 
   /** Returns a copy of the map. */
@@ -200,6 +218,7 @@ export class Watch {
         if (change.type === "synced") for (const key of this.#unconfirmed) await this.#put(key, undefined);
         this.#remembersSince = remembersSince(change);
         connection.saysCurrent = change.type === "synced";
+        connection.doubt = change.detail ?? change.unknown;
         return this.#onState?.();
       case "error":
         throw new Error(change.detail);
@@ -210,7 +229,7 @@ export class Watch {
     const known = this.#values.get(entry.key);
     if (known?.version === entry.version) return known;
     if (!entry.object) return inlineValue(entry);
-    const answer = await get(this.#sidecar, entry.key, { timeout: TIMEOUT, signal: this.#stream.closed });
+    const answer = await get(this.#transport, entry.key, { timeout: TIMEOUT, signal: this.#stream.closed });
     // The events that are waiting may be older than this answer, and would turn the map back.
     if (answer.value?.version !== entry.version) throw new Error(`${entry.key} has changed before its download`);
     return answer.value;
@@ -224,7 +243,7 @@ export class Watch {
     try {
       await this.#onChange?.(key, value);
     } catch (error) {
-      this.#sidecar.warn(`onChange has failed for ${key}: ${describe(error)}`);
+      this.#transport.warn(`onChange has failed for ${key}: ${describe(error)}`);
     }
   }
 }

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"sync"
 	"time"
 	"unicode/utf8"
 )
@@ -29,38 +28,44 @@ func WithMaxEntries(count int) CacheOption {
 // WithTTL sets the lifetime of an entry. By default, it has no end.
 func WithTTL(ttl time.Duration) CacheOption { return func(o *cacheOptions) { o.ttl = ttl } }
 
+// CacheStats says how the calls of [Cache.Get] were served. Each call counts once.
+type CacheStats struct {
+	// Hits counts the calls for which the cache had the key.
+	Hits uint64
+	// Misses counts the calls for which it lacked the key, so that the caller loaded it or shared a load.
+	Misses uint64
+	// Bypassed counts the calls while the cache was not current, or was closed.
+	Bypassed uint64
+}
+
 // A Cache is a read-through cache whose keys are dropped by messages. It is safe for concurrent use.
 type Cache[V any] struct {
 	stream   *stream
+	outbox   *outbox
 	topic    string
-	load     func(context.Context, string) (V, error)
-	options  cacheOptions
 	position string
-
-	mu      sync.Mutex
-	entries map[string]*list.Element
-	// Its elements are of the type cacheEntry[V], and the least recently used comes first.
-	order list.List
-	// A ticket for each key that is being loaded. An invalidation removes it, so that the result is not kept.
-	tickets    map[string]uint64
-	lastTicket uint64
-}
-
-type cacheEntry[V any] struct {
-	key    string
-	value  V
-	loaded time.Time
+	store    store[V]
+	// The lock of the store guards them.
+	stats CacheStats
 }
 
 // NewCache returns a cache of what load returns for a key. Messages on the topic drop its keys.
 func NewCache[V any](client *Client, topic string, load func(ctx context.Context, key string) (V, error), options ...CacheOption) *Cache[V] {
+	o := apply(cacheOptions{maxEntries: 10_000}, options)
 	c := &Cache[V]{
-		stream:  newStream(client, topic),
-		topic:   topic,
-		load:    load,
-		options: apply(cacheOptions{maxEntries: 10_000}, options),
-		entries: map[string]*list.Element{},
-		tickets: map[string]uint64{},
+		stream: newStream(client, topic),
+		outbox: &outbox{client: client, topic: topic, queuedKeys: map[string]*batch{}},
+		topic:  topic,
+		store: store[V]{
+			load:    load,
+			entries: entries[V]{capacity: o.maxEntries, ttl: o.ttl, byKey: map[string]*list.Element{}},
+			flights: map[string]*flight[V]{},
+		},
+	}
+	c.stream.isPrompt = true
+	if client.isInMemory {
+		// A test's first Get already uses the cache. This fails only if the client is closed.
+		_ = c.connect(c.stream.ctx)
 	}
 	go c.stream.follow(c.connect, c.handleNext)
 	return c
@@ -69,108 +74,77 @@ func NewCache[V any](client *Client, topic string, load func(ctx context.Context
 // Current reports whether the cache is in use. While it is not, each Get calls the loader.
 func (c *Cache[V]) Current() bool { return c.stream.current() }
 
-// Get returns the cached value, or else the loader's. It keeps no error.
+// WaitUntilCurrent returns nil once the cache is current. Its error has the reason if ctx ends first, or if the cache is closed.
+func (c *Cache[V]) WaitUntilCurrent(ctx context.Context) error {
+	return c.stream.waitUntilCurrent(ctx, "the cache")
+}
+
+// Stats returns the counts since the cache was created.
+func (c *Cache[V]) Stats() CacheStats {
+	c.store.mu.Lock()
+	defer c.store.mu.Unlock()
+	return c.stats
+}
+
+// Get returns the cached value, or else the loader's. Callers that miss the same key share one load, but no error. If ctx
+// ends while the caller waits for another's load, Get returns the context's error.
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
-	value, ticket, isHit := c.find(key)
-	if isHit {
-		return value, nil
+	began := now()
+	c.store.mu.Lock()
+	// It is checked under the lock, so that no flight begins after the cache was emptied for a doubt.
+	if !c.stream.isCurrentAt(began) {
+		c.stats.Bypassed++
+		c.store.mu.Unlock()
+		return c.bypass(ctx, key)
 	}
-	var loaded *cacheEntry[V]
-	// It is deferred, since the loader may panic.
-	defer func() { c.endLoad(key, ticket, loaded) }()
-	began := time.Now()
-	value, err := c.load(ctx, key)
-	if err == nil {
-		loaded = &cacheEntry[V]{key, value, began}
+	if entry := c.store.entries.get(key, began); entry != nil {
+		c.stats.Hits++
+		c.store.mu.Unlock()
+		return entry.value, nil
 	}
-	return value, err
+	c.stats.Misses++
+	flight := c.store.flightFor(key)
+	turn := flight.join()
+	c.store.mu.Unlock()
+	return flight.await(ctx, turn)
 }
 
 // Invalidate drops the keys here at once, and publishes them for all other replicas. Change the database first.
+// If it fails, the cache goes on trying in the background, unless the status is 400 or 403.
 func (c *Cache[V]) Invalidate(ctx context.Context, keys ...string) error {
-	c.drop(keys)
+	c.store.drop(keys...)
 	// JSON would change such a key, and the other replicas would keep its entry.
 	if slices.ContainsFunc(keys, func(key string) bool { return !utf8.ValidString(key) }) {
 		return errors.New("overlay: the keys of a cache must be UTF-8")
 	}
-	// A nil slice would be sent as null, which empties every cache.
-	_, err := c.stream.client.Publish(ctx, c.topic, append([]string{}, keys...))
-	return err
+	return c.outbox.sendKeys(ctx, keys).orNil()
+}
+
+// Clear is like [Cache.Invalidate], for all keys.
+func (c *Cache[V]) Clear(ctx context.Context) error {
+	c.store.dropAll()
+	return c.outbox.send(ctx, invalidation{isAll: true}).orNil()
 }
 
 // Close ends the subscription. From then on, each Get calls the loader.
 func (c *Cache[V]) Close() {
 	c.stream.close()
-	c.dropAll()
+	c.store.dropAll()
 }
 
-// find returns the cached value, or else the ticket for a load. The result of the ticket 0 is never kept.
-func (c *Cache[V]) find(key string) (value V, ticket uint64, isHit bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.Current() {
-		// This load may see a newer value, and the cache must not go back to an older one afterwards.
-		c.remove(key)
-		delete(c.tickets, key)
-		return value, 0, false
+// bypass may see a newer value than the cache has or gets meanwhile, and no later read may go back to that.
+func (c *Cache[V]) bypass(ctx context.Context, key string) (V, error) {
+	c.store.drop(key)
+	value, err := c.store.load(ctx, key)
+	if err == nil {
+		c.store.drop(key)
 	}
-	if element := c.entries[key]; element != nil {
-		entry := element.Value.(cacheEntry[V])
-		if c.options.ttl == 0 || time.Since(entry.loaded) < c.options.ttl {
-			c.order.MoveToBack(element)
-			return entry.value, 0, true
-		}
-		c.remove(key)
-	}
-	if c.tickets[key] == 0 {
-		c.lastTicket++
-		c.tickets[key] = c.lastTicket
-	}
-	return value, c.tickets[key], false
-}
-
-func (c *Cache[V]) endLoad(key string, ticket uint64, loaded *cacheEntry[V]) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if ticket == 0 || c.tickets[key] != ticket {
-		return
-	}
-	delete(c.tickets, key)
-	if loaded != nil {
-		c.entries[key] = c.order.PushBack(*loaded)
-	}
-	if len(c.entries) > c.options.maxEntries {
-		c.remove(c.order.Front().Value.(cacheEntry[V]).key)
-	}
-}
-
-func (c *Cache[V]) remove(key string) {
-	if element := c.entries[key]; element != nil {
-		c.order.Remove(element)
-		delete(c.entries, key)
-	}
-}
-
-func (c *Cache[V]) drop(keys []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, key := range keys {
-		c.remove(key)
-		delete(c.tickets, key)
-	}
-}
-
-func (c *Cache[V]) dropAll() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	clear(c.entries)
-	clear(c.tickets)
-	c.order.Init()
+	return value, err
 }
 
 func (c *Cache[V]) connect(ctx context.Context) error {
 	if c.position == "" {
-		c.dropAll()
+		c.store.dropAll()
 	}
 	err := c.stream.connect(ctx, "/messages", url.Values{"topic": {c.topic}, "after": {c.position}})
 	// After a rollback, the sidecar may not understand the position.
@@ -182,7 +156,7 @@ func (c *Cache[V]) connect(ctx context.Context) error {
 
 func (c *Cache[V]) handleNext(connection *connection) error {
 	var event cloudEvent
-	if err := connection.read(&event); err != nil {
+	if err := connection.read(connection.ctx, &event); err != nil {
 		return err
 	}
 	// Repeats are not skipped, because a publisher may use an id again.
@@ -190,10 +164,14 @@ func (c *Cache[V]) handleNext(connection *connection) error {
 		if err := event.handleNotice(connection); err != nil {
 			return err
 		}
+		// Behind a cut, the mesh can lose a message without a gap.
+		if event.isIsolated() {
+			c.store.dropAll()
+		}
 	} else if keys, isUnderstood := invalidatedKeys(&event); isUnderstood {
-		c.drop(keys)
+		c.store.drop(keys...)
 	} else {
-		c.dropAll()
+		c.store.dropAll()
 	}
 	c.position = event.OverlayPosition
 	return nil

@@ -10,10 +10,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
-	"net/http"
 	"net/url"
 	"os"
 	"strings"
@@ -27,13 +25,14 @@ const Version = "0.11.0"
 // The same warning is logged only once in this time.
 const warningInterval = time.Minute
 
+// Closing a client waits so long for invalidations.
+const closeTimeout = 5 * time.Second
+
 // A Client talks to one sidecar. It is safe for concurrent use.
 type Client struct {
-	url string
-	// A function, so that printing the client shows no token.
-	readToken        func() (string, error)
+	transport        transport
 	isTokenRenewable bool
-	transport        *http.Transport
+	isInMemory       bool
 	// It ends when the client is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -42,6 +41,8 @@ type Client struct {
 	warned map[string]time.Time
 	// The publishers that have queued events, or a failure that their Close has yet to report.
 	busy map[*Publisher]struct{}
+	// The outboxes that have keys to send. The channel is closed when they have none left.
+	sending map[*outbox]chan struct{}
 }
 
 // A ClientOption configures [NewClient].
@@ -79,47 +80,67 @@ func NewClient(options ...ClientOption) (*Client, error) {
 	if o.token == "" && tokenFile == "" {
 		return nil, errors.New("overlay: set OVERLAY_TOKEN_FILE, or use WithTokenFile or WithToken")
 	}
+	c := newClient()
+	c.transport = newSidecar(c, strings.TrimRight(address, "/"), func() (string, error) { return readToken(o.token, tokenFile) })
+	c.isTokenRenewable = o.token == ""
+	return c, nil
+}
+
+// NewInMemoryClient returns a client for tests, which needs no sidecar. Its messages and values reach only what it has
+// opened itself.
+func NewInMemoryClient() *Client {
+	c := newClient()
+	c.transport = newExchange(c.ctx)
+	c.isInMemory = true
+	return c
+}
+
+func newClient() *Client {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Client{
-		url:              strings.TrimRight(address, "/"),
-		readToken:        func() (string, error) { return readToken(o.token, tokenFile) },
-		isTokenRenewable: o.token == "",
-		// Unlike the default transport, this one never uses a proxy.
-		transport: &http.Transport{MaxIdleConnsPerHost: 16, ResponseHeaderTimeout: defaultTimeout, DisableCompression: true},
-		ctx:       ctx,
-		cancel:    cancel,
-		warned:    map[string]time.Time{},
-		busy:      map[*Publisher]struct{}{},
-	}, nil
+		ctx:     ctx,
+		cancel:  cancel,
+		warned:  map[string]time.Time{},
+		busy:    map[*Publisher]struct{}{},
+		sending: map[*outbox]chan struct{}{},
+	}
 }
 
-func readToken(token, file string) (string, error) {
-	if token == "" {
-		content, err := os.ReadFile(file)
-		if err != nil {
-			return "", fmt.Errorf("cannot read the token file: %w", err)
-		}
-		token = string(content)
-	}
-	token = strings.TrimSpace(token)
-	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
-		return "", errors.New("the token is empty, or has characters that no token has")
-	}
-	return token, nil
-}
-
-// Close flushes the client's publishers, and closes everything that it has opened.
+// Close flushes the client's publishers, waits up to 5 s for invalidations, and closes everything that it has opened.
 func (c *Client) Close() error {
+	grace, cancel := context.WithTimeout(c.ctx, closeTimeout)
+	defer cancel()
 	c.mu.Lock()
 	busy := maps.Clone(c.busy)
+	sending := maps.Clone(c.sending)
 	c.mu.Unlock()
 	var errs []error
 	for publisher := range busy {
 		errs = append(errs, publisher.Close())
 	}
+	for outbox, emptied := range sending {
+		select {
+		case <-emptied:
+		case <-grace.Done():
+		}
+		if outbox.hasKeys() {
+			c.warn("closing with invalidations on " + outbox.topic + " that are not accepted yet")
+		}
+	}
 	c.cancel()
-	c.transport.CloseIdleConnections()
+	c.transport.close()
 	return errors.Join(errs...)
+}
+
+func (c *Client) setSending(o *outbox, isSending bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if isSending {
+		c.sending[o] = make(chan struct{})
+	} else {
+		close(c.sending[o])
+		delete(c.sending, o)
+	}
 }
 
 func (c *Client) setBusy(publisher *Publisher, isBusy bool) {

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -113,6 +115,14 @@ func (p payload) bytes(contentType string) []byte {
 		return []byte(text)
 	}
 	return p.Data
+}
+
+// matches reports whether one of these names and prefixes covers a key or topic.
+func matches(names []string, name string) bool {
+	return slices.ContainsFunc(names, func(each string) bool {
+		prefix, isPrefix := strings.CutSuffix(each, "*")
+		return name == each || (isPrefix && strings.HasPrefix(name, prefix))
+	})
 }
 
 func milliseconds(duration time.Duration) string {

@@ -67,10 +67,11 @@ func (c *Client) publish(ctx context.Context, topic string, body content, o publ
 	ctx, cancel := c.bound(ctx, cmp.Or(o.timeout, defaultTimeout))
 	defer cancel()
 	var accepted struct{ ID string }
-	path := "/topics/" + url.PathEscape(topic)
-	failure := c.sendForJSON(ctx, request{method: http.MethodPost, path: path, header: header, content: body}, &accepted)
+	failure := c.sendForJSON(ctx, request{method: http.MethodPost, path: topicPath(topic), header: header, content: body}, &accepted)
 	return accepted.ID, failure
 }
+
+func topicPath(topic string) string { return "/topics/" + url.PathEscape(topic) }
 
 // A Receipt has the result of one event of a [Publisher].
 type Receipt struct {

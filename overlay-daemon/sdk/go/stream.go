@@ -1,77 +1,32 @@
 package overlay
 
 import (
-	"bufio"
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
 	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 )
-
-const (
-	// A connection counts as alive for so long after its last event. The sidecar sends at least one each second.
-	silence = 5 * time.Second
-	// The pause before a stream that the sidecar has refused tries again.
-	refusalPause = time.Second
-	// An event has at most 6 MiB.
-	maxLineBytes = 8 << 20
-)
-
-// A connection is one response with lines of JSON. The reader takes an event only when it has handled the one before.
-type connection struct {
-	header http.Header
-	lines  *bufio.Scanner
-	ctx    context.Context
-	close  context.CancelFunc
-	// What the sidecar has said last.
-	saysCurrent atomic.Bool
-
-	mu       sync.Mutex
-	deadline time.Time
-}
-
-// isAlive stays false once it is: old heartbeats may be waiting in a buffer, ahead of newer changes.
-func (c *connection) isAlive() bool {
-	if c == nil || c.ctx.Err() != nil {
-		return false
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return time.Now().Before(c.deadline)
-}
-
-func (c *connection) read(event any) error {
-	timer := time.AfterFunc(silence, c.close)
-	hasLine := c.lines.Scan()
-	if !timer.Stop() && !hasLine {
-		return errors.New("the sidecar is silent")
-	}
-	if !hasLine {
-		return cmp.Or(c.lines.Err(), errors.New("the sidecar has ended the response"))
-	}
-	c.mu.Lock()
-	if now := time.Now(); now.Before(c.deadline) {
-		c.deadline = now.Add(silence)
-	}
-	c.mu.Unlock()
-	return json.Unmarshal(c.lines.Bytes(), event)
-}
 
 // A stream is a subscription or watch, across all its connections.
 type stream struct {
 	client *Client
 	// Its topics or keys, for warnings.
 	names string
+	// The reader runs no code of the application.
+	isPrompt bool
 	// It ends when the stream or the client is closed.
 	ctx        context.Context
 	close      context.CancelFunc
 	connection atomic.Pointer[connection]
+
+	mu sync.Mutex
+	// Why the stream has no connection.
+	failure error
+	// It is closed when the stream may have become current. It is nil while nobody waits for that.
+	progress chan struct{}
 }
 
 func newStream(client *Client, names ...string) *stream {
@@ -79,9 +34,71 @@ func newStream(client *Client, names ...string) *stream {
 	return &stream{client: client, names: strings.Join(names, ", "), ctx: ctx, close: cancel}
 }
 
-func (s *stream) current() bool {
-	c := s.connection.Load()
-	return c.isAlive() && c.saysCurrent.Load()
+func (s *stream) current() bool { return s.isCurrentAt(now()) }
+
+func (s *stream) isCurrentAt(at instant) bool { return s.connection.Load().isCurrentAt(at) }
+
+// waitUntilCurrent needs follow to run. The subject begins the error's text.
+func (s *stream) waitUntilCurrent(ctx context.Context, subject string) error {
+	ctx, cancel := s.client.bound(ctx, defaultTimeout)
+	defer cancel()
+	for {
+		progress := s.nextProgress()
+		switch {
+		case s.current():
+			return nil
+		case s.ctx.Err() != nil:
+			return &Error{Detail: subject + " is closed"}
+		case ctx.Err() != nil:
+			status, reason := s.reason()
+			return &Error{Status: status, Detail: subject + " is not current: " + reason, cause: ctx.Err()}
+		}
+		select {
+		case <-progress:
+		case <-s.ctx.Done():
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (s *stream) nextProgress() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.progress == nil {
+		s.progress = make(chan struct{})
+	}
+	return s.progress
+}
+
+func (s *stream) reportProgress() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.progress != nil {
+		close(s.progress)
+		s.progress = nil
+	}
+}
+
+// reason says why the stream is not current.
+func (s *stream) reason() (status int, detail string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var refusal *Error
+	switch c := s.connection.Load(); {
+	case errors.As(s.failure, &refusal):
+		return refusal.Status, refusal.Detail
+	case s.failure != nil:
+		return 0, s.failure.Error()
+	case c != nil:
+		return 0, c.reason()
+	}
+	return 0, "the sidecar has not answered yet"
+}
+
+func (s *stream) setFailure(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.failure = err
 }
 
 func (s *stream) disconnect() {
@@ -93,23 +110,17 @@ func (s *stream) disconnect() {
 // connect tries until ctx ends. The connection outlasts ctx.
 func (s *stream) connect(ctx context.Context, path string, query url.Values) error {
 	s.disconnect()
-	lifetime, cancel := context.WithCancel(s.ctx)
-	defer context.AfterFunc(ctx, cancel)()
-	answer, failure := s.client.send(ctx, lifetime, request{
+	c, failure := s.client.transport.connect(ctx, s.ctx, request{
 		method:   http.MethodGet,
 		path:     path + "?" + query.Encode() + "&heartbeat=1s",
 		header:   http.Header{"Accept": {"application/x-ndjson"}},
-		isStream: true,
+		onRetry:  func(failure Error) { s.setFailure(&failure) },
+		isPrompt: s.isPrompt,
 	})
 	if failure != nil {
-		cancel()
 		return failure
 	}
-	context.AfterFunc(lifetime, func() { answer.Body.Close() })
-	c := &connection{header: answer.Header, lines: bufio.NewScanner(answer.Body), ctx: lifetime, close: cancel}
-	c.lines.Buffer(make([]byte, 32<<10), maxLineBytes)
-	c.deadline = time.Now().Add(silence)
-	c.saysCurrent.Store(answer.Header.Get("Overlay-Current") == "true")
+	s.setFailure(nil)
 	s.connection.Store(c)
 	return nil
 }
@@ -120,6 +131,7 @@ func (s *stream) handleError(ctx context.Context, err error) {
 	if ctx.Err() != nil || s.ctx.Err() != nil {
 		return
 	}
+	s.setFailure(err)
 	s.client.warn("connecting again for " + s.names + ": " + err.Error())
 	if statusOf(err) != 0 {
 		pause(ctx, refusalPause)
@@ -132,7 +144,7 @@ func (s *stream) handleError(ctx context.Context, err error) {
 func (s *stream) follow(connect func(context.Context) error, handleNext func(*connection) error) {
 	for s.ctx.Err() == nil {
 		var err error
-		if c := s.connection.Load(); c.isAlive() {
+		if c := s.connection.Load(); c.isOpen() {
 			err = handleNext(c)
 		} else {
 			err = connect(s.ctx)
@@ -140,14 +152,6 @@ func (s *stream) follow(connect func(context.Context) error, handleNext func(*co
 		if err != nil {
 			s.handleError(s.ctx, err)
 		}
+		s.reportProgress()
 	}
-}
-
-// statusOf returns the status with which the sidecar has refused a request, or else 0.
-func statusOf(err error) int {
-	var failure *Error
-	if errors.As(err, &failure) {
-		return failure.Status
-	}
-	return 0
 }

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	gapType = "io.rustyonions.overlay.gap"
+	gapType      = "io.rustyonions.overlay.gap"
+	positionType = "io.rustyonions.overlay.position"
 	// Repeats are recognised among so many messages.
 	maxSeen = 10_000
 )
@@ -82,7 +83,13 @@ func (e *cloudEvent) unpack() []Event {
 	return events
 }
 
-// handleNotice handles an event that is neither a message nor a gap. Later sidecars may send other types.
+// isIsolated reports whether an event that is no message says that the daemon reaches no peer.
+func (e *cloudEvent) isIsolated() bool {
+	var data struct{ Reason string }
+	return e.Type == positionType && json.Unmarshal(e.Data, &data) == nil && data.Reason == "isolated"
+}
+
+// handleNotice handles an event that is no message. Later sidecars may send other types.
 func (e *cloudEvent) handleNotice(c *connection) error {
 	var data struct {
 		Current bool
@@ -90,8 +97,8 @@ func (e *cloudEvent) handleNotice(c *connection) error {
 	}
 	err := json.Unmarshal(e.Data, &data)
 	switch e.Type {
-	case "io.rustyonions.overlay.position":
-		c.saysCurrent.Store(data.Current)
+	case positionType:
+		c.setState(data.Current, data.Detail)
 		return err
 	case "io.rustyonions.overlay.error":
 		return errors.New(data.Detail)
@@ -115,11 +122,10 @@ func After(position string) SubscribeOption { return func(o *subscribeOptions) {
 // A Subscription resumes, skips repeats and unpacks. One goroutine at a time may read its events, and any may call its
 // other methods.
 type Subscription struct {
-	stream      *stream
-	query       url.Values
-	position    atomic.Pointer[string]
-	gapPosition string
-	seen        map[[sha256.Size]byte]bool
+	stream   *stream
+	query    url.Values
+	position atomic.Pointer[string]
+	seen     map[[sha256.Size]byte]bool
 	// The keys of seen, oldest first.
 	seenOrder [][sha256.Size]byte
 	// What is left of the last line, and the position after it.
@@ -144,7 +150,7 @@ func (c *Client) Subscribe(ctx context.Context, topics []string, options ...Subs
 	return s, nil
 }
 
-// Current reports whether the subscription is current, and your loop has asked for an event within the last 5 s.
+// Current reports whether the subscription is current, and your loop is at most 5 s behind the sidecar.
 func (s *Subscription) Current() bool { return s.stream.current() }
 
 // Position is where [After] resumes behind the events that you have had. Within a pack, it is before that pack.
@@ -160,7 +166,14 @@ func (s *Subscription) Events(ctx context.Context) iter.Seq2[Event, error] {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(s.stream.ctx, cancel)()
-		defer context.AfterFunc(ctx, s.stream.disconnect)()
+		// When ctx ends, the socket is released. The exchange in memory has none, and no history for a later loop.
+		if !s.stream.client.isInMemory {
+			defer func() {
+				if ctx.Err() != nil {
+					s.stream.disconnect()
+				}
+			}()
+		}
 		for {
 			err := ctx.Err()
 			if err == nil && len(s.pending) == 0 {
@@ -193,16 +206,18 @@ func (s *Subscription) connect(ctx context.Context) error {
 // advance reads one line, or reconnects. It returns an error only if no further attempt can succeed.
 func (s *Subscription) advance(ctx context.Context) error {
 	var err error
-	// Resuming at a gap repeats it, so a reader that takes long for each gap would never get any further.
-	if c := s.stream.connection.Load(); c.isAlive() || s.Position() == s.gapPosition {
-		err = s.handleNext(c)
+	if c := s.stream.connection.Load(); c.isOpen() {
+		err = s.handleNext(ctx, c)
 	} else {
 		err = s.connect(ctx)
 	}
 	if err == nil {
 		return nil
 	}
-	s.gapPosition = ""
+	// The connection is intact if only the wait for a line has ended.
+	if ctx.Err() != nil {
+		return nil
+	}
 	// The token's file may be renewed late.
 	status := statusOf(err)
 	if status != 0 && !(status == http.StatusUnauthorized && s.stream.client.isTokenRenewable) {
@@ -212,9 +227,9 @@ func (s *Subscription) advance(ctx context.Context) error {
 	return nil
 }
 
-func (s *Subscription) handleNext(c *connection) error {
+func (s *Subscription) handleNext(ctx context.Context, c *connection) error {
 	var event cloudEvent
-	if err := c.read(&event); err != nil {
+	if err := c.read(ctx, &event); err != nil {
 		return err
 	}
 	switch {
@@ -227,7 +242,6 @@ func (s *Subscription) handleNext(c *connection) error {
 		if err := json.Unmarshal(event.Data, &gap); err != nil {
 			return err
 		}
-		s.gapPosition = event.OverlayPosition
 		s.pending = []Event{gap}
 	default:
 		if err := event.handleNotice(c); err != nil {

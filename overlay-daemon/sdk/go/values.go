@@ -55,13 +55,13 @@ func valuePath(key string) string { return "/values/" + url.PathEscape(key) }
 func (c *Client) Get(ctx context.Context, key string) (Answer, error) {
 	ctx, cancel := c.bound(ctx, readTimeout)
 	defer cancel()
-	found, failure := c.send(ctx, ctx, request{method: http.MethodGet, path: valuePath(key)})
+	found, failure := c.transport.send(ctx, request{method: http.MethodGet, path: valuePath(key)})
 	if failure != nil {
 		return Answer{}, failure
 	}
-	answer := Answer{Current: found.Header.Get("Overlay-Current") == "true"}
-	if found.StatusCode != http.StatusNotFound {
-		answer.Value = &Value{found.content, found.Header.Get("Content-Type"), found.Header.Get("Overlay-Version")}
+	answer := Answer{Current: found.header.Get("Overlay-Current") == "true"}
+	if found.status != http.StatusNotFound {
+		answer.Value = &Value{found.content, found.header.Get("Content-Type"), found.header.Get("Overlay-Version")}
 	}
 	return answer, nil
 }
@@ -87,7 +87,7 @@ func (c *Client) Set(ctx context.Context, key string, data any, ttl time.Duratio
 func (c *Client) Delete(ctx context.Context, key string) error {
 	ctx, cancel := c.bound(ctx, defaultTimeout)
 	defer cancel()
-	_, failure := c.send(ctx, ctx, request{method: http.MethodDelete, path: valuePath(key)})
+	_, failure := c.transport.send(ctx, request{method: http.MethodDelete, path: valuePath(key)})
 	return failure.orNil()
 }
 

@@ -1,13 +1,13 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"net/url"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 )
@@ -40,9 +40,10 @@ type Watch struct {
 
 // Watch returns a map of keys and prefixes, once it has the values that the sidecar can get. The watch outlasts ctx.
 func (c *Client) Watch(ctx context.Context, keys []string, options ...WatchOption) (*Watch, error) {
-	o := apply(watchOptions{onChange: func(string, *Value) {}}, options)
+	o := apply(watchOptions{}, options)
 	hasState := make(chan struct{})
 	w := &Watch{stream: newStream(c, keys...), keys: slices.Clone(keys), onChange: o.onChange, values: map[string]Value{}}
+	w.stream.isPrompt = o.onChange == nil
 	w.onState = sync.OnceFunc(func() { close(hasState) })
 	ctx, cancel := c.bound(ctx, defaultTimeout)
 	defer cancel()
@@ -63,6 +64,11 @@ func (c *Client) Watch(ctx context.Context, keys []string, options ...WatchOptio
 // Current reports whether the map has all keys, and is current.
 func (w *Watch) Current() bool { return w.stream.current() }
 
+// WaitUntilCurrent returns nil once the watch is current. Its error has the reason if ctx ends first, or if the watch is closed.
+func (w *Watch) WaitUntilCurrent(ctx context.Context) error {
+	return w.stream.waitUntilCurrent(ctx, "the watch")
+}
+
 // RemembersSince returns the time since which the mesh has lost no write.
 func (w *Watch) RemembersSince() time.Time {
 	w.mu.RLock()
@@ -72,10 +78,7 @@ func (w *Watch) RemembersSince() time.Time {
 
 // Get looks a key up. The answer for a key that is not watched is never current.
 func (w *Watch) Get(key string) Answer {
-	isWatched := slices.ContainsFunc(w.keys, func(name string) bool {
-		prefix, isPrefix := strings.CutSuffix(name, "*")
-		return key == name || (isPrefix && strings.HasPrefix(key, prefix))
-	})
+	isWatched := matches(w.keys, key)
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	answer := Answer{Current: isWatched && w.Current()}
@@ -103,10 +106,10 @@ func (w *Watch) connect(ctx context.Context) error {
 func (w *Watch) handleNext(c *connection) error {
 	var change struct {
 		entry
-		Type, Detail   string
-		RemembersSince time.Time `json:"remembers_since"`
+		Type, Detail, Unknown string
+		RemembersSince        time.Time `json:"remembers_since"`
 	}
-	if err := c.read(&change); err != nil {
+	if err := c.read(c.ctx, &change); err != nil {
 		return err
 	}
 	switch change.Type {
@@ -123,7 +126,7 @@ func (w *Watch) handleNext(c *connection) error {
 		}
 		w.mu.Lock()
 		w.remembersSince = change.RemembersSince
-		c.saysCurrent.Store(isSynced)
+		c.setState(isSynced, cmp.Or(change.Detail, change.Unknown))
 		w.mu.Unlock()
 		w.onState()
 	case "error":
@@ -168,5 +171,7 @@ func (w *Watch) put(key string, value *Value) {
 		delete(w.values, key)
 	}
 	w.mu.Unlock()
-	w.onChange(key, value)
+	if w.onChange != nil {
+		w.onChange(key, value)
+	}
 }

@@ -1,0 +1,215 @@
+package overlay
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"os"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// The limit for a TCP handshake, and for one of TLS. Either goes on after its request has ended.
+const handshakeTimeout = 10 * time.Second
+
+// A sidecar is the transport over HTTP. It repeats requests where that is safe.
+type sidecar struct {
+	client *Client
+	url    string
+	// A function, so that printing the client shows no token.
+	readToken func() (string, error)
+	pool      *http.Transport
+}
+
+// An httpResponse is the answer to one attempt.
+type httpResponse struct {
+	*http.Response
+	// It is empty for a stream, which is read from Body.
+	content []byte
+	socket  net.Conn
+	sentAt  instant
+}
+
+func newSidecar(client *Client, url string, readToken func() (string, error)) *sidecar {
+	// Unlike the default transport, this one never uses a proxy.
+	pool := &http.Transport{
+		DialContext:           dial,
+		TLSHandshakeTimeout:   handshakeTimeout,
+		ResponseHeaderTimeout: defaultTimeout,
+		MaxIdleConnsPerHost:   16,
+		DisableCompression:    true,
+	}
+	return &sidecar{client: client, url: url, readToken: readToken, pool: pool}
+}
+
+func (s *sidecar) send(ctx context.Context, r request) (response, *Error) {
+	answer, failure := s.repeat(ctx, ctx, r, wholeBody)
+	if failure != nil {
+		return response{}, failure
+	}
+	return response{answer.StatusCode, answer.Header, answer.content}, nil
+}
+
+func (s *sidecar) connect(ctx, lifetime context.Context, r request) (*connection, *Error) {
+	open, hangUp := context.WithCancel(lifetime)
+	defer context.AfterFunc(ctx, hangUp)()
+	answer, failure := s.repeat(ctx, open, r, streamedBody)
+	if failure != nil {
+		hangUp()
+		return nil, failure
+	}
+	c := newConnection(lifetime, answer.Header, answer.sentAt)
+	context.AfterFunc(c.ctx, hangUp)
+	go receive(c, answer, hangUp)
+	return c, nil
+}
+
+func (s *sidecar) close() { s.pool.CloseIdleConnections() }
+
+// A bodyMode says whether an attempt reads the body of a successful answer.
+type bodyMode int
+
+const (
+	wholeBody bodyMode = iota
+	streamedBody
+)
+
+// repeat makes attempts until ctx ends. The body of a stream lasts as long as lifetime.
+func (s *sidecar) repeat(ctx, lifetime context.Context, r request, mode bodyMode) (httpResponse, *Error) {
+	isWrite := r.method != http.MethodGet
+	header := http.Header{}
+	maps.Copy(header, r.header)
+	if isWrite {
+		key := make([]byte, 16)
+		if _, err := rand.Read(key); err != nil {
+			return httpResponse{}, &Error{Detail: err.Error(), cause: err}
+		}
+		header.Set("Idempotency-Key", hex.EncodeToString(key))
+	}
+	if r.content.contentType != "" {
+		header.Set("Content-Type", r.content.contentType)
+	}
+	r.header = header
+
+	failure := &Error{}
+	for ctx.Err() == nil && s.client.ctx.Err() == nil {
+		var connections atomic.Int32
+		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connections.Add(1) }}
+		var answer httpResponse
+		token, err := s.readToken()
+		if err == nil {
+			answer, err = s.attempt(httptrace.WithClientTrace(lifetime, trace), r, token, mode)
+			if err != nil {
+				err = fmt.Errorf("no answer from the sidecar at %s: %w", s.url, err)
+			}
+		}
+		// If a reused connection breaks, the transport repeats the request by itself, and reports only the last outcome.
+		unanswered := connections.Load()
+		if err == nil {
+			unanswered--
+		}
+		failure.MaybeAccepted = failure.MaybeAccepted || (isWrite && unanswered > 0)
+		wait := retryPause
+		switch {
+		case err != nil:
+			// If the deadline has cut this attempt short, an earlier answer explains more.
+			if failure.Status == 0 || ctx.Err() == nil {
+				failure.Status = 0
+				failure.Detail = err.Error()
+			}
+		case answer.isAnswer():
+			return answer, nil
+		default:
+			failure.handleProblem(answer, isWrite)
+			if seconds, err := strconv.ParseUint(answer.Header.Get("Retry-After"), 10, 31); err == nil {
+				wait = max(time.Duration(seconds)*time.Second, retryPause)
+			} else if next, _ := s.readToken(); failure.Status != http.StatusUnauthorized || next == token {
+				return httpResponse{}, failure
+			}
+		}
+		if deadline, hasDeadline := ctx.Deadline(); hasDeadline && time.Until(deadline) <= wait {
+			failure.cause = context.DeadlineExceeded
+			return httpResponse{}, failure
+		}
+		if ctx.Err() == nil {
+			s.client.warn("trying again: " + failure.Detail)
+			if r.onRetry != nil {
+				r.onRetry(*failure)
+			}
+			pause(ctx, wait)
+		}
+	}
+	failure.cause = ctx.Err()
+	if s.client.ctx.Err() != nil {
+		failure.Detail = "the client is closed"
+	} else if failure.Detail == "" {
+		failure.Detail = ctx.Err().Error()
+	}
+	return httpResponse{}, failure
+}
+
+func (s *sidecar) attempt(ctx context.Context, r request, token string, mode bodyMode) (httpResponse, error) {
+	answer := httpResponse{sentAt: now()}
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) { answer.socket = got.Conn }})
+	outgoing, err := http.NewRequestWithContext(ctx, r.method, s.url+r.path, bytes.NewReader(r.content.bytes))
+	if err != nil {
+		return httpResponse{}, err
+	}
+	outgoing.Header = r.header.Clone()
+	outgoing.Header.Set("Authorization", "Bearer "+token)
+	incoming, err := s.pool.RoundTrip(outgoing)
+	if err != nil {
+		return httpResponse{}, err
+	}
+	s.client.warn(incoming.Header.Values("Overlay-Warning")...)
+	answer.Response = incoming
+	if mode == streamedBody && answer.isAnswer() {
+		return answer, nil
+	}
+	defer incoming.Body.Close()
+	answer.content, err = io.ReadAll(incoming.Body)
+	return answer, err
+}
+
+func (e *Error) handleProblem(answer httpResponse, isWrite bool) {
+	var problem struct{ Detail string }
+	// Something between here and the sidecar may answer without JSON.
+	_ = json.Unmarshal(answer.content, &problem)
+	e.Status = answer.StatusCode
+	e.Detail = cmp.Or(problem.Detail, http.StatusText(e.Status))
+	if isWrite && e.Status >= 500 && e.Status != http.StatusServiceUnavailable {
+		e.MaybeAccepted = true
+	}
+}
+
+// isAnswer tells an answer from an error. Only the 404 of an absent key has the header, and any other has a wrong path.
+func (r httpResponse) isAnswer() bool {
+	return r.StatusCode < 300 || (r.StatusCode == http.StatusNotFound && r.Header.Get("Overlay-Current") != "")
+}
+
+func readToken(token, file string) (string, error) {
+	if token == "" {
+		content, err := os.ReadFile(file)
+		if err != nil {
+			return "", fmt.Errorf("cannot read the token file: %w", err)
+		}
+		token = string(content)
+	}
+	token = strings.TrimSpace(token)
+	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
+		return "", errors.New("the token is empty, or has characters that no token has")
+	}
+	return token, nil
+}

@@ -1,0 +1,76 @@
+package overlay
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"time"
+)
+
+const (
+	defaultTimeout = 30 * time.Second
+	// It allows for the 4 s in which the sidecar looks for a daemon.
+	readTimeout = 5 * time.Second
+	// The pause before a request without an answer is repeated, and before a stream reconnects.
+	retryPause = 250 * time.Millisecond
+	// The pause before a stream or an invalidation that the sidecar has refused tries again.
+	refusalPause = time.Second
+)
+
+// A transport answers the requests of one client. It is the sidecar, or the exchange in memory.
+type transport interface {
+	// send returns an error unless the answer is a success, or says that a key is absent.
+	send(ctx context.Context, r request) (response, *Error)
+	// connect is like send, for a subscription or watch. The connection lasts as long as lifetime.
+	connect(ctx, lifetime context.Context, r request) (*connection, *Error)
+	close()
+}
+
+type request struct {
+	method, path string
+	header       http.Header
+	content      content
+	// If it is set, it gets each failure after which the request is repeated.
+	onRetry func(Error)
+	// The stream's reader runs no code of the application, so a writer in this process may wait for it.
+	isPrompt bool
+}
+
+type response struct {
+	status  int
+	header  http.Header
+	content []byte
+}
+
+// bound returns a context that also ends with the client, and after the timeout unless it has a deadline.
+func (c *Client) bound(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		deadline = time.Now().Add(timeout)
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	stop := context.AfterFunc(c.ctx, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// sendForJSON decodes the answer into members, and logs its warnings.
+func (c *Client) sendForJSON(ctx context.Context, r request, members any) *Error {
+	answer, failure := c.transport.send(ctx, r)
+	if failure != nil {
+		return failure
+	}
+	var notes struct{ Warnings []string }
+	if err := cmp.Or(json.Unmarshal(answer.content, members), json.Unmarshal(answer.content, &notes)); err != nil {
+		return &Error{Detail: "the answer is not a sidecar's", MaybeAccepted: r.method != http.MethodGet, cause: err}
+	}
+	c.warn(notes.Warnings...)
+	return nil
+}
+
+func pause(ctx context.Context, duration time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(duration):
+	}
+}

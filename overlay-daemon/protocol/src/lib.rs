@@ -17,6 +17,7 @@
 //! | [`freshness`], [`session`] | one session: its pings and its streams |
 //! | [`topology`] | which daemons are peers |
 //! | [`subscriber`] | the client's end of a subscription: positions, repeats, gaps, and whether it is current |
+//! | [`feeds`] | how a sidecar shares subscriptions among applications |
 //! | [`values`] | the entries of the key-value store, and a client's copy of them |
 
 pub mod time;
@@ -51,4 +52,5 @@ pub mod freshness;
 pub mod session;
 pub mod topology;
 pub mod subscriber;
+pub mod feeds;
 pub mod values;

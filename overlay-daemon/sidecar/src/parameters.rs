@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use overlay_client::TopicFilter;
+use overlay_protocol::feeds::Topics;
 use overlay_protocol::subscriber::{Position, PositionError, Start};
 use overlay_service::excerpt::excerpt;
 use percent_encoding::percent_decode;
 
-use super::feed::Topics;
 use super::heartbeat::parse_interval;
 use super::problem::Problem;
 use crate::format::time::parse_duration;

@@ -15,7 +15,7 @@ use super::Sidecar;
 use super::authorization::BearerToken;
 use super::bodies;
 use super::chunks::Chunks;
-use super::feed::{Interest, Next, Reader};
+use super::feed::{Next, Reader};
 use super::framing::Framing;
 use super::heartbeat::{Heartbeat, Waited};
 use super::metrics::OpenSubscription;
@@ -48,7 +48,7 @@ pub(super) async fn subscribe(
     };
     drop(form);
     let permit = sidecar.subscriptions.admit(topics.iter())?;
-    let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
+    let reader = Reader::open(Arc::clone(&sidecar.feeds), token, topics, start).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let mut framing = Framing::new(accept, positions);
     let position = reader.position();

@@ -21,7 +21,7 @@ use super::flows::FlowMessage;
 use super::position::Position;
 use super::reader_flows::FlowRecord;
 use crate::counts::{Counts, Serial};
-use crate::identity::Topic;
+use crate::identity::{Incarnation, Topic};
 use crate::message::{MessageId, PublisherId};
 
 /// The bytes that an entry takes besides its body and its counts.
@@ -75,6 +75,8 @@ impl<T> Item<T> {
 pub(super) struct FeedState {
     pub(super) position: Position,
     pub(super) doubt: Option<Doubt>,
+    /// See [`Buffer::set_daemon`].
+    pub(super) daemon: Option<Incarnation>,
     /// Whether a gap has come since the last message. A reader that names only that message has not had the gap.
     follows_gap: bool,
 }
@@ -144,6 +146,7 @@ pub struct Buffer<T> {
     /// The cursor after the last entry. Its time may be later than that entry's.
     head: Cursor,
     coverage: Coverage,
+    daemon: Option<Incarnation>,
     pub(super) counter: ByteCounter,
     /// What the entries take besides their bodies and records.
     memory: CountedBytes,
@@ -154,11 +157,21 @@ impl<T> Buffer<T> {
     #[must_use]
     pub fn new(start: Position, doubt: Doubt, max_bytes: usize) -> Self {
         let coverage = Coverage::new(&start);
-        let state = Arc::new(FeedState { position: start, doubt: Some(doubt), follows_gap: false });
+        let state = Arc::new(FeedState { position: start, doubt: Some(doubt), daemon: None, follows_gap: false });
         let head = Cursor { index: 0, state };
         let counter = ByteCounter::default();
         let memory = counter.count(0);
-        Self { entries: VecDeque::new(), bytes: 0, max_bytes, base: head.clone(), head, coverage, counter, memory }
+        Self {
+            entries: VecDeque::new(),
+            bytes: 0,
+            max_bytes,
+            base: head.clone(),
+            head,
+            coverage,
+            daemon: None,
+            counter,
+            memory,
+        }
     }
 
     /// Counts its memory in `counter`, and what its readers keep of it. Bodies are left to whoever makes them.
@@ -176,6 +189,11 @@ impl<T> Buffer<T> {
     /// Changes the bound on [`Self::bytes`], from the next [`Self::advance`] on.
     pub fn set_max_bytes(&mut self, max_bytes: usize) {
         self.max_bytes = max_bytes;
+    }
+
+    /// The positions from the next [`Self::advance`] on have the counts of this daemon, which serves the feed.
+    pub fn set_daemon(&mut self, daemon: Option<Incarnation>) {
+        self.daemon = daemon;
     }
 
     /// The feed has only what is published from `at` on.
@@ -210,7 +228,7 @@ impl<T> Buffer<T> {
         // If only the time has changed, the head takes it, and no entry is needed.
         let needs_entry = item.is_some() || has_moved || doubt != before.doubt;
         let origins = position.counts.as_ref().map_or(0, Counts::len);
-        self.head.state = Arc::new(FeedState { position, doubt, follows_gap });
+        self.head.state = Arc::new(FeedState { position, doubt, daemon: self.daemon, follows_gap });
 
         let mut bytes = 0;
         if needs_entry {

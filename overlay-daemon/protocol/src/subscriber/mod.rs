@@ -8,6 +8,7 @@
 //! around it. The sidecar shares one subscription among many applications: it puts the events into a [`Buffer`], and
 //! each application has a [`Reader`] in that buffer.
 
+mod tables;
 mod position;
 mod flows;
 mod reader_flows;
@@ -28,3 +29,4 @@ pub use position::{Position, PositionError};
 pub use reader::{Read, Reader};
 pub use reassembly::{InvalidEvent, Message};
 pub use subscription::{Event, Start, SubscriptionState};
+pub use tables::TableSizes;

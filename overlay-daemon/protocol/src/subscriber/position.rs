@@ -7,7 +7,7 @@ use std::str::FromStr;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::counts::{Counts, MAX_LISTED, Serial};
+use crate::counts::{Counts, Serial};
 use crate::identity::Incarnation;
 use crate::message::{MessageId, array};
 
@@ -57,10 +57,10 @@ impl Position {
 
     /// Moves the counts past a message. They stop being exact if they can't say that it was delivered: it has no number
     /// because it has overtaken others, or there is no room for its origin.
-    pub(super) fn count_message(&mut self, serial: Option<Serial>) {
+    pub(super) fn count_message(&mut self, serial: Option<Serial>, max_origins: usize) {
         if let Some(counts) = &mut self.counts
             && let Some(serial) = serial
-            && (counts.lists(serial.origin) || counts.len() < MAX_LISTED)
+            && (counts.lists(serial.origin) || counts.len() < max_origins)
         {
             counts.raise(serial);
         } else {

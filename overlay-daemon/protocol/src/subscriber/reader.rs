@@ -14,8 +14,6 @@ use super::reader_flows::ReaderFlows;
 use crate::counts::Cause;
 use crate::identity::Topic;
 
-/// For so many pairs of publisher and topic, the last message is remembered, besides one for each topic.
-const MAX_FLOWS: usize = 512;
 /// A reader whose next item has waited for longer than this is behind.
 const MAX_WAIT_MS: u64 = 5_000;
 
@@ -44,10 +42,10 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// A reader that joins at `point`. `topics` is the number of its topics.
+    /// A reader that joins at `point`. It remembers the last message of `max_flows` pairs of publisher and topic.
     #[must_use]
-    pub fn new(point: JoinPoint, topics: usize, now: u64) -> Self {
-        let mut reader = Self { point: point.clone(), flows: ReaderFlows::new(MAX_FLOWS + topics, now), doubt: None };
+    pub fn new(point: JoinPoint, max_flows: usize, now: u64) -> Self {
+        let mut reader = Self { point: point.clone(), flows: ReaderFlows::new(max_flows, now), doubt: None };
         reader.resume(point, now);
         reader
     }

@@ -11,6 +11,7 @@ use super::doubt::{Doubt, DoubtReporter, GRACE_MS, SILENCE_MS};
 use super::flows::{FlowMessage, Flows, Novelty};
 use super::position::Position;
 use super::reassembly::{InvalidEvent, Message, Reassembly, Received};
+use super::tables::TableSizes;
 use crate::control::{Follow, LaterOperation, Operation, json};
 use crate::counts::Cause;
 use crate::freshness::{FRESH_MS, Freshness, PONG_TIMEOUT_MS};
@@ -18,8 +19,6 @@ use crate::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use crate::record::{COUNTS_SINCE, Progress, Reached, Record};
 use crate::time::{Millis, Time};
 
-/// The most pairs of publisher and topic whose last message is remembered.
-const MAX_FLOWS: usize = 16_384;
 /// A daemon that is current has everything that was accepted at least this long ago.
 const CURRENT_MS: u64 = 10_000;
 
@@ -88,6 +87,8 @@ struct Stream {
     is_stale: bool,
     /// Whether the daemon's last progress had no doubt.
     is_told_current: bool,
+    /// Whether the daemon has sent counts, which it does once the subscription has read its log.
+    is_told_counts: bool,
 }
 
 /// Follows the messages of some topics, and hands out each once and in its publisher's order.
@@ -109,6 +110,7 @@ pub struct SubscriptionState {
     start: Option<Start>,
     /// The position without its time, which the watermark keeps.
     position: Position,
+    max_origins: usize,
     watermark: Watermark,
     flows: Flows,
     doubt: DoubtReporter,
@@ -131,9 +133,10 @@ impl SubscriptionState {
             tenant,
             topics,
             position: start.position(time.unix_ms),
+            max_origins: TableSizes::DEFAULT.origins,
             watermark: start.watermark(time),
             start: Some(start),
-            flows: Flows::new(MAX_FLOWS),
+            flows: Flows::new(TableSizes::DEFAULT.flows),
             doubt: DoubtReporter::new(time),
             stream: None,
             last_frame_at: time.now,
@@ -141,6 +144,12 @@ impl SubscriptionState {
             inexact_session_ended_at: None,
             pending: VecDeque::new(),
         }
+    }
+
+    /// The same new subscription, with tables of other sizes.
+    #[must_use]
+    pub fn with_sizes(self, sizes: TableSizes) -> Self {
+        Self { flows: Flows::new(sizes.flows), max_origins: sizes.origins, ..self }
     }
 
     /// Begins a session, and returns the payload of its START. `daemon` and `records` are the process and the version
@@ -162,6 +171,7 @@ impl SubscriptionState {
             asked_at: time.now,
             is_stale: false,
             is_told_current: false,
+            is_told_counts: false,
         });
 
         let topics = self.topics.clone();
@@ -335,6 +345,12 @@ impl SubscriptionState {
         Position { unix_ms: self.watermark.unix_ms(time), ..self.position.clone() }
     }
 
+    /// The daemon that serves the subscription, once the position has that daemon's counts.
+    #[must_use]
+    pub fn counting_daemon(&self) -> Option<Incarnation> {
+        self.stream.as_ref().filter(|stream| stream.is_told_counts)?.daemon
+    }
+
     /// Why the subscription is not current. None if it is.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
@@ -408,6 +424,7 @@ impl SubscriptionState {
     }
 
     fn handle_progress(&mut self, progress: Progress, time: Time) {
+        let has_counts = matches!(progress.reached, Reached::Counts { .. });
         match progress.reached {
             Reached::Unchanged => {}
             Reached::Uncounted => {
@@ -426,6 +443,7 @@ impl SubscriptionState {
             }
         }
         let Some(stream) = &mut self.stream else { return };
+        stream.is_told_counts |= has_counts;
         stream.is_told_current = progress.doubt.is_none();
         if stream.is_told_current {
             self.flows.handle_current();
@@ -457,7 +475,7 @@ impl SubscriptionState {
 
         let daemon = self.stream.as_ref().and_then(|stream| stream.daemon);
         self.position.last = daemon.map(|daemon| (daemon, envelope.id(self.tenant)));
-        self.position.count_message(message.serial);
+        self.position.count_message(message.serial, self.max_origins);
         if novelty == Novelty::Repeated {
             return None;
         }

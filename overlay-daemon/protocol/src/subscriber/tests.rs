@@ -17,6 +17,8 @@ mod reading;
 mod sharing;
 
 const EPOCH: u64 = 1_700_000_000_000;
+/// The flows of a reader with one topic.
+const MAX_FLOWS: usize = TableSizes::DEFAULT.reader_flows + 1;
 
 /// The time `ms` milliseconds after the test began.
 fn at(ms: u64) -> Time {

@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use overlay_client::Client;
 use overlay_client::testing::{ScriptedDaemon, Tripwire, message};
 use overlay_protocol::control::Operation;
+use overlay_protocol::feeds::Topics;
 use overlay_protocol::frame::Frame;
 use overlay_protocol::record::COUNTS_SINCE;
 use overlay_protocol::subscriber::Start;
@@ -57,7 +58,7 @@ impl Test {
 
     /// Opens a reader that needs a new feed. Its daemon does not count, and only answers pings.
     async fn open(&mut self, topic: &str, start: Start) -> Reader {
-        let interest = interest(topic).await;
+        let opening = Reader::open(Arc::clone(&self.feeds), token().await, topics(topic), start);
         let accept = async {
             let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
             self.tasks.spawn(async move {
@@ -67,7 +68,7 @@ impl Test {
                 }
             });
         };
-        tokio::join!(Reader::open(Arc::clone(&self.feeds), interest, start), accept).0.unwrap()
+        tokio::join!(opening, accept).0.unwrap()
     }
 
     /// Accepts a subscription as a daemon that does not count.
@@ -80,17 +81,20 @@ impl Test {
     }
 }
 
-async fn interest(topic: &str) -> Interest {
+fn topics(topic: &str) -> Topics {
+    Topics::from_iter([topic.parse().unwrap()])
+}
+
+async fn token() -> BearerToken {
     let header = format!("Bearer a.{}.c", BASE64_URL_SAFE_NO_PAD.encode(CLAIMS));
     let (mut parts, ()) = Request::builder().header("authorization", header).body(()).unwrap().into_parts();
-    let token = BearerToken::from_request_parts(&mut parts, &()).await.unwrap();
-    Interest::new(token, Topics::from_iter([topic.parse().unwrap()])).unwrap()
+    BearerToken::from_request_parts(&mut parts, &()).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_reader_resumes_after_a_panic_of_its_feed() {
     let test = Test::new();
-    let opening = Reader::open(Arc::clone(&test.feeds), interest("news").await, Start::Now);
+    let opening = Reader::open(Arc::clone(&test.feeds), token().await, topics("news"), Start::Now);
     let (reader, (mut daemon, start, _)) = tokio::join!(opening, test.accept());
     let mut reader = reader.unwrap();
     let tripwire = Tripwire::on(&mut pin!(reader.next()));

@@ -1,13 +1,16 @@
 //! A feed: one subscription to the mesh, and the task that receives it into a buffer.
 
+use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use bytes::Bytes;
 use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update};
 use overlay_protocol::counts::Cause;
-use overlay_protocol::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_protocol::feeds::{self, SharedBuffer, Topics};
+use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start, TableSizes};
 use overlay_service::budget::{Budget, Priority};
 use overlay_service::restart::{self, Panicked, catch_panic};
 use overlay_sync::CountedBytes;
@@ -16,14 +19,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watc
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::buffer::{self, Buffer, End, Item};
-use super::topics::Topics;
 use crate::event::{OctetStream, Renderer};
 use crate::memory::{self, SESSION_BYTES};
 use crate::problem::Problem;
 
-/// Sessions with the mesh for each kind of feed. One more live feed is refused; one more replay waits.
-const MAX_SESSIONS: usize = 128;
+const MAX_SESSIONS: usize = TableSizes::DEFAULT.sessions;
 const LIVE_BYTES: usize = 4 << 20;
 const REPLAY_BYTES: usize = 1 << 20;
 /// In a burst, readers take their turn after so many bytes: it evicts nothing that they had no chance to read, and each
@@ -43,6 +43,11 @@ const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 const MANY_FLOWS_BYTES: usize = 256 << 10;
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL_MS: u64 = 30_000;
+
+/// A gap, or a message as JSON. Clones share their memory.
+pub(crate) type Item = subscriber::Item<Bytes>;
+type Buffer = SharedBuffer<Bytes, Problem>;
+type End = feeds::End<Problem>;
 
 /// What all feeds have in common.
 #[derive(Debug)]
@@ -86,7 +91,7 @@ impl Sessions {
     }
 
     fn has_memory_for_replay(&self) -> bool {
-        self.budget.has_room(Priority::Upload, REPLAY_SESSION_BYTES + buffer::MIN_BYTES)
+        self.budget.has_room(Priority::Upload, REPLAY_SESSION_BYTES + feeds::MIN_BYTES)
     }
 
     fn log_delay(&self, error: &dyn std::fmt::Display) {
@@ -125,9 +130,9 @@ impl State {
 /// A subscription to the mesh. It ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct Feed {
-    pub(super) topics: Topics,
+    topics: Topics,
     /// Where a replay begins. `None` for a live feed.
-    pub(super) replay_from: Option<Position>,
+    replay_from: Option<Position>,
     state: Arc<State>,
     _task: JoinSet<()>,
     _memory: CountedBytes,
@@ -143,7 +148,8 @@ impl Feed {
         doubt: Doubt,
     ) -> Result<(Self, JoinPoint), Problem> {
         let is_live = start == Start::Now;
-        let position = start.position(sessions.clock.unix_ms());
+        let unix_ms = sessions.clock.unix_ms();
+        let position = start.position(unix_ms);
         let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
         if is_live && permit.is_none() {
             let detail = format!(
@@ -155,10 +161,7 @@ impl Feed {
             drop(memory::admit(&sessions.budget, Priority::Brief, SESSION_BYTES)?);
         }
         let max_bytes = if is_live { LIVE_BYTES } else { REPLAY_BYTES };
-        let mut buffer = Buffer::new(position.clone(), doubt, max_bytes, sessions.budget.counter());
-        if is_live {
-            buffer.events.handle_start(u64::MAX); // not before the mesh accepts it
-        }
+        let buffer = Buffer::new(&start, doubt, max_bytes, sessions.budget.counter(), unix_ms);
         let point = buffer.events.seek_head();
         let admission = watch::Sender::new(Admission::Unanswered);
         let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
@@ -172,19 +175,6 @@ impl Feed {
         Ok((Self { topics, replay_from, state, _task: task, _memory: sessions.budget.count(FEED_BYTES) }, point))
     }
 
-    pub(super) fn is_live(&self) -> bool {
-        self.replay_from.is_none()
-    }
-
-    pub(super) fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        self.state.buffer()
-    }
-
-    /// A reader has begun to wait.
-    pub(super) fn handle_demand(&self) {
-        self.state.demand.notify_one();
-    }
-
     /// Whether the mesh accepts the feed within `wait`. The first attempt may take longer.
     pub(super) async fn is_accepted(&self, wait: Duration) -> Result<bool, Problem> {
         let mut admission = self.state.admission.subscribe();
@@ -195,6 +185,27 @@ impl Feed {
             Admission::Refused(problem) => Err(problem.clone()),
             other => Ok(*other == Admission::Accepted),
         }
+    }
+}
+
+impl feeds::Feed for Feed {
+    type Body = Bytes;
+    type Error = Problem;
+
+    fn topics(&self) -> &Topics {
+        &self.topics
+    }
+
+    fn replay_from(&self) -> Option<&Position> {
+        self.replay_from.as_ref()
+    }
+
+    fn buffer(&self) -> impl DerefMut<Target = Buffer> {
+        self.state.buffer()
+    }
+
+    fn handle_demand(&self) {
+        self.state.demand.notify_one();
     }
 }
 
@@ -336,6 +347,8 @@ impl Receiver {
     /// Puts the subscription's state into the buffer, after an item or without. Returns the bytes added.
     fn advance(&self, item: Option<Item>, subscription: &Subscription) -> usize {
         let state = subscription.state();
+        let body_bytes = if let Some(Item::Message { body, .. }) = &item { body.len() } else { 0 };
+        let item = item.map(|item| (item, body_bytes));
         let mut buffer = self.state.buffer();
         buffer.limit_growth(self.sessions.budget.spare());
         buffer.set_current_until(state.current_until_unix_ms);

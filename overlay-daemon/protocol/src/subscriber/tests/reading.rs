@@ -57,7 +57,7 @@ fn read_all(reader: &mut Reader, buffer: &Buffer<()>) -> String {
 
 /// What a reader gets that resumes at `position`. None if it can't join the buffer.
 fn resumed(buffer: &Buffer<()>, position: &Position) -> Option<String> {
-    let mut reader = Reader::new(buffer.seek(position, |_| true)?, 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek(position, |_| true)?, MAX_FLOWS, EPOCH);
     Some(read_all(&mut reader, buffer))
 }
 
@@ -81,7 +81,7 @@ fn a_reader_joins_where_its_counts_cover_everything_and_skips_what_they_cover() 
 fn the_position_of_a_reader_is_raised_only_for_origins_that_the_feed_lists() {
     let mut buffer = feed(&[(1, 0), (2, 0)]);
     push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1), (2, 0), (3, 0)]));
-    let mut reader = Reader::new(buffer.seek(&exact_position(&[(2, 7), (3, 4)]), |_| true).unwrap(), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek(&exact_position(&[(2, 7), (3, 4)]), |_| true).unwrap(), MAX_FLOWS, EPOCH);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 0), (2, 7)])));
     read_all(&mut reader, &buffer);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 1), (2, 7), (3, 4)])));
@@ -106,7 +106,7 @@ fn a_gap_is_never_skipped_even_if_it_was_evicted() {
         push_gap(&mut buffer, position.clone());
         buffer.advance(None, position.clone(), Some(PARTITION), EPOCH);
         assert_eq!(resumed(&buffer, &position).unwrap(), "gap partition");
-        let mut reader = Reader::new(buffer.seek(&position, |_| true).unwrap(), 1, EPOCH);
+        let mut reader = Reader::new(buffer.seek(&position, |_| true).unwrap(), MAX_FLOWS, EPOCH);
         buffer.advance(None, position.clone(), Some(PARTITION), EPOCH + 30_002);
         assert!(buffer.seek(&position, |_| true).is_none() && buffer.seek_by_time(&position).is_none());
         assert_eq!(reader.read(&buffer, |_| true, EPOCH), Read::Evicted);
@@ -116,7 +116,7 @@ fn a_gap_is_never_skipped_even_if_it_was_evicted() {
 #[test]
 fn a_reader_has_the_doubt_of_its_feed_but_none_from_before_it_joined() {
     let mut buffer = feed(&[(1, 0)]);
-    let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH);
     buffer.advance(None, Position { is_exact: false, ..exact_position(&[(1, 0)]) }, Some(PARTITION), EPOCH);
     push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1)]));
     assert_eq!(read_all(&mut reader, &buffer), "partition 1 current");
@@ -126,7 +126,7 @@ fn a_reader_has_the_doubt_of_its_feed_but_none_from_before_it_joined() {
 #[test]
 fn a_new_reader_settles_at_the_first_answer_of_its_feed() {
     let mut buffer = Buffer::<()>::new(Position::uncounted(EPOCH, None), PARTITION, 1 << 20);
-    let mut reader = Reader::new(buffer.seek_head().since(EPOCH + 5), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek_head().since(EPOCH + 5), MAX_FLOWS, EPOCH);
     buffer.advance(None, exact_position(&[(1, 0)]), None, EPOCH);
     push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1)]));
     reader.settle(&buffer, |_| true);
@@ -137,7 +137,7 @@ fn a_new_reader_settles_at_the_first_answer_of_its_feed() {
 #[test]
 fn a_reader_reports_a_publishers_gap_before_it_passes_the_message() {
     let mut buffer = feed(&[(1, 0)]);
-    let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH);
     for (number, count) in [(1, 1), (1, 2), (4, 3)] {
         let item = Item::Message { publisher: PublisherId([1; 16]), topic: news(), number, serial: None, body: () };
         buffer.advance(Some((item, 0)), exact_position(&[(1, count)]), None, EPOCH);
@@ -162,7 +162,7 @@ fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
         let mut live = busy_feed();
         replay.advance(None, own, own_doubt, EPOCH);
         live.advance(None, exact_after(3, &[(1, 2), (2, 1)]), live_doubt, EPOCH);
-        let mut reader = Reader::new(replay.seek_head(), 1, EPOCH);
+        let mut reader = Reader::new(replay.seek_head(), MAX_FLOWS, EPOCH);
         let is_quiet = true;
         let has_moved = reader.move_to(&live, |_| true, is_quiet);
         let read = if has_moved { Some(read_all(&mut reader, &live)) } else { None };
@@ -185,10 +185,13 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
         (by_time(2), None),
         (by_time(4), Some("4 current")),
     ] {
-        assert_eq!(point.map(|point| read_all(&mut Reader::new(point, 1, EPOCH), &buffer)).as_deref(), expected);
+        assert_eq!(
+            point.map(|point| read_all(&mut Reader::new(point, MAX_FLOWS, EPOCH), &buffer)).as_deref(),
+            expected
+        );
     }
     let own = Buffer::<()>::new(Position::uncounted(EPOCH + 4, None), PARTITION, 1_024);
-    let mut reader = Reader::new(own.seek_head(), 1, EPOCH);
+    let mut reader = Reader::new(own.seek_head(), MAX_FLOWS, EPOCH);
     for is_quiet in [false, true] {
         assert_eq!(reader.move_to(&buffer, |_| true, is_quiet), is_quiet);
     }
@@ -199,7 +202,7 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
 #[test]
 fn a_reader_whose_next_message_has_waited_too_long_is_behind_until_it_has_read_everything() {
     let mut buffer = feed(&[(1, 0)]);
-    let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH);
     for name in 1..=3 {
         let count = u64::from(name);
         push(&mut buffer, name, Some(serial(1, count)), exact_after(name, &[(1, count)]));
@@ -242,7 +245,11 @@ fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_it
         push(&mut live, 1, None, at(0, daemon, name));
         live.handle_resumption(EPOCH + 100);
         let own: Buffer<()> = Buffer::new(at(50, 1, 1), PARTITION, 1 << 20);
-        assert_eq!(Reader::new(own.seek_head(), 1, EPOCH).move_to(&live, |_| true, false), moves, "{daemon} {name}");
+        assert_eq!(
+            Reader::new(own.seek_head(), MAX_FLOWS, EPOCH).move_to(&live, |_| true, false),
+            moves,
+            "{daemon} {name}"
+        );
     }
 }
 
@@ -250,7 +257,8 @@ fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_it
 fn a_gap_keeps_its_count_only_for_a_reader_that_is_not_ahead_of_its_feed() {
     for (reader_count, feed_count, expected) in [(0, 0, 3), (5, 1, 0), (5, 5, 3)] {
         let mut buffer = feed(&[(1, 0)]);
-        let mut reader = Reader::new(buffer.seek(&exact_position(&[(1, reader_count)]), |_| true).unwrap(), 1, EPOCH);
+        let mut reader =
+            Reader::new(buffer.seek(&exact_position(&[(1, reader_count)]), |_| true).unwrap(), MAX_FLOWS, EPOCH);
         buffer.advance(None, exact_position(&[(1, feed_count)]), None, EPOCH);
         read_all(&mut reader, &buffer);
         buffer.advance(Some((Item::Gap { missed: 3, topic: None }, 0)), exact_position(&[(1, 9)]), None, EPOCH);
@@ -276,7 +284,7 @@ fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
         assert_eq!(resumed(&live, &exact_position(&[(1, 0)])).as_deref(), Some("1 1 current"));
 
         let mut own = feed(&[(1, 3)]);
-        let mut reader = Reader::new(own.seek_head(), 1, EPOCH);
+        let mut reader = Reader::new(own.seek_head(), MAX_FLOWS, EPOCH);
         assert!(!reader.move_to(&live, |_| true, false));
         push(&mut own, 1, None, after_both);
         assert_eq!(read_all(&mut reader, &own), "1");
@@ -296,13 +304,13 @@ fn feed_with_overtakers() -> Buffer<()> {
 
 /// What a new subscription gets at once.
 fn started(buffer: &Buffer<()>, wants: bool, now: u64) -> String {
-    read_all(&mut Reader::new(buffer.seek_start(|_| wants, now), 1, now), buffer)
+    read_all(&mut Reader::new(buffer.seek_start(|_| wants, now), MAX_FLOWS, now), buffer)
 }
 
 #[test]
 fn a_new_subscription_gets_the_recent_messages_that_its_first_position_does_not_cover() {
     let mut live = feed_with_overtakers();
-    let first_position = Reader::new(live.seek_start(|_| true, EPOCH + 10), 1, EPOCH).position();
+    let first_position = Reader::new(live.seek_start(|_| true, EPOCH + 10), MAX_FLOWS, EPOCH).position();
     assert_eq!((first_position.counts, first_position.is_exact), (Some(counts(&[(1, 1)])), true));
     push(&mut live, 4, Some(serial(1, 2)), inexact_after(4, &[(1, 2)]));
     assert_eq!(started(&live, true, EPOCH + 10), "2 3 4");
@@ -329,11 +337,11 @@ fn a_new_subscription_begins_after_exact_counts_a_gap_and_a_change_of_doubt() {
 #[test]
 fn a_reader_that_is_ahead_of_its_feed_leaves_at_a_message_that_it_may_have_had() {
     let mut live = feed(&[(1, 0)]);
-    let join = |position: &Position| Reader::new(live.seek(position, |_| true).unwrap(), 1, EPOCH);
+    let join = |position: &Position| Reader::new(live.seek(position, |_| true).unwrap(), MAX_FLOWS, EPOCH);
     let mut ahead = join(&exact_position(&[(1, 3)]));
     let mut ahead_on_other_topics = join(&exact_position(&[(1, 3)]));
     let mut level = join(&exact_position(&[(1, 0)]));
-    let mut with_unlisted_origin = Reader::new(feed(&[(1, 0), (2, 5)]).seek_head(), 1, EPOCH);
+    let mut with_unlisted_origin = Reader::new(feed(&[(1, 0), (2, 5)]).seek_head(), MAX_FLOWS, EPOCH);
     assert!(with_unlisted_origin.move_to(&live, |_| true, false));
     push(&mut live, 1, None, inexact_after(1, &[(1, 0)]));
 

@@ -74,7 +74,7 @@ fn readers_share_the_records_of_their_flows_which_count_until_the_last_one_ends(
     let counter = ByteCounter::default();
     let doubt = Doubt { cause: Cause::Behind, since_unix_ms: EPOCH };
     let mut buffer = Buffer::new(exact_position(&[]), doubt, 1 << 20).counted_in(&counter);
-    let mut readers: Vec<_> = (0..50).map(|_| Reader::new(buffer.seek_head(), 1, EPOCH)).collect();
+    let mut readers: Vec<_> = (0..50).map(|_| Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH)).collect();
     for order in 0..600 {
         let topic = format!("orders.{order}").parse().unwrap();
         let item = Item::Message { publisher: PublisherId([1; 16]), topic, number: 1, serial: None, body: () };

@@ -4,28 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use bytes::Bytes;
-use overlay_protocol::counts::Cause;
-use overlay_protocol::subscriber::{self, Cursor, Doubt, Position, Read, Reader};
 use overlay_sync::ByteCounter;
 
 use super::topics::Topics;
-use crate::problem::Problem;
+use crate::counts::Cause;
+use crate::subscriber::{Buffer, Cursor, Doubt, Item, JoinPoint, Position, Read, Reader, Start};
 
 /// A buffer keeps so much however short memory is, so that readers can take their turns in a burst.
-pub(super) const MIN_BYTES: usize = 128 << 10;
-
-/// A gap, or a message as JSON. Clones share their memory.
-pub(crate) type Item = subscriber::Item<Bytes>;
+pub const MIN_BYTES: usize = 128 << 10;
 
 /// Why a reader gets nothing more from a buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub enum End<E> {
     /// Only a daemon has what it needs next, or knows what that is.
     Evicted,
     /// The feed's task has panicked, so another feed has to go on.
     Panicked,
-    Failed(Problem),
+    /// The mesh has ended the feed for good.
+    Failed(E),
 }
 
 /// A reader that has read everything. It is woken only for its own topics and for doubt, and other topics don't make it fall behind.
@@ -39,8 +35,9 @@ struct Waiter {
 
 /// The events of a feed, and who waits for them.
 #[derive(Debug)]
-pub(super) struct Buffer {
-    pub(super) events: subscriber::Buffer<Bytes>,
+pub struct SharedBuffer<T, E> {
+    /// The events.
+    pub events: Buffer<T>,
     max_bytes: usize,
     /// From this time on, the feed is not current, whatever its subscription has said. In milliseconds since 1970.
     current_until: u64,
@@ -48,23 +45,29 @@ pub(super) struct Buffer {
     waiters: BTreeMap<u64, Waiter>,
     /// The token has a newer live feed, to which the readers should move.
     is_superseded: bool,
-    end: Option<End>,
+    end: Option<End<E>>,
 }
 
-impl Buffer {
+impl<T: Clone, E: Clone> SharedBuffer<T, E> {
     /// The buffer of a feed that begins at `start`.
-    pub(super) fn new(start: Position, doubt: Doubt, max_bytes: usize, counter: &ByteCounter) -> Self {
-        let events = subscriber::Buffer::new(start, doubt, max_bytes).counted_in(counter);
+    #[must_use]
+    pub fn new(start: &Start, doubt: Doubt, max_bytes: usize, counter: &ByteCounter, now: u64) -> Self {
+        let mut events = Buffer::new(start.position(now), doubt, max_bytes).counted_in(counter);
+        if *start == Start::Now {
+            // A live feed has nothing until a daemon accepts it.
+            events.handle_start(u64::MAX);
+        }
         Self { events, max_bytes, current_until: u64::MAX, waiters: BTreeMap::new(), is_superseded: false, end: None }
     }
 
     /// Lets the next [`Self::advance`] grow the buffer by at most `spare` bytes, or shrink it if that is negative.
-    pub(super) fn limit_growth(&mut self, spare: isize) {
+    pub fn limit_growth(&mut self, spare: isize) {
         let allowed = self.events.bytes().saturating_add_signed(spare);
         self.events.set_max_bytes(allowed.max(MIN_BYTES).min(self.max_bytes));
     }
 
-    pub(super) fn set_current_until(&mut self, unix_ms: u64) {
+    /// From this time on, the feed is not current unless it says so again.
+    pub fn set_current_until(&mut self, unix_ms: u64) {
         self.current_until = unix_ms;
     }
 
@@ -76,8 +79,20 @@ impl Buffer {
         }
     }
 
-    /// The feed has reached `position`, with an item or without. Returns the bytes added.
-    pub(super) fn advance(&mut self, item: Option<Item>, position: Position, doubt: Option<Doubt>, now: u64) -> usize {
+    /// Where a new subscription to these topics begins.
+    pub(super) fn seek_start(&mut self, topics: &Topics, now: u64) -> JoinPoint {
+        self.expire(now);
+        self.events.seek_start(|topic| topics.contains(topic), now).since(now)
+    }
+
+    /// As [`Buffer::advance`], and wakes the readers that this concerns.
+    pub fn advance(
+        &mut self,
+        item: Option<(Item<T>, usize)>,
+        position: Position,
+        doubt: Option<Doubt>,
+        now: u64,
+    ) -> usize {
         let doubt = if doubt.is_none() && now >= self.current_until {
             self.events.doubt().or(Some(Doubt { cause: Cause::Behind, since_unix_ms: self.current_until }))
         } else {
@@ -86,20 +101,20 @@ impl Buffer {
         let concerns_all = doubt.map(|doubt| doubt.cause) != self.events.doubt().map(|doubt| doubt.cause);
         if concerns_all || item.is_some() {
             for waiter in self.waiters.values_mut().filter(|waiter| waiter.next.is_none()) {
-                if concerns_all || item.as_ref().is_some_and(|item| item.is_for(|topic| waiter.topics.contains(topic)))
+                if concerns_all
+                    || item.as_ref().is_some_and(|(item, _)| item.is_for(|topic| waiter.topics.contains(topic)))
                 {
                     waiter.next = Some(self.events.head().clone());
                     waiter.waker.wake_by_ref();
                 }
             }
         }
-        let bytes = if let Some(Item::Message { body, .. }) = &item { body.len() } else { 0 };
-        self.events.advance(item.map(|item| (item, bytes)), position, doubt, now)
+        self.events.advance(item, position, doubt, now)
     }
 
     /// Nothing more comes. Readers get what is here first, unless that is evicted too.
-    pub(super) fn close(&mut self, end: End) {
-        if end == End::Evicted {
+    pub fn close(&mut self, end: End<E>) {
+        if matches!(end, End::Evicted) {
             self.events.clear();
         }
         self.end = Some(end);
@@ -126,15 +141,14 @@ impl Buffer {
     /// reader waits.
     pub(super) fn poll_read(
         &mut self,
-        (id, reader): (u64, &mut Reader),
+        id: u64,
+        reader: &mut Reader,
         topics: &Arc<Topics>,
         waker: &Waker,
         now: u64,
-    ) -> Poll<Result<Option<Item>, End>> {
+    ) -> Poll<Result<Option<Item<T>>, End<E>>> {
         self.expire(now);
-        if let Some(waiter) = self.waiters.remove(&id) {
-            reader.skip_to(waiter.next.unwrap_or_else(|| self.events.head().clone()));
-        }
+        self.stop_waiting(id, reader);
         Poll::Ready(match (reader.read(&self.events, |topic| topics.contains(topic), now), &self.end) {
             (Read::Item(item), _) => Ok(Some(item)),
             (Read::Doubt, _) => Ok(None),
@@ -147,8 +161,16 @@ impl Buffer {
         })
     }
 
+    /// Ends the wait of a reader, and moves it past the entries that have come meanwhile and don't concern it.
+    pub(super) fn stop_waiting(&mut self, id: u64, reader: &mut Reader) {
+        if let Some(waiter) = self.waiters.remove(&id) {
+            reader.skip_to(waiter.next.unwrap_or_else(|| self.events.head().clone()));
+        }
+    }
+
     /// Whether a reader waits for more.
-    pub(super) fn has_demand(&self) -> bool {
+    #[must_use]
+    pub fn has_demand(&self) -> bool {
         self.waiters.values().any(|waiter| waiter.next.is_none())
     }
 
@@ -159,10 +181,12 @@ impl Buffer {
 
 #[cfg(test)]
 mod tests {
-    use overlay_protocol::identity::Incarnation;
-    use overlay_protocol::message::{MessageId, PublisherId};
-
     use super::*;
+    use crate::identity::Incarnation;
+    use crate::message::{MessageId, PublisherId};
+
+    type Buffer = SharedBuffer<(), ()>;
+    type Polled = Poll<Result<Option<Item<()>>, End<()>>>;
 
     const DOUBT: Doubt = Doubt { cause: Cause::OlderPeer, since_unix_ms: 100 };
 
@@ -170,20 +194,20 @@ mod tests {
         Position::uncounted(100, Some((Incarnation(1), MessageId([number; 32]))))
     }
 
-    fn push(buffer: &mut Buffer, topic: &str, number: u8) -> Poll<Result<Option<Item>, End>> {
+    fn push(buffer: &mut Buffer, topic: &str, number: u8) -> Polled {
         let publisher = PublisherId([1; 16]);
         let topic = topic.parse().unwrap();
-        let item = Item::Message { publisher, topic, number: number.into(), serial: None, body: Bytes::new() };
-        buffer.advance(Some(item.clone()), after(number), Some(DOUBT), 100);
+        let item = Item::Message { publisher, topic, number: number.into(), serial: None, body: () };
+        buffer.advance(Some((item.clone(), 0)), after(number), Some(DOUBT), 100);
         Poll::Ready(Ok(Some(item)))
     }
 
-    fn read(buffer: &mut Buffer, reader: &mut Reader) -> Poll<Result<Option<Item>, End>> {
-        buffer.poll_read((1, reader), &Arc::new(["a".parse().unwrap()].into_iter().collect()), Waker::noop(), 100)
+    fn read(buffer: &mut Buffer, reader: &mut Reader) -> Polled {
+        buffer.poll_read(1, reader, &Arc::new(["a".parse().unwrap()].into_iter().collect()), Waker::noop(), 100)
     }
 
     fn waiting_reader() -> (Buffer, Reader) {
-        let mut buffer = Buffer::new(after(0), DOUBT, 1_024, &ByteCounter::default());
+        let mut buffer = Buffer::new(&Start::After(after(0)), DOUBT, 1_024, &ByteCounter::default(), 100);
         let mut reader = Reader::new(buffer.events.seek_head(), 1, 100);
         assert!(read(&mut buffer, &mut reader).is_pending());
         (buffer, reader)
@@ -203,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_buffer_gives_way_when_memory_is_short_but_keeps_a_minimum() {
-        let mut buffer = Buffer::new(after(0), DOUBT, 4 * MIN_BYTES, &ByteCounter::default());
+        let mut buffer = Buffer::new(&Start::After(after(0)), DOUBT, 4 * MIN_BYTES, &ByteCounter::default(), 100);
         for (spare, expected) in
             [(isize::MAX, 4 * MIN_BYTES), (0, 4 * MIN_BYTES), (isize::MIN, MIN_BYTES), (0, MIN_BYTES)]
         {

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use overlay_client::{Topic, TopicFilter};
-use overlay_protocol::control::{MAX_CONTROL_BYTES, MAX_TOPICS};
+use crate::control::{MAX_CONTROL_BYTES, MAX_TOPICS};
+use crate::identity::{Topic, TopicFilter};
 
 /// So many filters of this length fit into a START, even if JSON escapes each byte.
 const SHORT_BYTES: usize = MAX_CONTROL_BYTES / MAX_TOPICS / 2 - 8;
 
 /// Topics and prefixes, of which none covers another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Topics {
+pub struct Topics {
     exact: BTreeSet<TopicFilter>,
     /// By their text before the `*`.
     prefixes: BTreeMap<String, TopicFilter>,
@@ -38,12 +38,21 @@ impl FromIterator<TopicFilter> for Topics {
 }
 
 impl Topics {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &TopicFilter> {
+    /// Its topics and prefixes.
+    pub fn iter(&self) -> impl Iterator<Item = &TopicFilter> {
         self.exact.iter().chain(self.prefixes.values())
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// The number of its topics and prefixes.
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.exact.len() + self.prefixes.len()
+    }
+
+    /// Whether it has none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 
     /// The topic, if there is only one.
@@ -56,7 +65,8 @@ impl Topics {
     }
 
     /// A filter of `other` that asks for more than these do.
-    pub(super) fn first_uncovered<'a>(&self, other: &'a Self) -> Option<&'a TopicFilter> {
+    #[must_use]
+    pub fn first_uncovered<'a>(&self, other: &'a Self) -> Option<&'a TopicFilter> {
         other.iter().find(|filter| !self.exact.contains(*filter) && !self.has_prefix_of(stem(filter)))
     }
 
@@ -65,7 +75,8 @@ impl Topics {
     }
 
     /// Whether one subscription to the mesh can name them all.
-    pub(super) fn fit_a_subscription(&self) -> bool {
+    #[must_use]
+    pub fn fit_a_subscription(&self) -> bool {
         self.len() <= MAX_TOPICS
             && self.iter().map(|filter| filter.as_str().len()).sum::<usize>() <= MAX_TOPICS * SHORT_BYTES
     }

@@ -71,10 +71,11 @@ func NewClient(options ...ClientOption) (*Client, error) {
 	o := apply(clientOptions{}, options)
 	address := cmp.Or(o.url, os.Getenv("OVERLAY_URL"))
 	if address == "" {
-		return nil, errors.New("overlay: set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9700, or use WithURL")
+		return nil, errors.New("overlay: set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9580, or use WithURL. " +
+			"In tests, NewInMemoryClient needs no sidecar")
 	}
 	if parsed, err := url.Parse(address); err != nil || parsed.Host == "" || (parsed.Scheme != "http" && parsed.Scheme != "https") {
-		return nil, errors.New("overlay: WithURL or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9700")
+		return nil, errors.New("overlay: WithURL or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9580")
 	}
 	tokenFile := cmp.Or(o.tokenFile, os.Getenv("OVERLAY_TOKEN_FILE"))
 	if o.token == "" && tokenFile == "" {

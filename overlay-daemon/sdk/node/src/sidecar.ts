@@ -46,10 +46,13 @@ export class Sidecar extends Transport {
     super();
     const url = options.url || process.env.OVERLAY_URL || "";
     if (!url) {
-      throw new TypeError("set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9700, or pass url");
+      throw new TypeError(
+        "set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9580, or pass url. " +
+          "In tests, Client.inMemory() needs no sidecar",
+      );
     }
     if (!/^https?:\/\/[^/]/.test(url)) {
-      throw new TypeError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9700");
+      throw new TypeError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9580");
     }
     const token = options.token;
     const tokenFile = options.tokenFile || process.env.OVERLAY_TOKEN_FILE || "";

@@ -16,7 +16,7 @@ async def load(key):
 
 
 client = AsyncClient()
-prices = client.cache("fastapi", load)
+prices = client.cache("fastapi", load, ttl=3600)
 
 
 @asynccontextmanager

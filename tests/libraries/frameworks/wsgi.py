@@ -1,12 +1,14 @@
-"""A WSGI application whose cache is created, and used, before gunicorn forks. Its database is the current folder."""
+"""A WSGI application whose cache and watch are in use before its server forks. Its database is the current folder."""
 
 import json
 import os
 import time
 from pathlib import Path
 
+from first_read import first_read
 from rustyonions_overlay import Client
 
+NAME = os.environ["NAME"]
 loads = []
 
 
@@ -15,16 +17,19 @@ def load(key):
     return Path(key).read_text()
 
 
-prices = Client().cache("gunicorn", load)
-while not prices.current:
+client = Client()
+prices = client.cache(NAME, load, ttl=3600)
+flags = client.watch(f"{NAME}/*")
+while not prices.current or not flags.current:
     time.sleep(0.05)
 prices.get("tea")
 
 
 def application(environ, start_response):
+    sale = first_read(flags, f"{NAME}/sale")
     if environ["REQUEST_METHOD"] == "POST":
         prices.invalidate("tea")
     loads.clear()
     price = prices.get("tea")
     start_response("200 OK", [("Content-Type", "application/json")])
-    return [json.dumps({"worker": os.getpid(), "price": price, "is_cached": not loads}).encode()]
+    return [json.dumps({"worker": os.getpid(), "price": price, "is_cached": not loads, "first_sale": sale}).encode()]

@@ -1,0 +1,1 @@
+"""A Django project with Celery. Its database is in the current folder."""

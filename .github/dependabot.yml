@@ -27,7 +27,7 @@ updates:
         update-types: ["version-update:semver-major"]
 
   - package-ecosystem: npm
-    directories: [/overlay-daemon/sdk/node, /tests/libraries]
+    directories: [/overlay-daemon/sdk/node, /tests/libraries, /tests/libraries/frameworks]
     schedule: { interval: monthly }
     commit-message: { prefix: deps }
     groups:

@@ -209,10 +209,12 @@ tier_openapi() {
 # libraries COMMAND...: runs tests/libraries/run, on the programs that cargo has built.
 libraries() { OVERLAY_PROGRAMS=$builds/debug tests/libraries/run "$@"; }
 
-tier sdk ci,release "the libraries for Python, Node.js and Go: linters, types, first examples, and programs for released versions"
+tier sdk ci,release "the libraries for Python, Node.js and Go: linters, packages, seeded caches, programs for released versions"
 tier_sdk() {
     need_languages || return
     check "linters and types" libraries lint
+    check "the package for Node.js" libraries tarball
+    check "seeded caches" libraries suite seeded
     need_programs || return
     check "first examples" libraries suite -k the_built_package_runs_the_first_example
     check "the README's cache" libraries suite -k "survives_the_reconnect and threads"
@@ -227,8 +229,12 @@ tier_sdk_suite() {
     OVERLAY_PYTHON=$system_python check "with Debian's httpx" libraries suite --numprocesses 4 -k "threads or asyncio or forked"
 }
 
-tier sdk-frameworks on-demand "gunicorn with --preload, FastAPI and Socket.IO on those libraries"
-tier_sdk_frameworks() { need_languages && need_programs && check "frameworks" libraries frameworks; }
+tier sdk-frameworks on-demand "gunicorn, uWSGI, Django, Celery, RQ, FastAPI, Socket.IO, tsc and Jest on those libraries"
+tier_sdk_frameworks() {
+    # pip compiles uWSGI.
+    need_languages && need redis-server python3-config:python3-dev && need_programs || return
+    check "frameworks" libraries frameworks
+}
 
 ## The source, and other builds of it
 

@@ -96,9 +96,12 @@ class Sidecar:
     def __init__(self, url: str | None, token: str | None, token_file: str | os.PathLike[str] | None) -> None:
         self.url = (url or os.environ.get("OVERLAY_URL", "")).rstrip("/")
         if not self.url:
-            raise ValueError("set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9700, or pass url")
+            raise ValueError(
+                "set OVERLAY_URL to the sidecar's address, such as http://127.0.0.1:9580, or pass url. "
+                "In tests, Client.in_memory() or AsyncClient.in_memory() needs no sidecar"
+            )
         if not re.match(r"https?://[^/]", self.url):
-            raise ValueError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9700")
+            raise ValueError("url or OVERLAY_URL must begin with http:// or https://, as in http://127.0.0.1:9580")
         self._token = token
         self._token_file = token_file or os.environ.get("OVERLAY_TOKEN_FILE", "")
         if not token and not self._token_file:

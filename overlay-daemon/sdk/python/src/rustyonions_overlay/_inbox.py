@@ -1,6 +1,7 @@
 """Reads a stream's socket ahead of the application, and finds out how old its bytes can be."""
 
 import asyncio
+import math
 import socket
 import time
 from collections import deque
@@ -18,6 +19,8 @@ _MAX_BYTES = 1 << 20
 _READ_BYTES = 256 << 10
 # The shortest pause between two reads ahead.
 _READ_AHEAD_PAUSE = 0.05
+# One read of TLS records delays the first of them for at most so long.
+_RECORDS_TIMEOUT = 0.25
 _SOCKET_ERRORS = (httpcore.NetworkError, httpcore.TimeoutException, OSError)
 
 
@@ -64,25 +67,32 @@ class _BaseInbox:
         self._found_empty = now
         return False
 
-    def _add(self, data: bytes, stamp: float, began: float) -> None:
-        if not data:
+    def _add(self, data: bytes, stamp: float) -> int:
+        if data:
+            self._chunks.append(_Chunk(data, stamp))
+            self._bytes += len(data)
+        else:
             self._end = data
+        return len(data)
+
+    def _has_more_records(self) -> bool:
+        """With TLS, a call returns only one record, however much is waiting. So a read consists of several calls."""
+        return self._is_tls and not self.has_ended and bool(self._network_stream.get_extra_info("is_readable"))
+
+    def _judge_read(self, size: float, began: float) -> None:
+        """Two small reads in a row count as finding the socket empty.
+
+        Among busy threads, each system call takes so long that the socket of a lively topic is never empty. One small
+        read proves nothing, since a closed TCP window may have blocked the sidecar. But then the sidecar fills the
+        window again, and the next read is large.
+        """
+        if self.has_ended:
             return
-        self._chunks.append(_Chunk(data, stamp))
-        self._bytes += len(data)
-        # Among busy threads, each system call costs so much time that the socket of a lively topic is never empty.
-        # One small read proves nothing, since the sidecar may have been blocked by a closed TCP window. But then it
-        # fills the window again, and the next read is large.
-        is_small = self._is_small(data)
+        receive_buffer = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+        is_small = size < min(receive_buffer // 4, _READ_BYTES // 2)
         if is_small and self._was_read_small:
             self._found_empty = began
         self._was_read_small = is_small
-
-    def _is_small(self, data: bytes) -> bool:
-        # With TLS, a read returns one record, however much is waiting.
-        if self._is_tls or len(data) >= _READ_BYTES // 2:
-            return False
-        return len(data) < int(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)) // 4
 
     def _pause_reading_ahead(self, began: float) -> None:
         """Leaves most of the time to the application, even if system calls are slow."""
@@ -121,10 +131,23 @@ class Inbox(_BaseInbox):
         began = time.monotonic()
         try:
             if self._is_readable(began) or may_wait:
-                self._add(self._read_socket(_READ_BYTES, SILENCE), self._found_empty, began)
+                self._judge_read(self._read_waiting_bytes(), began)
         except _SOCKET_ERRORS as error:
             self._end = error
         self._pause_reading_ahead(time.monotonic() if may_wait else began)
+
+    def _read_waiting_bytes(self) -> float:
+        """Returns their number, or infinity if it has left some."""
+        size = self._read_once()
+        deadline = time.monotonic() + _RECORDS_TIMEOUT
+        while self._has_more_records():
+            if size >= _READ_BYTES or time.monotonic() >= deadline:
+                return math.inf
+            size += self._read_once()
+        return size
+
+    def _read_once(self) -> int:
+        return self._add(self._read_socket(_READ_BYTES, SILENCE), self._found_empty)
 
 
 class AsyncInbox(_BaseInbox):
@@ -149,17 +172,26 @@ class AsyncInbox(_BaseInbox):
         began = time.monotonic()
         try:
             if self._is_readable(began) or may_wait:
-                data = await self._read_and_stamp()
-                self._add(data, self._newest_stamp, began)
+                self._judge_read(await self._read_waiting_bytes(), began)
         except _SOCKET_ERRORS as error:
             self._end = error
         self._pause_reading_ahead(time.monotonic() if may_wait else began)
 
-    async def _read_and_stamp(self) -> bytes:
+    async def _read_waiting_bytes(self) -> float:
+        """Returns their number, or infinity if it has left some."""
+        size = await self._read_once()
+        deadline = time.monotonic() + _RECORDS_TIMEOUT
+        while self._has_more_records():
+            if size >= _READ_BYTES or time.monotonic() >= deadline:
+                return math.inf
+            size += await self._read_once()
+        return size
+
+    async def _read_once(self) -> int:
         """Bytes that come without a turn of the loop were in the buffer of TLS, and are as old as the previous ones."""
         has_turned = asyncio.Event()
         asyncio.get_running_loop().call_soon(has_turned.set)
         data: bytes = await self._read_socket(_READ_BYTES, SILENCE)
         if has_turned.is_set():
             self._newest_stamp = self._found_empty
-        return data
+        return self._add(data, self._newest_stamp)

@@ -96,7 +96,7 @@ type outbox struct {
 	queuedKeys  map[string]*batch
 	queuedBytes int
 	isSending   bool
-	// Why the last attempt has failed, if it has.
+	// Why the keys that wait are not accepted yet, if an attempt has failed.
 	failure *Error
 }
 
@@ -292,9 +292,10 @@ func (o *outbox) handleRefusal(b *batch, failure *Error) {
 		o.client.warn("invalidating on " + o.topic + " has failed: " + failure.Detail)
 	}
 	o.mu.Lock()
-	o.failure = failure
+	o.failure = nil
 	b.fail(failure)
 	if isKept {
+		o.failure = failure
 		o.enqueue(b.invalidation)
 	}
 	o.mu.Unlock()

@@ -63,7 +63,7 @@ export class Outbox {
   readonly #queuedKeys = new Map<string, Batch>();
   #queuedBytes = 0;
   #sending?: Promise<void>;
-  /** Why the last attempt has failed, if it has. */
+  /** Why the keys that wait are not accepted yet, if an attempt has failed. */
   #failure?: OverlayError;
 
   constructor(transport: Transport, topic: string) {
@@ -165,7 +165,7 @@ export class Outbox {
 
   async #deliver(batch: Batch): Promise<void> {
     const error = await this.#publish(batch.keys);
-    this.#failure = error;
+    this.#failure = undefined;
     if (!error) return replace(batch, []);
     if (error.status === 413 && batch.keys !== ALL) return this.#split(batch, batch.keys);
     if (this.#transport.closed.aborted) return fail(batch, error);
@@ -174,6 +174,7 @@ export class Outbox {
     const isFinal = error.status === 400 || error.status === 403 || error.status === 413;
     if (isFinal) return fail(batch, error);
     fail(batch, new OverlayError(error.detail, error.status, true));
+    this.#failure = error;
     this.#enqueue(batch.keys);
     await pause(REFUSAL_PAUSE, [this.#transport.closed], { ref: false });
   }

@@ -279,6 +279,20 @@ pub struct LastMessage {
     pub id: MessageId,
 }
 
+impl LastMessage {
+    /// What the publisher's next message follows, once it has given up `count` further ones that may have been accepted.
+    /// No other message may get their numbers, and the next must still come after the accepted ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skip(self, count: u64) -> Self {
+        if count == 0 {
+            return self;
+        }
+        let last_accepted = self.id.last_accepted().unwrap_or(self.number);
+        Self { number: self.number + count, id: MessageId::given_up(last_accepted) }
+    }
+}
+
 /// Encodes a JSON payload.
 #[must_use]
 pub fn json<T: Serialize>(value: &T) -> Bytes {

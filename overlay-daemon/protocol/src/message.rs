@@ -22,6 +22,9 @@ pub(crate) const MAX_ENVELOPE: usize = 16 + 1 + 1 + MAX_TOPIC_BYTES + 16 + 8 + 3
 const ID_DOMAIN: &[u8] = b"rustyonions.io overlay message id v2";
 const PUBLISHER_DOMAIN: &[u8] = b"rustyonions.io overlay publisher id v1";
 
+/// How [`MessageId::given_up`] begins. Nobody can find a message whose hash does.
+const GIVEN_UP: [u8; 24] = [0xff; 24];
+
 /// A message's name: a hash of its tenant and envelope.
 ///
 /// Written as 64 hexadecimal digits.
@@ -32,6 +35,26 @@ pub struct MessageId(pub Digest);
 impl MessageId {
     /// What [`Envelope::previous`] says in a publisher's first message on a topic.
     pub const NONE: Self = Self([0; 32]);
+
+    /// Stands for the id of a message that its publisher has given up without an answer. `last_accepted` is the number of
+    /// its last accepted message. Daemons before version 0.11 take it for the id of a message that never comes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn given_up(last_accepted: u64) -> Self {
+        let mut id = [0; 32];
+        let (mark, number) = id.split_at_mut(GIVEN_UP.len());
+        mark.copy_from_slice(&GIVEN_UP);
+        number.copy_from_slice(&last_accepted.to_be_bytes());
+        Self(id)
+    }
+
+    /// The argument of [`Self::given_up`]. None for the id of a real message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_accepted(self) -> Option<u64> {
+        let number = self.0.strip_prefix(&GIVEN_UP)?;
+        number.try_into().ok().map(u64::from_be_bytes)
+    }
 }
 
 impl fmt::Display for MessageId {

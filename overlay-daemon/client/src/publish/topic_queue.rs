@@ -123,9 +123,9 @@ pub(super) enum Load {
 
 #[derive(Debug, Default)]
 pub(super) struct TopicQueue {
-    /// `None` until the first message, and after one was given up that may have been accepted: no other message may
-    /// have its number.
+    /// `None` until the first message.
     nonce: Option<PublisherNonce>,
+    /// What the next message follows. `None` until one is accepted.
     last: Option<LastMessage>,
     stream: Option<Stream>,
     /// A stream that needs an END.
@@ -378,7 +378,8 @@ impl TopicQueue {
         if message.may_be_accepted {
             let reason = error.to_string();
             message.finish_unknown(&reason);
-            self.forget_publisher(&reason);
+            self.skip_number();
+            self.give_up_unanswered(&reason);
         }
         message.finish(Err(error));
     }
@@ -435,7 +436,7 @@ impl TopicQueue {
         let possibly_accepted = self.queued.iter().chain(&self.retries).filter(|message| message.may_be_accepted);
         let mut sent = self.inflight.iter().chain(possibly_accepted).peekable();
         if sent.peek().is_some() && sent.all(|message| message.answer.is_none()) {
-            self.forget_publisher(&reason);
+            self.give_up_unanswered(&reason);
         }
     }
 
@@ -465,14 +466,23 @@ impl TopicQueue {
         self.requeue_unanswered();
     }
 
-    /// Gives up all messages that may have been accepted. Later ones come from a new publisher, so that none gets the
-    /// number of one of these.
-    fn forget_publisher(&mut self, reason: &str) {
-        self.nonce = None;
-        self.last = None;
+    /// Gives up all messages that may have been accepted.
+    fn give_up_unanswered(&mut self, reason: &str) {
         self.abandon_stream();
-        while self.queued.front().is_some_and(|message| message.may_be_accepted) {
-            let _ = self.queued.pop_front().map(|mut message| message.finish_unknown(reason));
+        while self.queued.front().is_some_and(|message| message.may_be_accepted)
+            && let Some(mut message) = self.queued.pop_front()
+        {
+            message.finish_unknown(reason);
+            self.skip_number();
+        }
+    }
+
+    /// Sees to it that no other message gets the next number. If none was accepted yet, there is no order to keep, and a
+    /// new publisher spares subscribers a gap.
+    fn skip_number(&mut self) {
+        match self.last {
+            Some(last) => self.last = Some(last.skip(1)),
+            None => self.nonce = None,
         }
     }
 }

@@ -227,6 +227,38 @@ fn a_message_that_was_given_up_keeps_its_number() {
     assert_eq!(test.open(), (4, 0), "a new publisher");
 }
 
+#[test]
+fn after_an_accepted_message_a_timeout_skips_numbers_and_keeps_the_publisher() {
+    let mut test = Test::new();
+    let _answers = ["a", "b", "c"].map(|payload| test.publish(payload, "t"));
+    test.open();
+    test.opened();
+    test.sent();
+    test.accept(1);
+    for (payload, number) in [("d", 4), ("e", 5)] {
+        test.pass(TIMEOUT);
+        assert!(matches!(test.transmit(), Some(Transmit::Close(_))));
+        let _next = test.publish(payload, "t");
+        assert_eq!(test.queue.last, Some(LastMessage { number: number - 1, id: MessageId::given_up(1) }));
+        assert_eq!(test.open(), (1, number - 1));
+        test.opened();
+        assert_eq!(test.sent(), numbered(number, [payload]));
+    }
+}
+
+#[test]
+fn a_message_that_was_refused_for_certain_takes_no_number() {
+    let mut test = Test::new();
+    let _answers = ["a", "b"].map(|payload| test.publish(payload, "t"));
+    test.open();
+    test.opened();
+    test.sent();
+    test.accept(1);
+    test.reject(Status::QuotaExhausted, false);
+    test.pass(TIMEOUT);
+    assert_eq!(test.queue.last, Some(LastMessage { number: 1, id: MessageId([1; 32]) }));
+}
+
 /// A daemon that is busy says nothing about what an earlier one has accepted.
 #[test]
 fn a_message_that_may_be_accepted_is_never_published_anew() {

@@ -35,6 +35,11 @@ impl Sequencer {
         &self.buffer
     }
 
+    #[cfg(test)]
+    pub(in crate::gossip) fn buffer_mut(&mut self) -> &mut ReorderBuffer {
+        &mut self.buffer
+    }
+
     pub(in crate::gossip) fn limit_flows(&mut self, bytes: u64) {
         self.buffer.limit_flows(bytes);
     }

@@ -20,8 +20,7 @@ use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, PublisherId};
 use crate::time::Millis;
 
-/// How long a push may be under way. A message that is older than this when a later one of its flow is delivered is too
-/// late.
+/// How long a push may be under way. A message that is older than this when a later one of its flow skips it is too late.
 const LATE_MS: u64 = 500;
 /// How many messages may be missing between two of a flow once the wait is over. A message that skips more is taken
 /// for an invention. If it were delivered, subscribers would drop the real messages after it as old.
@@ -73,11 +72,26 @@ struct LastDelivered {
     number: u64,
     /// The number under which it was counted.
     serial: Serial,
-    /// A message with a lower number is too late if it was published before this time. The number alone proves nothing,
-    /// because a peer may have invented the last message.
-    late_before: Millis,
-    /// The same, but only for the deliveries that have skipped a message.
+    /// The number of the last delivered message that a delivered one has named as its previous one, or 0.
+    followed: u64,
+    delivered_at: Millis,
+    /// A message that a delivery has skipped is too late if it was published before this time. Its number alone proves
+    /// nothing, because a peer may have invented the message that skipped it.
     skipped_before: Millis,
+}
+
+impl LastDelivered {
+    /// Whether a message with an id that the log doesn't know was delivered or skipped already.
+    ///
+    /// A repeat looks new if it has waited in the socket of a frozen daemon, so its number decides. An invention that takes
+    /// a number, or skips some, is followed by nothing, and so makes no real message late. Neither does a chain of them while
+    /// the flow is busy: if the id of the previous message is still known, so is that of a repeat.
+    fn is_late(&self, message: &Message, log: &Log) -> bool {
+        let Envelope { number, previous, .. } = *message.envelope;
+        let is_passed = number <= self.followed && log.delivered_number(&previous).is_none();
+        let is_repeat = message.id == self.id || is_passed;
+        number <= self.number && (is_repeat || message.published_at < self.skipped_before)
+    }
 }
 
 /// When a message may be delivered.
@@ -138,16 +152,10 @@ impl Default for ReorderBuffer {
 impl ReorderBuffer {
     /// When a message may be delivered. Its previous message is looked for in the log, and else in its flow.
     pub(super) fn turn(&self, message: &Message, log: &Log, now: Millis) -> Turn {
-        let Envelope { number, previous, .. } = *message.envelope;
+        let number = message.envelope.number;
+        let previous = self.previous_id(message.tenant, &message.envelope);
         let last = self.flows.peek(&FlowKey::of(message));
-        // A new message that follows one in the log can't have been delivered yet. Unless it was skipped, those that have
-        // overtaken it are inventions, however slow its link was.
-        let is_late = |last: &LastDelivered| {
-            let follows_logged = log.position(&previous).is_some();
-            message.published_at < if follows_logged { last.skipped_before } else { last.late_before }
-        };
-        let is_overtaken = last.is_some_and(|last| number <= last.number && is_late(last));
-        if is_overtaken {
+        if last.is_some_and(|last| last.is_late(message, log)) {
             return Turn::Late;
         }
         let previous_number = match (log.delivered_number(&previous), last) {
@@ -164,8 +172,30 @@ impl ReorderBuffer {
         // The previous message is unknown here, so at least that one is missing, whatever the numbers say.
         let numbers_between = number.saturating_sub(last.number).saturating_sub(1);
         let missed = numbers_between.max(1);
-        let is_plausible = missed <= MAX_MISSED + MAX_MISSED_PER_MS * now.since(last.late_before);
+        let is_plausible = missed <= MAX_MISSED + MAX_MISSED_PER_MS * (LATE_MS + now.since(last.delivered_at));
         if is_plausible { Turn::AfterMissing(missed) } else { Turn::AfterTooMany }
+    }
+
+    /// The id of the message before this one in its flow.
+    ///
+    /// A publisher that has [given that one up](MessageId::given_up) doesn't know its id. It is then found by its number, if
+    /// it is held or was delivered last.
+    pub(super) fn previous_id(&self, tenant: TenantId, envelope: &Envelope) -> MessageId {
+        if envelope.previous.last_accepted().is_none() {
+            return envelope.previous;
+        }
+        let key = FlowKey::new(tenant, envelope);
+        let number = envelope.number.saturating_sub(1);
+        let held = self.held.get(&key).and_then(|flow| flow.range((number, MessageId::NONE)..).next());
+        let last = self.flows.peek(&key).map(|last| (last.number, last.id));
+        let mut candidates = last.into_iter().chain(held.map(|(key, _)| *key));
+        candidates.find(|candidate| candidate.0 == number).map_or(envelope.previous, |(_, id)| id)
+    }
+
+    /// Whether the publisher has given up all messages between the last delivered one and this one.
+    pub(super) fn lacks_only_given_up(&self, message: &Message) -> bool {
+        let Some(accepted) = message.envelope.previous.last_accepted() else { return false };
+        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| last.number >= accepted)
     }
 
     /// Whether the last delivered message in the flow of this one has its number, or a higher one.
@@ -181,7 +211,7 @@ impl ReorderBuffer {
     /// Whether a loss was logged since the last delivery in this message's flow.
     pub(super) fn follows_loss(&self, message: &Message) -> bool {
         let Some(lost_at) = self.lost_at else { return false };
-        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| last.late_before <= lost_at)
+        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| last.delivered_at <= lost_at.after(LATE_MS))
     }
 
     /// The number under which the last delivered message in the flow of this one was counted.
@@ -192,12 +222,13 @@ impl ReorderBuffer {
     /// The origin that counted the previous message, if that one is held or is the last delivered one of its flow.
     pub(super) fn origin_of_previous(&self, tenant: TenantId, envelope: &Envelope) -> Option<Incarnation> {
         let key = FlowKey::new(tenant, envelope);
-        let previous = (envelope.number.saturating_sub(1), envelope.previous);
-        if let Some(held) = self.held.get(&key).and_then(|flow| flow.get(&previous)) {
+        let previous = self.previous_id(tenant, envelope);
+        let number = envelope.number.saturating_sub(1);
+        if let Some(held) = self.held.get(&key).and_then(|flow| flow.get(&(number, previous))) {
             return Some(held.message.label.serial.origin);
         }
         let last = self.flows.peek(&key)?;
-        (last.id == envelope.previous).then_some(last.serial.origin)
+        (last.id == previous).then_some(last.serial.origin)
     }
 
     /// A message is delivered, and is now the last of its flow.
@@ -207,19 +238,24 @@ impl ReorderBuffer {
             id: message.id,
             number: message.envelope.number,
             serial: message.label.serial,
-            late_before: now.before(LATE_MS),
+            followed: 0,
+            delivered_at: now,
             skipped_before: Millis(0),
         };
         if let Some(last) = self.flows.get_mut(&key) {
-            delivered.late_before = delivered.late_before.max(last.late_before);
-            delivered.skipped_before = if turn == Turn::Now { last.skipped_before } else { delivered.late_before };
+            if turn == Turn::Now {
+                delivered.followed = delivered.number - 1;
+                delivered.skipped_before = last.skipped_before;
+            } else {
+                delivered.followed = last.followed;
+                delivered.skipped_before = last.skipped_before.max(now.before(LATE_MS));
+            }
             *last = delivered;
             return;
         }
         if delivered.number != 1 {
             // The flow begins in its middle here. Earlier messages may still be under way, and would then look new.
-            delivered.late_before = now.after(LATE_MS);
-            delivered.skipped_before = delivered.late_before;
+            delivered.skipped_before = now.after(LATE_MS);
         }
         self.add_flow(key, delivered);
     }
@@ -238,6 +274,12 @@ impl ReorderBuffer {
     pub(in crate::gossip) fn limit_flows(&mut self, bytes: u64) {
         self.max_flow_bytes = bytes.min(MAX_FLOW_BYTES);
         self.evict_flows();
+    }
+
+    /// Lets a new buffer remember only so many flows.
+    #[cfg(test)]
+    pub(in crate::gossip) fn limit_flow_count(&mut self, flows: usize) {
+        self.flows.resize(NonZeroUsize::new(flows).unwrap());
     }
 
     fn evict_flows(&mut self) {
@@ -292,7 +334,8 @@ impl ReorderBuffer {
         let next_number = message.envelope.number.saturating_add(1);
         let later = flow.range((next_number, MessageId::NONE)..).map(|(_, held)| &held.message);
         let next = later.take_while(|later| later.envelope.number == next_number);
-        next.filter(|next| next.envelope.previous == message.id).cloned().collect()
+        let follows = |previous: MessageId| previous == message.id || previous.last_accepted().is_some();
+        next.filter(|next| follows(next.envelope.previous)).cloned().collect()
     }
 
     /// The held message with the lowest number in the flow of this one.

@@ -295,7 +295,7 @@ impl Pipeline {
             *first = Record::Numbered(label, first.slice(start..)).encode();
         }
         let source = if from.is_some() { Source::Forwarded } else { Source::Local };
-        let previous = cx.log.message(&envelope.previous);
+        let previous = cx.log.message(&self.sequencer.buffer().previous_id(tenant, &envelope));
         let lane = choose_lane(&envelope, previous);
         let mut flow_usage = previous.map(|previous| previous.flow_usage).unwrap_or_default();
         flow_usage.add(quiet::cost(&frames, &cx.config), published_at);

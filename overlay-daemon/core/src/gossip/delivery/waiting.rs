@@ -50,6 +50,10 @@ pub(in crate::gossip) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &
         let serial = message.label.serial;
         return ledger.have(serial.origin) + 1 < serial.number || is_previous_number_taken(ledger, buffer, held);
     }
+    // Nobody is owed a message that its publisher has given up, and a wait would make every subscription fall behind.
+    if buffer.lacks_only_given_up(message) {
+        return false;
+    }
     // The publisher has moved to another daemon, so the previous message may be with any origin.
     if is_flow_known && !buffer.follows_loss(message) {
         return true;

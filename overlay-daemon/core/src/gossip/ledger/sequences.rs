@@ -251,8 +251,10 @@ impl Sequences {
         self.change(origin, |sequence| sequence.hear_count(number));
     }
 
-    /// Notes that this daemon's own messages up to this number may have been accepted.
+    /// Notes that this daemon's own messages up to this number may have been accepted. Nobody gives up the numbers of an
+    /// origin within reach, so one that it doesn't have would leave the whole mesh behind.
     pub(super) fn declare_accepted(&mut self, number: u64) {
+        let number = number.min(self.have(self.own));
         self.hear(Serial { origin: self.own, number });
     }
 

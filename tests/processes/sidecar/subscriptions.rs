@@ -98,10 +98,10 @@ fn one_connection_has_10_000_topics() -> Result<()> {
 
 #[test]
 #[ignore = "takes long: tests/run processes"]
-fn a_thousand_connections_share_a_session_and_resume_together() -> Result<()> {
+fn two_thousand_connections_share_a_session_and_resume_together() -> Result<()> {
     let mut setup = Setup::start()?;
     let form = |number: usize, after: &str| format!("topic=user.all&topic=user.{number}&after={after}");
-    let mut all = (0..1_000).map(|number| setup.subscribe(&form(number, ""))).collect::<Result<Vec<_>>>()?;
+    let mut all = (0..2_000).map(|number| setup.subscribe(&form(number, ""))).collect::<Result<Vec<_>>>()?;
     setup.publish("user.7", "own")?;
     all[7].expect("own")?;
     for message in ["before they share", "after"] {

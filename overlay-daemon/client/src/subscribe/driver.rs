@@ -40,6 +40,8 @@ pub(super) enum Outcome {
     Event(subscriber::Event),
     Disconnected(String),
     Resumed,
+    /// A message has come that was delivered or reported before.
+    Repeat(subscriber::Message),
     /// At most its position or its doubt has changed.
     Progress,
 }
@@ -170,14 +172,18 @@ impl Driver {
         self.subscription.current_until_unix_ms(self.time)
     }
 
+    pub(crate) fn counting_daemon(&self) -> Option<Incarnation> {
+        self.subscription.counting_daemon()
+    }
+
     pub(crate) fn flow_bytes(&self) -> usize {
         self.subscription.flow_bytes()
     }
 
     /// Waits for what happens next. An error ends the subscription.
     pub(super) async fn next(&mut self) -> Result<Outcome, SubscribeError> {
-        if let Some(event) = self.subscription.poll_event(self.time) {
-            return Ok(Outcome::Event(event));
+        if let Some(outcome) = self.poll_event() {
+            return Ok(outcome);
         }
         let unpolled = self.clock.instant_at(self.time.now).elapsed();
         self.subscription.handle_unpolled(u64::try_from(unpolled.as_millis()).unwrap_or(u64::MAX));
@@ -245,7 +251,12 @@ impl Driver {
             return self.interruption(invalid.to_string());
         }
         self.backoff.reset();
-        self.subscription.poll_event(self.time).map_or(Outcome::Progress, Outcome::Event)
+        self.poll_event().unwrap_or(Outcome::Progress)
+    }
+
+    fn poll_event(&mut self) -> Option<Outcome> {
+        let event = self.subscription.poll_event(self.time);
+        event.map(Outcome::Event).or_else(|| self.subscription.take_repeat().map(Outcome::Repeat))
     }
 
     fn handle_end(&mut self, error: SessionError) -> Result<Outcome, SubscribeError> {

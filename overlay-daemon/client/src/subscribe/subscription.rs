@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use overlay_protocol::counts::Serial;
-use overlay_protocol::identity::{Topic, TopicFilter};
+use overlay_protocol::identity::{Incarnation, Topic, TopicFilter};
 use overlay_protocol::subscriber::{self, Message, Start};
 
 use super::driver::{Driver, Outcome, SubscribeError};
@@ -91,16 +91,27 @@ pub struct State {
     pub serial: Option<Serial>,
     /// The memory that the subscription takes to recognise repeated messages.
     pub flow_bytes: usize,
+    /// See [`subscriber::SubscriptionState::counting_daemon`].
+    pub daemon: Option<Incarnation>,
+    /// The message that the last update has left out, because it was delivered or reported before.
+    pub repeat: Option<ReceivedMessage>,
 }
 
 impl State {
-    fn of(driver: &Driver, serial: Option<Serial>) -> Self {
+    fn of(driver: &Driver, outcome: Option<&Outcome>) -> Self {
+        let (serial, repeat) = match outcome {
+            Some(Outcome::Event(subscriber::Event::Message(message))) => (message.serial, None),
+            Some(Outcome::Repeat(message)) => (message.serial, Some(received(message.clone()))),
+            _ => (None, None),
+        };
         Self {
             position: driver.position(),
             doubt: driver.doubt(),
             current_until_unix_ms: driver.current_until_unix_ms(),
             serial,
             flow_bytes: driver.flow_bytes(),
+            daemon: driver.counting_daemon(),
+            repeat,
         }
     }
 }
@@ -122,11 +133,7 @@ impl Subscription {
         let updates = futures::stream::unfold(Some(Box::new(driver)), async |driver| {
             let mut driver = driver?;
             let outcome = driver.next().await;
-            let serial = match &outcome {
-                Ok(Outcome::Event(subscriber::Event::Message(message))) => message.serial,
-                _ => None,
-            };
-            let state = State::of(&driver, serial);
+            let state = State::of(&driver, outcome.as_ref().ok());
             let rest = outcome.is_ok().then_some(driver);
             Some(((outcome.map(update), state), rest))
         });
@@ -186,15 +193,17 @@ impl Subscription {
     }
 }
 
+fn received(Message { origin, envelope, payload, .. }: Message) -> ReceivedMessage {
+    ReceivedMessage { origin, envelope, payload }
+}
+
 fn update(outcome: Outcome) -> Update {
     Update::Event(match outcome {
-        Outcome::Event(subscriber::Event::Message(Message { origin, envelope, payload, .. })) => {
-            Event::Message(ReceivedMessage { origin, envelope, payload })
-        }
+        Outcome::Event(subscriber::Event::Message(message)) => Event::Message(received(message)),
         Outcome::Event(subscriber::Event::Gap { missed, topic }) => Event::Gap { missed, topic },
         Outcome::Disconnected(reason) => Event::Disconnected(reason),
         Outcome::Resumed => Event::Resumed,
-        Outcome::Progress => return Update::Progress,
+        Outcome::Repeat(_) | Outcome::Progress => return Update::Progress,
     })
 }
 

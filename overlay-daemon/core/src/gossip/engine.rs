@@ -638,6 +638,15 @@ impl Engine {
 /// What the tests of gossip look into.
 #[cfg(test)]
 impl Engine {
+    pub(crate) fn limit_tables(&mut self, origins: usize, flows: Option<usize>) {
+        for ledger in self.cx.ledgers.values_mut() {
+            ledger.max_listed = origins;
+        }
+        if let Some(flows) = flows {
+            self.pipeline.sequencer.buffer_mut().limit_flow_count(flows);
+        }
+    }
+
     pub(super) fn cx(&self) -> &Context {
         &self.cx
     }

@@ -482,6 +482,12 @@ impl Node {
         self.cx.hello.records = version;
     }
 
+    /// Lowers the number of origins that a position lists, and that of the flows which are remembered.
+    #[cfg(test)]
+    pub(crate) fn limit_tables(&mut self, origins: usize, flows: Option<usize>) {
+        self.cx.gossip.limit_tables(origins, flows);
+    }
+
     /// Sets when this daemon's credentials expire.
     pub fn handle_credential_expiry(&mut self, expiry: CredentialExpiry) {
         self.observed.expiry = Some(expiry);

@@ -3,12 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use overlay_protocol::feeds::Subscription;
+
 use super::checker::Checker;
 use super::clock::{Drift, Jump};
 use super::ground_truth::{GroundTruth, MessageIndex};
 use super::network::Network;
+use super::pause::Pause;
+use super::upstream::SharedFeed;
 use crate::counts::Cause;
-use crate::subscriber::{Doubt, Item, Position, Reader};
+use crate::subscriber::{Doubt, Item, Position, Start};
 
 /// The most bytes that the text of any position has.
 const MAX_POSITION_BYTES: usize = 2_048;
@@ -21,8 +25,10 @@ pub(super) enum Source {
     Away { returns_at: u64 },
     /// It uses the library, and has a feed to itself.
     Library { feed: usize },
-    /// It reads the buffer of one of its sidecar's feeds.
-    Sidecar { feed: usize, reader: Box<Reader> },
+    /// It waits for the answer of its sidecar.
+    Requested { subscription: Box<Subscription<SharedFeed>> },
+    /// It reads the response of its sidecar.
+    Sidecar { subscription: Box<Subscription<SharedFeed>> },
 }
 
 /// An application's plan to leave in the middle of its events.
@@ -58,7 +64,12 @@ pub(super) struct Application {
     pub(super) planned_leave: Option<PlannedLeave>,
     /// Whether its next subscription begins at its first position.
     pub(super) rewinds: bool,
-    pub(super) clock_jumps: Vec<Jump>,
+    /// The history that its first subscription asks for.
+    pub(super) since_ms: Option<u64>,
+    pub(super) pause: Pause,
+    /// The feed that the trace has last named.
+    pub(super) last_feed: Option<usize>,
+    clock_jumps: Vec<Jump>,
     first_position: Option<SavedPosition>,
     last_position: Option<SavedPosition>,
 }
@@ -73,17 +84,64 @@ impl Application {
             causes: BTreeSet::new(),
             planned_leave: None,
             rewinds: false,
+            since_ms: None,
+            pause: Pause::default(),
+            last_feed: None,
             clock_jumps: Vec::new(),
             first_position: None,
             last_position: None,
         }
     }
 
-    /// The number of its feed, unless it is away.
+    /// The number of its feed, if it has a subscription.
     pub(super) fn feed(&self) -> Option<usize> {
-        match self.source {
-            Source::Away { .. } => None,
-            Source::Library { feed } | Source::Sidecar { feed, .. } => Some(feed),
+        match &self.source {
+            Source::Away { .. } | Source::Requested { .. } => None,
+            Source::Library { feed } => Some(*feed),
+            Source::Sidecar { subscription } => Some(subscription.feed().number),
+        }
+    }
+
+    /// Since when it has been reading its subscription.
+    pub(super) fn reads_since(&self) -> u64 {
+        self.subscribed_at.max(self.pause.ends_at)
+    }
+
+    /// Its sidecar answers its request.
+    pub(super) fn handle_answer(&mut self) {
+        let away = Source::Away { returns_at: UNTIL_RESUMED };
+        if let Source::Requested { subscription } = std::mem::replace(&mut self.source, away) {
+            self.source = Source::Sidecar { subscription };
+        }
+    }
+
+    /// Stops reading its subscription for this long, if it has one.
+    pub(super) fn pause(&mut self, ms: u64, network: &Network, truth: &mut GroundTruth) {
+        self.pause = match self.source {
+            Source::Away { .. } | Source::Requested { .. } => return,
+            Source::Library { .. } => Pause::with_library(network.now + ms),
+            Source::Sidecar { .. } => Pause::at_sidecar(network.now + ms),
+        };
+        trace!(network, "{} pauses for {ms} ms", self.checker.name);
+        self.checker.handle_pause(network.now, truth);
+    }
+
+    /// It has read all that its sidecar has.
+    pub(super) fn handle_caught_up(&mut self, network: &Network, truth: &mut GroundTruth) {
+        let had_backlog = self.pause.handle_caught_up();
+        if had_backlog {
+            self.handle_doubt(self.doubt, network, truth);
+        }
+    }
+
+    /// The wall clock of its process is set. A sidecar may resume at a position that is only a time at any moment.
+    pub(super) fn handle_jump(&mut self, jump: Jump) {
+        self.clock_jumps.push(jump);
+        if let Source::Requested { subscription } | Source::Sidecar { subscription } = &self.source
+            && subscription.position().counts.is_none()
+        {
+            let drift = Drift::of(&self.clock_jumps, self.subscribed_at);
+            self.checker.handle_drift(drift, jump.at, u64::MAX);
         }
     }
 
@@ -106,7 +164,7 @@ impl Application {
     ) {
         trace!(network, "{} begins at {position:?}", self.checker.name);
         self.first_position = Some(self.save(position, network));
-        self.checker.handle_first_position(up_to_date_at, network.now, truth);
+        self.checker.handle_first_position(up_to_date_at, self.since_ms.unwrap_or(0), network.now, truth);
         self.handle_position(position, truth);
     }
 
@@ -127,13 +185,13 @@ impl Application {
         }
     }
 
-    /// Begins a subscription. Returns the position at which it resumes, or None if it has never had one.
-    pub(super) fn subscribe(&mut self, network: &Network, truth: &mut GroundTruth) -> Option<Position> {
+    /// Begins a subscription, and returns where.
+    pub(super) fn subscribe(&mut self, network: &Network, truth: &mut GroundTruth) -> Start {
         self.subscribed_at = network.now;
         if self.rewinds {
             self.rewind();
         }
-        let saved = self.last_position.as_ref()?;
+        let Some(saved) = &self.last_position else { return self.since_ms.map_or(Start::Now, Start::Since) };
         let position: Position = saved.text.parse().unwrap();
         trace!(network, "{} resumes at {position:?}", self.checker.name);
         truth.coverage.resumptions += 1;
@@ -146,7 +204,7 @@ impl Application {
         } else {
             self.checker.handle_inexact_resumption();
         }
-        Some(position)
+        Start::After(position)
     }
 
     fn rewind(&mut self) {
@@ -165,6 +223,7 @@ impl Application {
         self.checker.handle_end(network.now, truth);
         self.source = Source::Away { returns_at: network.now.saturating_add(away_ms) };
         self.planned_leave = None;
+        self.pause = Pause::default();
     }
 
     pub(super) fn handle_item(&mut self, item: Item<MessageIndex>, network: &Network, truth: &mut GroundTruth) {
@@ -206,6 +265,7 @@ impl Application {
                     self.checker.handle_unknown_position(truth);
                 }
             }
+            None if self.pause.excuses(network.now) => {}
             None => self.checker.handle_current(network.now, truth),
         }
     }

@@ -3,11 +3,11 @@
 //!
 //! - A subscription must not be current if its daemon has been silent, or has had a blind spot, for [`CURRENT_MS`].
 //! - Once the links have recovered and at most one daemon is away, it must be current.
-//! - In a settled mesh, its position must be short.
+//! - In a settled mesh, its position must be short, and the applications of a sidecar must share one feed.
 
-use super::application::checked_text;
+use super::application::{Application, checked_text};
 use super::connectivity::Connectivity;
-use super::ground_truth::{CURRENT_MS, GroundTruth};
+use super::ground_truth::{CURRENT_MS, GroundTruth, Message, RECOVERY_MS};
 use super::network::Host;
 use super::subscriber::Subscriber;
 
@@ -32,13 +32,18 @@ pub(super) struct Audit<'a> {
 impl Audit<'_> {
     /// Checks each application of a process that has a subscription.
     pub(super) fn check(&mut self, subscriber: &mut Subscriber) {
+        let may_lack_sessions = subscriber.may_lack_sessions(self.truth);
+        self.check_sharing(subscriber);
         for index in 0..subscriber.applications.len() {
             let Some(feed) = subscriber.applications[index].feed() else { continue };
             subscriber.applications[index].checker.check_completeness(self.now, self.truth);
 
             let application = &subscriber.applications[index];
-            let connection = &subscriber.feeds[&feed].connection;
             let now = self.now;
+            if application.pause.excuses(now) {
+                continue;
+            }
+            let connection = &subscriber.upstream.feeds[&feed].connection;
             let name = &application.checker.name;
             let is_current = application.checker.is_current;
             let has_arrived = connection.started_at + ARRIVAL_MS <= now;
@@ -49,8 +54,8 @@ impl Audit<'_> {
                 assert!(!is_current, "{now}: {name} at daemon {daemon:?} is still current");
                 self.truth.coverage.not_current += 1;
             }
-            let has_caught_up = application.subscribed_at + CATCH_UP_MS <= now;
-            if has_caught_up && self.connectivity.must_be_current(&connection.addresses, now) {
+            let has_caught_up = application.reads_since() + CATCH_UP_MS <= now;
+            if has_caught_up && !may_lack_sessions && self.connectivity.must_be_current(&connection.addresses, now) {
                 assert!(is_current, "{now}: {name} at daemon {daemon:?} is not current: {:?}", application.doubt);
                 self.truth.coverage.current += 1;
                 if self.connectivity.is_settled(now) {
@@ -59,6 +64,23 @@ impl Audit<'_> {
                     self.truth.coverage.current_without_one += 1;
                 }
             }
+        }
+    }
+
+    fn check_sharing(&mut self, subscriber: &Subscriber) {
+        let now = self.now;
+        let has_caught_up = |application: &Application| application.reads_since() + RECOVERY_MS <= now;
+        let have_all_caught_up = subscriber.applications.iter().all(has_caught_up);
+        // Before the first message, nothing shows that two daemons are of the same mesh.
+        let is_counted = |message: &Message| {
+            message.holders.is_subset_of(self.truth.living)
+                && message.accepted_at.is_some_and(|at| at + RECOVERY_MS <= now)
+        };
+        let must_share = subscriber.is_sidecar && have_all_caught_up && self.connectivity.is_settled(now);
+        if must_share && !self.truth.has_too_many_origins() && self.truth.messages.iter().any(is_counted) {
+            let feeds: Vec<_> = subscriber.upstream.feeds.keys().collect();
+            assert!(feeds.len() <= 1, "{now}: sidecar {} has the feeds {feeds:?}", subscriber.upstream.settings.host);
+            self.truth.coverage.shared_feeds += 1;
         }
     }
 

@@ -2,18 +2,21 @@
 //!
 //! - While its subscription says that it is current, it has each message that was accepted long enough ago, or it got a
 //!   gap for it.
-//! - One subscription gets no message twice, and each publisher's messages in order.
+//! - One [`Response`] has no message twice, and each sender's messages in order.
 //! - It gets no *history*, that is, no message that was accepted well before its first position.
 //! - Each gap has a cause, and the gaps together count no more messages than the application lacks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::clock::Drift;
 use super::connection::Connection;
 use super::excuses::{Exemption, Separation};
-use super::ground_truth::{DELAY_MS, Gaps, GroundTruth, Message, MessageIndex};
+use super::gap_causes::{Circumstances, GapCause};
+use super::ground_truth::{CURRENT_MS, DELAY_MS, Gaps, GroundTruth, Message, MessageIndex};
 use super::network::Host;
 use super::process_set::ProcessSet;
+use super::response::{Arrival, Response};
+use crate::control::START_DELAY_MS;
 
 /// What the first position of an application means for the checks.
 #[derive(Clone, Copy)]
@@ -56,8 +59,6 @@ impl Gap {
 /// What an application has seen since it last subscribed.
 #[derive(Default)]
 struct Subscription {
-    delivered: BTreeSet<MessageIndex>,
-    last_by_publisher: BTreeMap<u64, MessageIndex>,
     /// The index of its first gap in [`Checker::gaps`].
     first_gap: usize,
     /// Whether the clock was set ahead before it resumed, so that it may ask for more than the mesh has ever had.
@@ -78,7 +79,10 @@ pub(super) struct Checker {
     reported: BTreeSet<MessageIndex>,
     /// How many of [`GroundTruth::accepted`] have been checked.
     checked: usize,
+    /// When it was last current in a settled mesh, or 0.
+    settled_at: u64,
     subscription: Subscription,
+    response: Response,
     beginning: Option<Beginning>,
     /// Whether the application has had a position with counts. One without them is only a time.
     has_counts: bool,
@@ -98,7 +102,8 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub(super) fn new(name: String, topics: &'static [&'static str]) -> Self {
+    /// `max_flows` is the size of the table with which its subscriptions recognise messages.
+    pub(super) fn new(name: String, topics: &'static [&'static str], max_flows: usize) -> Self {
         Self {
             name,
             topics,
@@ -108,7 +113,9 @@ impl Checker {
             gaps: Vec::new(),
             reported: BTreeSet::new(),
             checked: 0,
+            settled_at: 0,
             subscription: Subscription::default(),
+            response: Response::new(max_flows),
             beginning: None,
             has_counts: false,
             may_skip_until: 0,
@@ -131,14 +138,22 @@ impl Checker {
         self.daemon.is_some_and(|daemon| truth.is_cut_off_from_history(daemon))
     }
 
-    /// The application gets its first position, from a feed that was last up to date at `up_to_date_at`.
-    pub(super) fn handle_first_position(&mut self, up_to_date_at: u64, now: u64, truth: &mut GroundTruth) {
+    /// The application gets its first position, from a feed that was last up to date at `up_to_date_at`. It has asked
+    /// for `since_ms` of history.
+    pub(super) fn handle_first_position(
+        &mut self,
+        up_to_date_at: u64,
+        since_ms: u64,
+        now: u64,
+        truth: &mut GroundTruth,
+    ) {
         // A daemon in doubt lets messages wait for their predecessors, and a new subscription gets those that overtake.
         let undisturbed_until = truth.disturbed_since.unwrap_or(now).min(truth.two_down_since.unwrap_or(now));
-        let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(DELAY_MS);
+        let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(since_ms + DELAY_MS);
+        // The protocol sends no gap for the first moments of the history that is asked for.
+        let at = now - since_ms.saturating_sub(START_DELAY_MS);
         let doubtful_retirements = truth.doubtful_retirements;
-        self.beginning =
-            Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL, doubtful_retirements });
+        self.beginning = Some(Beginning { at, history_until, known_holders: ProcessSet::ALL, doubtful_retirements });
         let is_own_history = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
         truth.coverage.history += truth.messages.iter().filter(is_own_history).count() as u64;
     }
@@ -224,13 +239,13 @@ impl Checker {
         let name = &self.name;
         let message = &truth.messages[index];
         assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {index} {message:?}");
-        let is_unwanted = self.is_history(message) && !self.may_have_lost_retirement(message, truth);
+        let may_be_uncounted = self.may_have_lost_retirement(message, truth) || truth.has_too_many_origins();
+        let is_unwanted = self.is_history(message) && !may_be_uncounted;
         assert!(!is_unwanted, "{now}: {name} gets history: {index} {message:?}");
-        let is_new = self.subscription.delivered.insert(index);
-        assert!(is_new, "{now}: {name} gets a message twice: {index} {message:?}");
-        let previous = self.subscription.last_by_publisher.insert(message.publisher, index);
-        let is_in_order = previous.is_none_or(|previous| previous < index);
-        assert!(is_in_order, "{now}: {name} gets messages out of order: {index} after {previous:?}");
+        let daemon = self.daemon.map_or(ProcessSet::EMPTY, |daemon| truth.latest_process(daemon));
+        if let Err(fault) = self.response.insert(index, Arrival { at: now, daemon }, truth) {
+            panic!("{now}: {name} gets {fault}: {index} {:?}", truth.messages[index]);
+        }
         self.delivered.insert(index);
         self.arrivals.push((index, now));
     }
@@ -238,23 +253,52 @@ impl Checker {
     pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, truth: &mut GroundTruth) {
         self.check_completeness(now, truth);
         let gap = Gap { at: now, topic, missed, separation: truth.separation(now) };
-        assert!(self.has_cause(&gap, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        let lost = self.lost_messages(&gap, truth);
+        assert!(self.has_cause(&gap, &lost, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
         assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
         truth.coverage.gaps += 1;
         if missed > 0 {
             truth.coverage.counted_gaps += 1;
         }
-        let filled_since = truth.log_filled_since();
-        for (index, message) in truth.messages.iter().enumerate() {
-            let is_lacking = gap.concerns(message.topic) && !self.delivered.contains(&index);
-            if is_lacking && truth.loss(index, filled_since, self.heard_by_daemon, now).is_some() {
-                self.reported.insert(index);
-            }
-        }
+        self.reported.extend(lost);
         self.gaps.push(gap);
     }
 
-    fn has_cause(&self, gap: &Gap, truth: &GroundTruth) -> bool {
+    /// The messages that a gap stands for.
+    fn lost_messages(&self, gap: &Gap, truth: &GroundTruth) -> Vec<MessageIndex> {
+        let filled_since = truth.log_filled_since();
+        let is_lacking = |index: &usize| gap.concerns(truth.messages[*index].topic) && !self.delivered.contains(index);
+        let may_be_lost = |index: &usize| truth.loss(*index, filled_since, self.heard_by_daemon, gap.at).is_some();
+        (0..truth.messages.len()).filter(is_lacking).filter(may_be_lost).collect()
+    }
+
+    /// Why a gap may come in a scenario with any faults.
+    fn cause(&self, gap: &Gap, lost: &[MessageIndex], truth: &GroundTruth) -> Option<GapCause> {
+        let concerns = |topic: &str| self.topics.contains(&topic) && gap.concerns(topic);
+        let is_news = |message: &Message| {
+            let is_recent = message.sent_at.is_some_and(|at| at + CURRENT_MS >= self.settled_at);
+            concerns(message.topic)
+                && is_recent
+                && (!self.is_history(message) || self.may_have_lost_retirement(message, truth))
+        };
+        truth.gap_cause(&Circumstances {
+            concerns: &concerns,
+            may_be_for_all: gap.topic.is_none() || self.topics.len() == 1,
+            at: gap.at,
+            since: self.settled_at,
+            lacks_lost_message: lost.iter().any(|index| is_news(&truth.messages[*index])),
+            has_had_overtaker: self.overtaking_topics.iter().any(|topic| concerns(topic)),
+        })
+    }
+
+    fn has_cause(&self, gap: &Gap, lost: &[MessageIndex], truth: &GroundTruth) -> bool {
+        if truth.gaps == Gaps::Allowed {
+            let cause = self.cause(gap, lost, truth);
+            if super::trace_level() > 0 {
+                eprintln!("{:>7} {} may get that gap: {cause:?}", gap.at, self.name);
+            }
+            return cause.is_some() || self.subscription.asks_too_early;
+        }
         if truth.allows_gap(|topic| self.topics.contains(&topic) && gap.concerns(topic)) {
             return true;
         }
@@ -265,6 +309,12 @@ impl Checker {
         // its place, which is a limit of the promise.
         let is_ambiguous = gap.topic.as_deref().is_some_and(|topic| self.ambiguous_topics.contains(topic));
         (is_ambiguous && truth.gaps == Gaps::AfterMoves) || self.subscription.asks_too_early
+    }
+
+    /// The application stops reading for a while.
+    pub(super) fn handle_pause(&mut self, now: u64, truth: &mut GroundTruth) {
+        self.handle_not_current(now, truth);
+        self.response.has_paused = true;
     }
 
     /// The subscription says that it is current.
@@ -286,6 +336,9 @@ impl Checker {
         let Some(beginning) = self.beginning else { return };
         if !self.is_current {
             return;
+        }
+        if truth.settled_at == now {
+            self.settled_at = now;
         }
         while let Some(&index) = truth.accepted.get(self.checked) {
             let message = &truth.messages[index];
@@ -328,6 +381,7 @@ impl Checker {
             self.check_gap_counts(&[*topic], now, truth);
         }
         self.check_gap_counts(self.topics, now, truth);
+        self.response = self.response.next();
         self.subscription = Subscription { first_gap: self.gaps.len(), ..Subscription::default() };
     }
 
@@ -366,6 +420,7 @@ impl Checker {
         self.gaps.clear();
         self.reported.clear();
         self.checked = 0;
+        self.settled_at = 0;
         self.subscription = Subscription::default();
         self.has_counts = false;
         self.may_skip_until = 0;
@@ -397,8 +452,8 @@ mod tests {
             let process = truth.handle_start(daemon, RETENTION);
             truth.heard_by_survivors.add(process);
         }
-        let mut checker = Checker::new("it".to_owned(), &["news"]);
-        checker.handle_first_position(0, 0, &mut truth);
+        let mut checker = Checker::new("it".to_owned(), &["news"], usize::MAX);
+        checker.handle_first_position(0, 0, 0, &mut truth);
         let index = truth.add_message("news", 1, 16);
         truth.handle_sent(index, 10_000);
         truth.handle_confirmed(MessageId([0; 32]), 0, Some(1));
@@ -408,6 +463,8 @@ mod tests {
 
     fn reported_by_gap_at(at: u64) -> u64 {
         let (mut checker, mut truth) = lacking_one();
+        // It may be for another message.
+        truth.handle_given_up("news", at);
         checker.handle_gap(None, 0, at, &mut truth);
         checker.handle_current(60_000, &mut truth);
         truth.coverage.reported
@@ -416,6 +473,14 @@ mod tests {
     #[test]
     fn a_gap_stands_for_a_message_that_has_expired() {
         assert_eq!(reported_by_gap_at(40_000), 1);
+    }
+
+    #[test]
+    #[should_panic(expected = "gets a gap without a cause")]
+    fn even_with_any_faults_a_gap_needs_a_cause_on_its_own_topic() {
+        let (mut checker, mut truth) = lacking_one();
+        truth.handle_given_up("prices", 15_000);
+        checker.handle_gap(None, 0, 20_000, &mut truth);
     }
 
     #[test]

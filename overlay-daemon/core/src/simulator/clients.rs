@@ -58,24 +58,49 @@ impl World {
 
     /// Adds a process with one application, which uses the library.
     pub(super) fn add_library_application(&mut self, topics: &'static [&'static str], at: At) -> ApplicationId {
-        let settings = self.settings(at);
-        let host = settings.host;
-        let subscriber = Subscriber::library(settings, &mut self.network);
-        self.subscribers.insert(host, subscriber);
+        let host = self.add_library_process(at);
         self.add_application(host, topics)
     }
 
-    /// Adds a sidecar that has no applications yet. Its live feed has these topics.
-    pub(super) fn add_topic_sidecar(&mut self, topics: &[&str], at: At) -> Host {
+    /// Adds a process that uses the library, and has no application yet.
+    pub(super) fn add_library_process(&mut self, at: At) -> Host {
         let settings = self.settings(at);
         let host = settings.host;
-        let sidecar = Subscriber::sidecar(settings, topics, &mut self.network);
+        let subscriber = Subscriber::library(settings, self.truth.tables, &mut self.network);
+        self.subscribers.insert(host, subscriber);
+        host
+    }
+
+    /// Adds a sidecar that has no applications yet, and so no feed.
+    pub(super) fn add_idle_sidecar(&mut self, at: At) -> Host {
+        let settings = self.settings(at);
+        let host = settings.host;
+        let sidecar = Subscriber::sidecar(settings, self.truth.tables, &mut self.network);
         self.subscribers.insert(host, sidecar);
         host
     }
 
+    /// Adds a sidecar that has no applications yet, but always a live feed with these topics.
+    pub(super) fn add_topic_sidecar(&mut self, topics: &[&str], at: At) -> Host {
+        let host = self.add_idle_sidecar(at);
+        self.subscribers.get_mut(&host).unwrap().add_resident(topics, self.network.now);
+        host
+    }
+
     pub(super) fn add_application(&mut self, host: Host, topics: &'static [&'static str]) -> ApplicationId {
-        let index = self.subscribers.get_mut(&host).unwrap().add_application(topics);
+        self.add_application_since(host, topics, None)
+    }
+
+    /// Adds an application that may ask for history.
+    pub(super) fn add_application_since(
+        &mut self,
+        host: Host,
+        topics: &'static [&'static str],
+        since_ms: Option<u64>,
+    ) -> ApplicationId {
+        let subscriber = self.subscribers.get_mut(&host).unwrap();
+        let index = subscriber.add_application(topics);
+        subscriber.applications[index].since_ms = since_ms;
         self.wake(host);
         ApplicationId { host, index }
     }
@@ -107,7 +132,14 @@ impl World {
     /// Ends the subscription of an application. It resumes after `away_ms`.
     pub(super) fn leave(&mut self, id: ApplicationId, away_ms: u64) {
         let subscriber = self.subscribers.get_mut(&id.host).unwrap();
-        subscriber.leave(id.index, away_ms, &self.network, &mut self.truth);
+        subscriber.leave(id.index, away_ms, &mut self.network, &mut self.truth);
+        self.wake(id.host);
+    }
+
+    /// Lets an application stop reading for this long.
+    pub(super) fn pause_application(&mut self, id: ApplicationId, ms: u64) {
+        let application = &mut self.subscribers.get_mut(&id.host).unwrap().applications[id.index];
+        application.pause(ms, &self.network, &mut self.truth);
         self.wake(id.host);
     }
 
@@ -117,6 +149,13 @@ impl World {
             *returns_at = 0;
         }
         self.wake(id.host);
+    }
+
+    /// Lets an application that is away come back at another sidecar. The later applications of its own get lower indexes.
+    pub(super) fn move_application(&mut self, id: ApplicationId, sidecar: Host) {
+        let application = self.subscribers.get_mut(&id.host).unwrap().applications.remove(id.index);
+        self.subscribers.get_mut(&sidecar).unwrap().applications.push(application);
+        self.wake(sidecar);
     }
 
     /// Ends the sessions of a client. It goes on at this daemon, if it is configured with it and reaches it.

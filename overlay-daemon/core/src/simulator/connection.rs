@@ -183,6 +183,12 @@ impl Connection {
         }
     }
 
+    /// When it sent the ping that has no answer yet.
+    pub(super) fn pinged_at(&self) -> Option<u64> {
+        let State::Open(session) = &self.state else { return None };
+        session.ping.map(|ping| ping.sent_at)
+    }
+
     /// Whether an input other than a timeout is meant for this connection.
     pub(super) fn owns(&self, input: &Input) -> bool {
         match input {

@@ -215,7 +215,9 @@ impl Connectivity {
     pub(super) fn advance(&self, now: u64, truth: &mut GroundTruth) {
         self.record_unreachable(now, truth);
         if self.is_settled(now) {
-            truth.handle_settled();
+            truth.handle_settled(now);
+        } else if truth.disturbed_since.is_some() || truth.two_down_since.is_some() {
+            truth.troubled_at = Some(now);
         }
     }
 

@@ -16,6 +16,10 @@ pub(super) struct Coverage {
     /// Old messages that a new subscription must not get, and did not.
     pub(super) history: u64,
     pub(super) resumptions: u64,
+    /// Messages that came after their subscription had had more flows than its table holds.
+    pub(super) beyond_full_table: u64,
+    /// Moments at which the applications of a sidecar had to share one feed.
+    pub(super) shared_feeds: u64,
     /// Moments at which a subscription had to say that it is current.
     pub(super) current: u64,
     /// Those of them at which a daemon was away.
@@ -37,6 +41,8 @@ impl std::ops::AddAssign for Coverage {
         self.counted_gaps += other.counted_gaps;
         self.history += other.history;
         self.resumptions += other.resumptions;
+        self.beyond_full_table += other.beyond_full_table;
+        self.shared_feeds += other.shared_feeds;
         self.current += other.current;
         self.current_without_one += other.current_without_one;
         self.not_current += other.not_current;

@@ -134,6 +134,7 @@ impl Daemon {
 
         let drain = config.drain.clone();
         let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
+        node.limit_tables(truth.tables.subscriber.origins, truth.tables.daemon_flows);
         let report = ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() };
         node.handle_readiness(report, Shedding::Off);
         network.listen(host);

@@ -6,8 +6,15 @@ use std::collections::BTreeSet;
 use super::daemon::{Daemon, peers_file};
 use super::network::{Crash, Host, Input};
 use super::process_set::ProcessSet;
-use super::world::World;
+use super::world::{Frozen, World};
 use crate::config::PeersConfig;
+
+/// When a daemon that thaws handles its timers: before or after all that has arrived meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timers {
+    First,
+    Last,
+}
 
 impl World {
     /// Puts the daemons on Kubernetes nodes, before they start.
@@ -155,7 +162,7 @@ impl World {
             return;
         }
         trace!(self.network, "daemon {host} is paused");
-        self.paused.entry(host).or_default();
+        self.paused.entry(host).or_insert(Frozen { since: self.network.now, waiting: Vec::new() });
         self.truth.handle_cut(self.network.now);
         self.network.pause(host);
         self.update_connectivity();
@@ -163,11 +170,20 @@ impl World {
 
     /// Lets a paused daemon go on. It handles its timers either before or after all that has arrived meanwhile.
     pub(super) fn unpause(&mut self, host: Host) {
-        let Some(mut waiting) = self.paused.remove(&host) else { return };
+        if self.paused.contains_key(&host) {
+            let timers = self.random().stream("pauses").pick(&[Timers::First, Timers::Last]);
+            self.thaw(host, timers);
+        }
+    }
+
+    /// As [`Self::unpause`], in a certain order.
+    pub(super) fn thaw(&mut self, host: Host, timers: Timers) {
+        let Frozen { since, mut waiting } = self.paused.remove(&host).unwrap();
+        self.truth.freezes.push(since..self.network.now);
         trace!(self.network, "daemon {host} goes on");
         self.network.unpause(host);
         waiting.retain(|input| !matches!(input, Input::Timeout));
-        let timeout_index = self.random().stream("pauses").pick(&[0, waiting.len()]);
+        let timeout_index = if timers == Timers::First { 0 } else { waiting.len() };
         waiting.insert(timeout_index, Input::Timeout);
         self.update_connectivity();
         for input in waiting {

@@ -5,10 +5,12 @@
 //! [`RECOVERY_MS`].
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::coverage::Coverage;
 use super::network::{Host, MAX_DAEMONS};
 use super::process_set::ProcessSet;
+use super::tables::Tables;
 use super::wire::Wire;
 use crate::message::MessageId;
 
@@ -25,7 +27,9 @@ pub(super) type MessageIndex = usize;
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) topic: &'static str,
-    /// The nonce of its publisher.
+    /// The process that has published it on its topic, such as a sidecar.
+    pub(super) sender: u64,
+    /// The nonce under which it was sent.
     pub(super) publisher: u64,
     pub(super) size: usize,
     /// When it first left its publisher.
@@ -61,8 +65,9 @@ impl Retention {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gaps {
     Never,
-    /// Only on the topic of a publisher that has moved across a cut.
+    /// Only on the topic of a publisher that has moved across a cut, or has given up a message.
     AfterMoves,
+    /// Each that has [a cause](super::gap_causes).
     Allowed,
 }
 
@@ -82,7 +87,9 @@ pub(super) struct GroundTruth {
     pub(super) accepted: Vec<MessageIndex>,
     /// The holders of each message that a daemon has accepted. The answer may still be on its way to the publisher.
     holders: BTreeMap<MessageId, ProcessSet>,
-    moves: Vec<PublisherMove>,
+    pub(super) moves: Vec<PublisherMove>,
+    /// When a publisher last gave up a message that a daemon may have accepted, by topic.
+    pub(super) given_up_at: BTreeMap<&'static str, u64>,
 
     /// The processes that run.
     pub(super) living: ProcessSet,
@@ -107,11 +114,21 @@ pub(super) struct GroundTruth {
     starts: u32,
     /// The lowest limits that any daemon has had.
     pub(super) retention: Retention,
+    /// The tables of the processes that start from now on.
+    pub(super) tables: Tables,
 
     /// When the present disturbance began.
     pub(super) disturbed_since: Option<u64>,
     /// When two members were first down together, since the mesh was last settled. The others take that for a cut.
     pub(super) two_down_since: Option<u64>,
+    /// The last time at which the mesh was settled, or 0.
+    pub(super) settled_at: u64,
+    /// When each daemon that has thawed was frozen.
+    pub(super) freezes: Vec<Range<u64>>,
+    /// When each process ended.
+    pub(super) ends: Vec<u64>,
+    /// The last time at which a daemon was cut off, or two were down.
+    pub(super) troubled_at: Option<u64>,
     /// When each cut began that was not the first of its disturbance.
     further_cuts: Vec<u64>,
     /// The most congested links in a row. The promise allows [`CURRENT_MS`] for each.
@@ -132,6 +149,7 @@ impl GroundTruth {
             accepted: Vec::new(),
             holders: BTreeMap::new(),
             moves: Vec::new(),
+            given_up_at: BTreeMap::new(),
             living: ProcessSet::EMPTY,
             heard_by_survivors: ProcessSet::EMPTY,
             drained: ProcessSet::EMPTY,
@@ -144,8 +162,13 @@ impl GroundTruth {
             latest_process: [ProcessSet::EMPTY; MAX_DAEMONS],
             starts: 0,
             retention: Retention::UNLIMITED,
+            tables: Tables::DEFAULT,
             disturbed_since: None,
             two_down_since: None,
+            settled_at: 0,
+            freezes: Vec::new(),
+            ends: Vec::new(),
+            troubled_at: None,
             further_cuts: Vec::new(),
             congested_hops: 1,
             last_unreachable_at: BTreeMap::new(),
@@ -177,11 +200,17 @@ impl GroundTruth {
         self.latest_process[daemon]
     }
 
+    /// Whether more processes have run than a position lists. Resuming may then bring old messages, or a gap.
+    pub(super) fn has_too_many_origins(&self) -> bool {
+        self.starts as usize > self.tables.subscriber.origins
+    }
+
     pub(super) fn handle_drained(&mut self, daemon: Host) {
         self.drained.add(self.latest_process[daemon]);
     }
 
-    pub(super) fn handle_end(&mut self, daemon: Host) {
+    pub(super) fn handle_end(&mut self, daemon: Host, now: u64) {
+        self.ends.push(now);
         self.living = self.living.without(self.latest_process[daemon]);
         let was_cut_off = |survivor| (0..MAX_DAEMONS).any(|other| self.was_unreachable(other, survivor));
         if self.living.is_single() && self.hosts_of(self.living).any(was_cut_off) {
@@ -190,7 +219,8 @@ impl GroundTruth {
     }
 
     /// Records that the mesh has been whole for [`RECOVERY_MS`].
-    pub(super) fn handle_settled(&mut self) {
+    pub(super) fn handle_settled(&mut self, now: u64) {
+        self.settled_at = now;
         self.disturbed_since = None;
         self.two_down_since = None;
         self.retired = self.replaced;
@@ -216,10 +246,11 @@ impl GroundTruth {
     }
 
     /// Records a message that has not been sent yet.
-    pub(super) fn add_message(&mut self, topic: &'static str, publisher: u64, size: usize) -> MessageIndex {
+    pub(super) fn add_message(&mut self, topic: &'static str, sender: u64, size: usize) -> MessageIndex {
         self.messages.push(Message {
             topic,
-            publisher,
+            sender,
+            publisher: sender,
             size,
             sent_at: None,
             disturbed_since: None,
@@ -257,6 +288,10 @@ impl GroundTruth {
         self.moves.push(moved);
     }
 
+    pub(super) fn handle_given_up(&mut self, topic: &'static str, now: u64) {
+        self.given_up_at.insert(topic, now);
+    }
+
     pub(super) fn has_moved_since(&self, publisher: u64, since: u64) -> bool {
         self.moves.iter().any(|moved| moved.publisher == publisher && moved.at >= since)
     }
@@ -284,8 +319,11 @@ impl GroundTruth {
         deadline
     }
 
-    /// Whether the scenario allows a gap on any of the topics that `is_in_scope` selects.
+    /// Whether the scenario may allow a gap on any of the topics that `is_in_scope` selects.
     pub(super) fn allows_gap(&self, is_in_scope: impl Fn(&str) -> bool) -> bool {
+        if self.gaps != Gaps::Never && self.given_up_at.keys().any(|topic| is_in_scope(topic)) {
+            return true;
+        }
         match self.gaps {
             Gaps::Never => false,
             Gaps::AfterMoves => self.moves.iter().any(|moved| is_in_scope(moved.topic) && self.crosses_cut(moved)),
@@ -295,7 +333,7 @@ impl GroundTruth {
 
     /// Whether a publisher has moved between daemons that were apart. After a cut, they stay apart until they have
     /// dialed each other again.
-    fn crosses_cut(&self, moved: &PublisherMove) -> bool {
+    pub(super) fn crosses_cut(&self, moved: &PublisherMove) -> bool {
         let forward = self.last_unreachable_at.get(&(moved.from, moved.to));
         let backward = self.last_unreachable_at.get(&(moved.to, moved.from));
         forward.max(backward).is_some_and(|apart_at| moved.at <= apart_at + RECOVERY_MS)

@@ -2,8 +2,8 @@
 //!
 //! The mesh promises that a subscriber has every message, or is told that it may lack some. What breaks that promise
 //! is usually a rare order of crashes, partitions and restarts, which a test with real processes seldom meets and
-//! cannot repeat. So the simulator runs the real [`crate::node::Node`] and [`crate::subscriber`] on a simulated
-//! network. A seed decides everything, and the clock jumps to the next event. The checks compare what applications were
+//! cannot repeat. So the simulator runs the real [`crate::node::Node`], [`crate::subscriber`] and
+//! [`overlay_protocol::feeds`] on a simulated network. A seed decides everything, and the clock jumps to the next event. The checks compare what applications were
 //! told with what really happened, and never trust a daemon's own bookkeeping.
 //!
 //! | Variable | Effect |
@@ -26,6 +26,7 @@ macro_rules! trace {
 mod random;
 mod clock;
 mod process_set;
+mod tables;
 mod bottleneck;
 mod shared_link;
 mod network;
@@ -35,6 +36,8 @@ mod coverage;
 mod wire;
 mod ground_truth;
 mod excuses;
+mod gap_causes;
+mod response;
 mod checker;
 mod refusals;
 
@@ -47,6 +50,8 @@ mod load;
 mod publish_queue;
 mod publisher;
 mod feed;
+mod upstream;
+mod pause;
 mod application;
 mod subscriber;
 mod value_client;

@@ -3,9 +3,10 @@
 //! | Faults | Gaps |
 //! | --- | --- |
 //! | rolling restarts, scaling, and one crash at a time | none |
-//! | cuts that are shorter than the retention | only after a publisher has moved across a cut |
-//! | any | allowed, but each needs a cause |
+//! | cuts that are shorter than the retention | only after a publisher has moved across a cut, or has given up a message |
+//! | any, also while the mesh grows, and freezes that outlast the ids | allowed, but each needs [a cause](super::gap_causes) |
 //!
+//! In all of them, applications are restless, and each seed draws [the sizes of the tables](super::tables).
 //! Each test also asserts how much its seeds have checked together, and that few losses were exempt.
 
 use std::ops::Range;
@@ -83,12 +84,14 @@ fn run_seeds(seeds: Range<u64>, scenario: impl Fn(u64) -> RandomScene) -> Option
     assert!(coverage.history > 0, "{total:?}");
     assert!(coverage.short_positions > 0, "{total:?}");
     assert!(coverage.idle_pings > 0, "{total:?}");
+    assert!(coverage.beyond_full_table > 0, "{total:?}");
+    assert!(coverage.shared_feeds > 0, "{total:?}");
     Some(total)
 }
 
 fn with_harmless_faults(seed: u64) -> RandomScene {
     let has_full_logs = seed.is_multiple_of(5);
-    let mut scene = RandomScene::new(seed, Gaps::Never, |world| {
+    let mut scene = RandomScene::restless(seed, Gaps::Never, |world| {
         if has_full_logs {
             for config in &mut world.configs {
                 config.gossip.dedupe_entries = 192;
@@ -120,7 +123,7 @@ fn restarts_scaling_and_one_crash_cause_no_gap() {
 #[test]
 fn cuts_shorter_than_the_retention_cause_no_gap_unless_a_publisher_moves() {
     let total = run_seeds(0..15, |seed| {
-        let mut scene = RandomScene::new(seed, Gaps::AfterMoves, |_| {});
+        let mut scene = RandomScene::restless(seed, Gaps::AfterMoves, |_| {});
         // The cuts last 70 s at most. That leaves enough of the retention to dial again, and for an application to be
         // away.
         let rounds = scene.world.random().within(1..4);
@@ -156,7 +159,7 @@ fn draw_log_limits(world: &mut World) {
 }
 
 fn with_any_faults(seed: u64) -> RandomScene {
-    let mut scene = RandomScene::new(seed, Gaps::Allowed, |world| {
+    let mut scene = RandomScene::restless(seed, Gaps::Allowed, |world| {
         if seed.is_multiple_of(3) && world.plan.len() >= 5 {
             world.place(&[0, 0, 1, 1, 2, 2, 0, 1, 2]);
         }
@@ -175,7 +178,7 @@ fn with_any_faults(seed: u64) -> RandomScene {
 
 /// Faults strike while newcomers wait for their start or their introduction.
 fn with_pending_newcomers(seed: u64) -> RandomScene {
-    let mut scene = RandomScene::new(seed, Gaps::Allowed, |_| {});
+    let mut scene = RandomScene::restless(seed, Gaps::Allowed, |_| {});
     let members = scene.world.plan.len() + 2 + scene.world.random().index(2);
     scene.world.announce_newcomers(members);
     let faults = scene.world.random().within(2..6);
@@ -200,7 +203,7 @@ fn whatever_fails_while_a_mesh_grows_an_application_has_everything_or_knows() {
 
 /// The peers files change during the faults: the mesh grows several times, and ready newcomers become members.
 fn with_changing_peers(seed: u64) -> RandomScene {
-    let mut scene = RandomScene::new(seed, Gaps::Allowed, |_| {});
+    let mut scene = RandomScene::restless(seed, Gaps::Allowed, |_| {});
     for _ in 0..4 {
         scene.cause_any_fault();
         let world = &mut scene.world;
@@ -224,6 +227,35 @@ fn with_changing_peers(seed: u64) -> RandomScene {
 #[test]
 fn whenever_the_peers_of_a_growing_mesh_change_an_application_has_everything_or_knows() {
     run_seeds(0..50, with_changing_peers);
+}
+
+/// The history is short, and daemons freeze until the others have forgotten what waits in their sockets.
+fn with_long_freezes(seed: u64) -> RandomScene {
+    let mut scene = RandomScene::restless(seed, Gaps::Allowed, |world| {
+        let ids = world.random().pick(&[16, 64, 65_536]);
+        for config in &mut world.configs {
+            config.gossip.dedupe_window_ms = 10_000;
+            config.gossip.dedupe_entries = ids;
+        }
+    });
+    scene.max_away_ms = 45_000;
+    scene.rewinds_until = u64::MAX;
+    for _ in 0..3 {
+        scene.freeze_for_long();
+        if scene.world.random().one_in(3) {
+            scene.cause_any_fault();
+        }
+        scene.run_clients(0..10_000);
+    }
+    scene
+}
+
+#[test]
+fn however_long_a_daemon_freezes_an_application_has_everything_once_or_knows() {
+    let total = run_seeds(0..25, with_long_freezes);
+    if let Some(total) = total {
+        assert!(total.coverage.reported >= total.seeds, "{total:?}");
+    }
 }
 
 #[test]

@@ -170,14 +170,13 @@ impl PublishQueue {
         (call, size)
     }
 
-    /// Drops the messages that a daemon may have, if all have timed out. Returns whether it did.
-    pub(super) fn give_up(&mut self) -> bool {
+    /// Drops the messages that a daemon may have, if all have timed out. Returns how many it has dropped.
+    pub(super) fn give_up(&mut self) -> usize {
         let unanswered = self.unanswered();
         if unanswered == 0 || self.messages.range(..unanswered).any(|message| message.deadline.is_some()) {
-            return false;
+            return 0;
         }
-        self.give_up_unanswered();
-        true
+        self.give_up_unanswered()
     }
 
     /// The oldest message, if it is a repeat of one that an earlier daemon may have accepted.
@@ -185,11 +184,13 @@ impl PublishQueue {
         self.messages.front().filter(|message| message.may_be_accepted).map(|message| message.index)
     }
 
-    /// Drops the messages that a daemon may have.
-    pub(super) fn give_up_unanswered(&mut self) {
-        self.messages.drain(..self.unanswered());
+    /// Drops the messages that a daemon may have, and returns how many.
+    pub(super) fn give_up_unanswered(&mut self) -> usize {
+        let unanswered = self.unanswered();
+        self.messages.drain(..unanswered);
         self.sent = 0;
         self.rejected = 0;
+        unanswered
     }
 
     /// How many messages a daemon may have.

@@ -48,6 +48,8 @@ enum Stream {
 pub(super) struct Publisher {
     connection: Connection,
     topic: &'static str,
+    /// Its identity for applications, which lasts until its process exits.
+    sender: u64,
     /// Its identity in the mesh, which keeps the messages of one nonce in order.
     nonce: u64,
     pub(super) workload: Option<Workload>,
@@ -57,7 +59,8 @@ pub(super) struct Publisher {
     /// How many pauses daemons have asked for with 429, and with 503.
     pub(super) throttled: usize,
     pub(super) unavailable: usize,
-    last_accepted: Option<LastMessage>,
+    /// What its next message follows. None until one is accepted.
+    last: Option<LastMessage>,
     queue: PublishQueue,
     window: ClientWindow,
     stream: Stream,
@@ -80,13 +83,15 @@ impl Publisher {
         workload: Option<Workload>,
         network: &mut Network,
     ) -> Self {
+        let nonce = network.random.stream("nonces").within(0..u64::MAX);
         Self {
             connection: connection.for_publishing(),
             topic,
-            nonce: network.random.stream("nonces").within(0..u64::MAX),
+            sender: nonce,
+            nonce,
             workload,
             next_message_at: network.now,
-            last_accepted: None,
+            last: None,
             caller: None,
             throttled: 0,
             unavailable: 0,
@@ -107,7 +112,7 @@ impl Publisher {
     }
 
     fn enqueue(&mut self, size: usize, call: Option<usize>, now: u64, truth: &mut GroundTruth) -> MessageIndex {
-        let index = truth.add_message(self.topic, self.nonce, size);
+        let index = truth.add_message(self.topic, self.sender, size);
         let timeout_ms = self.caller.as_ref().map_or(DEFAULT_TIMEOUT_MS, |caller| caller.load.timeout_ms);
         self.queue.push(Pending::new(index, size, call, now + timeout_ms));
         index
@@ -127,6 +132,7 @@ impl Publisher {
         self.connection.close(network);
         self.handle_disconnect();
         self.take_new_nonce(network);
+        self.sender = self.nonce;
     }
 
     fn wants_session(&self) -> bool {
@@ -177,10 +183,9 @@ impl Publisher {
         }
         while self.queue.poll_timeout().is_some_and(|at| at <= now) {
             let (call, size) = self.queue.time_out();
-            if self.queue.give_up() {
-                self.connection.end_stream(network);
-                self.stream = Stream::Closed;
-                self.take_new_nonce(network);
+            let given_up = self.queue.give_up();
+            if given_up > 0 {
+                self.skip_numbers(given_up, network, truth);
             }
             if let Some(caller) = &mut self.caller {
                 caller.timeouts += 1;
@@ -190,16 +195,26 @@ impl Publisher {
     }
 
     /// A repeated message comes after later ones. That is justified only if a daemon may have evicted it meanwhile. The
-    /// library then gives up all that it has sent, and goes on as a new publisher.
-    fn handle_too_late(&mut self, network: &mut Network, truth: &GroundTruth) {
+    /// library then gives up all that it has sent.
+    fn handle_too_late(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = network.now;
         let Some(index) = self.queue.oldest_repeat() else { panic!("{now}: a message that is no repeat is too late") };
         let loss = truth.loss(index, truth.log_filled_since(), ProcessSet::ALL, now);
         assert!(matches!(loss, Some(Loss::Expired | Loss::Evicted)), "{now}: message {index} is too late: {loss:?}");
-        self.queue.give_up_unanswered();
+        let given_up = self.queue.give_up_unanswered();
+        self.skip_numbers(given_up, network, truth);
+    }
+
+    /// Goes on after it has given up messages that may have been accepted.
+    fn skip_numbers(&mut self, given_up: usize, network: &mut Network, truth: &mut GroundTruth) {
+        trace!(network, "publisher {:x} gives up {given_up} messages on {}", self.nonce, self.topic);
+        truth.handle_given_up(self.topic, network.now);
         self.connection.end_stream(network);
         self.stream = Stream::Closed;
-        self.take_new_nonce(network);
+        match self.last {
+            Some(last) => self.last = Some(last.skip(given_up as u64)),
+            None => self.take_new_nonce(network),
+        }
     }
 
     /// The daemon has rejected a message or the stream, or has ended the stream.
@@ -272,21 +287,21 @@ impl Publisher {
         let operation = Operation::Publish {
             topic: self.topic.parse().unwrap(),
             nonce: Some(PublisherNonce(self.nonce.into())),
-            after: self.last_accepted,
+            after: self.last,
         };
         self.connection.start(json(&operation), network);
         self.stream = Stream::Opening;
     }
 
-    fn accepted_count(&self) -> u64 {
-        self.last_accepted.map_or(0, |last| last.number)
+    fn last_number(&self) -> u64 {
+        self.last.map_or(0, |last| last.number)
     }
 
     fn handle_accepted(&mut self, id: MessageId, network: &mut Network, truth: &mut GroundTruth) {
         let Pending { index, call, .. } = self.queue.handle_accepted();
         trace!(network, "message {index} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
         truth.handle_accepted(index, id, network.now);
-        self.last_accepted = Some(LastMessage { number: self.accepted_count() + 1, id });
+        self.last = Some(LastMessage { number: self.last_number() + 1, id });
         self.window.handle_accepted();
         self.refused_since = None;
         self.connection.reset_backoff();
@@ -302,7 +317,7 @@ impl Publisher {
 
     fn take_new_nonce(&mut self, network: &mut Network) {
         self.nonce = network.random.stream("nonces").within(0..u64::MAX);
-        self.last_accepted = None;
+        self.last = None;
         self.last_daemon = None;
     }
 
@@ -316,7 +331,7 @@ impl Publisher {
             return;
         }
         loop {
-            let number = self.accepted_count() + self.queue.in_flight() as u64 + 1;
+            let number = self.last_number() + self.queue.in_flight() as u64 + 1;
             let Some(message) = self.queue.poll_transmit(&self.window) else { return };
             // The nonce may have changed while the message waited.
             truth.messages[message.index].publisher = self.nonce;

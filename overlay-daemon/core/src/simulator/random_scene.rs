@@ -9,11 +9,15 @@ use super::ground_truth::{Gaps, RECOVERY_MS};
 use super::network::{Crash, Host};
 use super::publisher::{SMALL, Workload};
 use super::random::Random;
+use super::tables::Tables;
 use super::world::{At, World};
 
 const ALL_TOPICS: &[&str] = &["busy", "quiet", "never"];
 /// The sets of topics to which an application may subscribe.
 const TOPIC_SETS: [&[&str]; 5] = [&["busy"], &["quiet"], &["never"], &["quiet", "never"], ALL_TOPICS];
+/// Those of the applications that restless scenes add. Most make a sidecar replace its live feed.
+const FURTHER_TOPIC_SETS: [&[&str]; 6] =
+    [&["busy", "a"], &["quiet", "b"], &["busy", "quiet", "c"], &["d"], &["e"], &["quiet"]];
 /// The topic and the workload of each publisher.
 const PUBLISHERS: [(&str, Workload); 4] = [
     ("busy", Workload { every_ms: 1_500, large_one_in: 12, sends_once: false }),
@@ -21,13 +25,24 @@ const PUBLISHERS: [(&str, Workload); 4] = [
     ("quiet", Workload { every_ms: 30_000, large_one_in: 12, sends_once: false }),
     ("quiet", Workload { every_ms: 15_000, large_one_in: 12, sends_once: true }),
 ];
+/// A publisher that fills the tables of flows.
+const VISITOR: Workload = Workload { every_ms: 4_000, large_one_in: 12, sends_once: true };
 const MAX_APPLICATIONS: usize = 8;
+const MAX_RESTLESS_APPLICATIONS: usize = 12;
 const MAX_MEMBERS: usize = 9;
 
 /// Packets from these hosts do not reach those.
 struct Cut {
     from: Vec<Host>,
     to: Vec<Host>,
+}
+
+/// What the applications of a scene do, besides leaving and resuming.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Temper {
+    Calm,
+    /// They also pause, begin at a time, and add topics while others read.
+    Restless,
 }
 
 /// A world in which clients come, go and move at random.
@@ -38,6 +53,9 @@ pub(super) struct RandomScene {
     pub(super) max_away_ms: u64,
     /// Until when applications may go back to their first position.
     pub(super) rewinds_until: u64,
+    /// Since when the mesh has had messages.
+    began_at: u64,
+    temper: Temper,
 }
 
 /// Draws the daemons of a new client. Only if `may_pin` can it be left with a single one.
@@ -51,6 +69,21 @@ fn draw_daemons(world: &mut World, may_pin: bool) -> At {
 impl RandomScene {
     /// A running mesh of a random size, with publishers and applications. `configure` is called before it starts.
     pub(super) fn new(seed: u64, gaps: Gaps, configure: impl FnOnce(&mut World)) -> Self {
+        Self::with_temper(seed, gaps, Temper::Calm, configure)
+    }
+
+    /// The same with restless applications, and tables that may be tiny.
+    pub(super) fn restless(seed: u64, gaps: Gaps, configure: impl FnOnce(&mut World)) -> Self {
+        Self::with_temper(seed, gaps, Temper::Restless, |world| {
+            let random = world.random().stream("tables");
+            world.truth.tables =
+                if gaps == Gaps::Allowed { Tables::draw(random) } else { Tables::draw_harmless(random) };
+            trace!(world.network, "{:?}", world.truth.tables);
+            configure(world);
+        })
+    }
+
+    fn with_temper(seed: u64, gaps: Gaps, temper: Temper, configure: impl FnOnce(&mut World)) -> Self {
         let mut random = Random::new(seed);
         let members = random.pick(&[2, 3, 3, 4, 5, 5, 5, 5, 6, 7, MAX_MEMBERS]);
         let fanout = random.pick(&[2, 4, 6]);
@@ -58,6 +91,7 @@ impl RandomScene {
         configure(&mut world);
         world.start_all();
         world.await_ready();
+        let began_at = world.now();
 
         // The scenario without gaps scales the mesh, which could remove the only daemon of a pinned client.
         let may_pin = gaps != Gaps::Never && !world.random().one_in(3);
@@ -65,10 +99,17 @@ impl RandomScene {
             let at = draw_daemons(&mut world, may_pin);
             world.add_publisher(topic, at, Some(workload));
         }
+        if temper == Temper::Restless {
+            let at = draw_daemons(&mut world, may_pin);
+            world.add_publisher("busy", at, Some(VISITOR));
+        }
         world.run_within(0..8_000);
 
         let at = draw_daemons(&mut world, may_pin);
-        let sidecar = world.add_topic_sidecar(ALL_TOPICS, at);
+        let sidecar = match temper {
+            Temper::Calm => world.add_topic_sidecar(ALL_TOPICS, at),
+            Temper::Restless => world.add_idle_sidecar(at),
+        };
         for _ in 0..2 {
             let at = draw_daemons(&mut world, may_pin);
             let library_topics = world.random().pick(&TOPIC_SETS);
@@ -77,7 +118,7 @@ impl RandomScene {
             world.add_application(sidecar, sidecar_topics);
         }
         world.run(1_000);
-        Self { world, sidecar, max_away_ms: 10_000, rewinds_until: 0 }
+        Self { world, sidecar, max_away_ms: 10_000, rewinds_until: 0, began_at, temper }
     }
 
     fn any_member(&mut self) -> Host {
@@ -104,7 +145,11 @@ impl RandomScene {
             if pause_ms >= remaining_ms {
                 return;
             }
-            self.let_any_client_act();
+            if self.temper == Temper::Restless && self.world.random().one_in(2) {
+                self.let_any_application_stir();
+            } else {
+                self.let_any_client_act();
+            }
         }
     }
 
@@ -142,6 +187,45 @@ impl RandomScene {
             }
             _ => {}
         }
+    }
+
+    /// Does one of the things that only restless applications do.
+    fn let_any_application_stir(&mut self) {
+        let daemon = self.any_member();
+        let applications = self.world.applications();
+        let world = &mut self.world;
+        let id = world.random().pick(&applications);
+        let ms = world.random().within(0..self.max_away_ms);
+        let topics = world.random().pick(&FURTHER_TOPIC_SETS);
+        let may_ask_for_history = world.now() < self.rewinds_until;
+        let since_ms = may_ask_for_history.then_some(ms.min((world.now() - self.began_at) / 2));
+        let may_add = applications.len() < MAX_RESTLESS_APPLICATIONS;
+        match world.random().index(8) {
+            0..3 => world.pause_application(id, ms),
+            // It stays away after its next message, whichever that is.
+            3 | 4 => world.application(id).planned_leave = Some(PlannedLeave { after_items: 1, away_ms: ms }),
+            5 if may_add => {
+                world.add_application(self.sidecar, topics);
+            }
+            6 if may_add => {
+                world.add_application_since(self.sidecar, topics, since_ms);
+            }
+            7 if may_add => {
+                let host = world.add_library_process(At::First(daemon));
+                world.add_application_since(host, topics, since_ms);
+            }
+            _ => {}
+        }
+    }
+
+    /// Freezes a member for longer than the others keep the ids of messages. What publishers have sent to it meanwhile then
+    /// looks new.
+    pub(super) fn freeze_for_long(&mut self) {
+        let host = self.any_member();
+        let ids_kept_ms = 2 * self.world.configs[host].gossip.dedupe_window_ms;
+        self.world.pause(host);
+        self.run_clients(ids_kept_ms + 5_000..ids_kept_ms + 15_000);
+        self.world.unpause(host);
     }
 
     /// Restarts up to five members, one after the other.

@@ -1,80 +1,91 @@
 //! An application subscribes through the library or through a sidecar, and the promise must hold either way. This
 //! module simulates both kinds of process.
 //!
-//! With the library, each subscription has a feed of its own. A sidecar has one *live* feed with the topics of all its
-//! applications, which read its buffer. An application that resumes at a position before that buffer gets a feed of its
-//! own, until it has caught up and can move to the live one.
+//! With the library, each subscription has a feed of its own. In a sidecar, it is a real [`Subscription`], which moves
+//! between shared feeds.
 
-use std::collections::BTreeMap;
+use std::task::{Poll, Waker};
+
+use overlay_protocol::feeds::{Feed as _, Interest, Next, Subscription, Topics};
 
 use super::application::{Application, Source, UNTIL_RESUMED};
 use super::checker::Checker;
 use super::clock::{Clock, Jump};
 use super::connection::Settings;
-use super::feed::Feed;
 use super::ground_truth::GroundTruth;
 use super::network::{Host, Input, Network};
-use crate::identity::Topic;
-use crate::subscriber::{Item, Position, Read, Reader, Start};
+use super::tables::Tables;
+use super::upstream::{Refused, SharedFeed, Upstream};
+use crate::identity::TopicFilter;
+use crate::subscriber::{Position, Start};
 
-/// The number of a sidecar's live feed.
-const LIVE: usize = 0;
+/// How long a sidecar waits for the mesh before it answers an application.
+const ADMISSION_MS: u64 = 3_000;
+/// An application that a sidecar has refused tries again after this time.
+const RETRY_MS: u64 = 1_000;
+/// A replay that begins at a time may be shared with one that begins this much earlier.
+const SHARED_REPLAY_MS: u64 = 15_000;
 
 /// A process with subscriptions.
 pub(super) struct Subscriber {
-    pub(super) settings: Settings,
     pub(super) clock: Clock,
     pub(super) applications: Vec<Application>,
-    pub(super) feeds: BTreeMap<usize, Feed>,
-    is_sidecar: bool,
-    next_feed: usize,
+    pub(super) upstream: Upstream,
+    pub(super) is_sidecar: bool,
+    /// A subscription that no scenario looks at. It keeps the live feed of a sidecar open.
+    resident: Option<Subscription<SharedFeed>>,
+    tables: Tables,
+    subscriptions: u64,
+}
+
+fn parse_topics(topics: &[&str]) -> Topics {
+    topics.iter().map(|topic| topic.parse().unwrap()).collect()
 }
 
 impl Subscriber {
     /// A process that uses the library.
-    pub(super) fn library(settings: Settings, network: &mut Network) -> Self {
-        let clock = Clock::new(network.random.stream("clocks"));
-        Self { settings, clock, applications: Vec::new(), feeds: BTreeMap::new(), is_sidecar: false, next_feed: 0 }
+    pub(super) fn library(settings: Settings, tables: Tables, network: &mut Network) -> Self {
+        Self {
+            clock: Clock::new(network.random.stream("clocks")),
+            applications: Vec::new(),
+            upstream: Upstream::new(settings, tables),
+            is_sidecar: false,
+            resident: None,
+            tables,
+            subscriptions: 0,
+        }
     }
 
-    /// A sidecar whose live feed has these topics.
-    pub(super) fn sidecar(settings: Settings, topics: &[&str], network: &mut Network) -> Self {
-        let mut sidecar = Self { is_sidecar: true, ..Self::library(settings, network) };
-        sidecar.open_feed(topics, Start::Now, network);
-        sidecar
+    pub(super) fn sidecar(settings: Settings, tables: Tables, network: &mut Network) -> Self {
+        Self { is_sidecar: true, ..Self::library(settings, tables, network) }
+    }
+
+    /// Lets a sidecar have a live feed with these topics, whatever its applications do.
+    pub(super) fn add_resident(&mut self, topics: &[&str], now: u64) {
+        self.resident = Some(self.open_subscription(topics, Start::Now, now).unwrap());
     }
 
     /// Returns the index of the new application.
     pub(super) fn add_application(&mut self, topics: &'static [&'static str]) -> usize {
         let index = self.applications.len();
-        let name = format!("application {}.{index} {topics:?}", self.settings.host);
-        self.applications.push(Application::new(Checker::new(name, topics)));
+        let name = format!("application {}.{index} {topics:?}", self.upstream.settings.host);
+        let sizes = self.tables.subscriber;
+        let max_flows = if self.is_sidecar { sizes.reader_flows + topics.len() } else { sizes.flows };
+        self.applications.push(Application::new(Checker::new(name, topics, max_flows)));
         index
     }
 
-    /// Returns the number of the new feed.
-    fn open_feed(&mut self, topics: &[&str], start: Start, network: &Network) -> usize {
-        let number = self.next_feed;
-        self.next_feed += 1;
-        let time = self.clock.at(network.now);
-        let starts_now = start == Start::Now;
-        let mut feed = Feed::new(self.settings.clone(), number, topics, start, time);
-        if starts_now {
-            feed.last_current_at = network.now;
-        }
-        if self.is_sidecar {
-            feed.add_buffer(time);
-        }
-        self.feeds.insert(number, feed);
-        number
+    /// Whether its applications may need more sessions than it has, even in a settled mesh. Positions that are cut short may
+    /// never show that one feed has reached another. Applications are then refused, or take turns.
+    pub(super) fn may_lack_sessions(&self, truth: &GroundTruth) -> bool {
+        truth.has_too_many_origins() && self.applications.len() > self.tables.subscriber.sessions
     }
 
     /// Ends the sessions of all feeds. They try this daemon first for their next.
     pub(super) fn move_to(&mut self, daemon: Host, network: &mut Network) {
-        self.settings.preferred = Some(daemon);
-        for feed in self.feeds.values_mut() {
-            feed.connection.move_to(daemon, network);
-            feed.subscription.handle_disconnected(self.clock.at(network.now));
+        self.upstream.settings.preferred = Some(daemon);
+        for feed in self.upstream.feeds.values_mut() {
+            feed.move_to(daemon, self.clock.at(network.now), network);
         }
     }
 
@@ -82,196 +93,218 @@ impl Subscriber {
     pub(super) fn jump_clock(&mut self, network: &mut Network) {
         let by_ms = self.clock.jump(network.random.stream("clocks"));
         for application in &mut self.applications {
-            application.clock_jumps.push(Jump { at: network.now, by_ms });
+            application.handle_jump(Jump { at: network.now, by_ms });
         }
     }
 
-    /// The position of an application, unless it is away.
+    /// The position of an application that has a subscription.
     pub(super) fn position(&self, index: usize, now: u64) -> Option<Position> {
         match &self.applications[index].source {
-            Source::Away { .. } => None,
-            Source::Library { feed } => Some(self.feeds[feed].subscription.position(self.clock.at(now))),
-            Source::Sidecar { reader, .. } => Some(reader.position()),
+            Source::Away { .. } | Source::Requested { .. } => None,
+            Source::Library { feed } => Some(self.upstream.feeds[feed].subscription.position(self.clock.at(now))),
+            Source::Sidecar { subscription } => Some(subscription.position()),
         }
     }
 
-    /// Ends the subscription of an application, if it has one.
-    pub(super) fn leave(&mut self, index: usize, away_ms: u64, network: &Network, truth: &mut GroundTruth) {
-        if let Some(position) = self.position(index, network.now) {
-            self.applications[index].leave(&position, away_ms, network, truth);
+    /// Ends the subscription of an application, or its request for one.
+    pub(super) fn leave(&mut self, index: usize, away_ms: u64, network: &mut Network, truth: &mut GroundTruth) {
+        let position = self.position(index, network.now);
+        let application = &mut self.applications[index];
+        if let Source::Library { feed } = application.source {
+            self.upstream.close_feed(feed, network);
+        }
+        if let Some(position) = position {
+            application.leave(&position, away_ms, network, truth);
+        } else if matches!(application.source, Source::Requested { .. }) {
+            application.source = Source::Away { returns_at: network.now.saturating_add(away_ms) };
         }
     }
 
-    /// When an application that is away will subscribe.
-    fn subscribes_at(&self, application: &Application) -> Option<u64> {
-        let Source::Away { returns_at } = application.source else { return None };
-        // A sidecar has no position to give before a daemon has accepted its live feed.
-        let is_ready = !self.is_sidecar || self.feeds[&LIVE].has_started;
-        (is_ready && returns_at != UNTIL_RESUMED).then_some(returns_at)
+    /// When an application does something without an input.
+    fn acts_at(&self, application: &Application, now: u64) -> Option<u64> {
+        let after_pause = application.pause.next_step(now);
+        match &application.source {
+            Source::Away { returns_at } => (*returns_at != UNTIL_RESUMED).then_some(*returns_at),
+            Source::Requested { .. } => Some(application.subscribed_at + ADMISSION_MS).filter(|at| now < *at),
+            Source::Library { .. } => after_pause,
+            Source::Sidecar { subscription } => {
+                after_pause.or_else(|| subscription.poll_timeout().map(|at| self.clock.when(at)))
+            }
+        }
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<u64> {
-        let feeds = self.feeds.values().filter_map(|feed| feed.poll_timeout(self.clock));
-        let applications = self.applications.iter().filter_map(|application| self.subscribes_at(application));
-        feeds.chain(applications).min()
+    pub(super) fn poll_timeout(&self, now: u64) -> Option<u64> {
+        let applications = self.applications.iter().filter_map(|application| self.acts_at(application, now));
+        let resident = self.resident.as_ref().and_then(Subscription::poll_timeout).map(|at| self.clock.when(at));
+        applications.chain(resident).chain(self.upstream.poll_timeout(self.clock)).min()
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network, truth: &mut GroundTruth) {
-        let owner = self.feeds.values().find(|feed| feed.connection.owns(&input));
-        if let Some(number) = owner.map(|feed| feed.connection.number) {
-            self.drive_feed(number, input, network, truth);
-        } else if let Input::Connected { socket, .. } = input {
-            // The feed that dialed has been closed meanwhile.
-            network.close(socket);
-        } else if let Input::Timeout = input {
-            self.handle_timeout(network, truth);
-        }
-        self.close_unused_feeds(network);
-    }
-
-    fn feed_numbers(&self) -> Vec<usize> {
-        self.feeds.keys().copied().collect()
-    }
-
-    fn handle_timeout(&mut self, network: &mut Network, truth: &mut GroundTruth) {
-        for number in self.feed_numbers() {
-            self.drive_feed(number, Input::Timeout, network, truth);
-        }
-        for index in 0..self.applications.len() {
-            let is_due = self.subscribes_at(&self.applications[index]).is_some_and(|at| at <= network.now);
-            if is_due && self.is_sidecar {
-                self.subscribe_at_sidecar(index, network, truth);
-            } else if is_due {
-                self.subscribe_with_library(index, network, truth);
-            }
-        }
-    }
-
-    fn close_unused_feeds(&mut self, network: &mut Network) {
-        for number in self.feed_numbers() {
-            let is_live = self.is_sidecar && number == LIVE;
-            let is_read = self.applications.iter().any(|application| application.feed() == Some(number));
-            if !is_live && !is_read {
-                let mut feed = self.feeds.remove(&number).unwrap();
-                feed.connection.close(network);
-            }
-        }
-    }
-
-    fn subscribe_with_library(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
-        let topics = self.applications[index].checker.topics;
-        let position = self.applications[index].subscribe(network, truth);
-        let feed = self.open_feed(topics, position.map_or(Start::Now, Start::After), network);
-        self.applications[index].source = Source::Library { feed };
-    }
-
-    fn subscribe_at_sidecar(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
-        let unix_ms = self.clock.at(network.now).unix_ms;
-        let topics = self.applications[index].checker.topics;
-        let position = self.applications[index].subscribe(network, truth);
-
-        let live_buffer = self.feeds[&LIVE].buffer();
-        let is_wanted = |topic: &Topic| topics.contains(&topic.as_str());
-        let point_in_live_buffer = match &position {
-            Some(position) => live_buffer.seek(position, is_wanted),
-            None => Some(live_buffer.seek_start(is_wanted, unix_ms).since(unix_ms)),
-        };
-        let number = match point_in_live_buffer {
-            Some(_) => LIVE,
-            None => self.open_feed(topics, Start::After(position.unwrap()), network),
-        };
-        let feed = &self.feeds[&number];
-        let point = point_in_live_buffer.unwrap_or_else(|| feed.buffer().seek_head());
-        let mut reader = Box::new(Reader::new(point, topics.len(), unix_ms));
-        reader.settle(feed.buffer(), is_wanted);
-
-        let application = &mut self.applications[index];
-        trace!(network, "{} reads feed {number}", application.checker.name);
-        application.checker.hear(&feed.connection);
-        if !application.has_begun() {
-            application.begin(&reader.position(), feed.up_to_date_at(network.now), network, truth);
-        }
-        application.handle_doubt(reader.doubt(), network, truth);
-        application.source = Source::Sidecar { feed: number, reader };
-        self.read_buffer(index, network, truth);
-    }
-
-    /// Gives a feed an input, and passes what comes of it to the applications.
-    fn drive_feed(&mut self, number: usize, input: Input, network: &mut Network, truth: &mut GroundTruth) {
-        let feed = self.feeds.get_mut(&number).unwrap();
-        feed.handle(input, self.clock, network);
-        if self.is_sidecar {
-            feed.fill_buffer(self.clock.at(network.now));
+        self.upstream.push_input(input, network);
+        loop {
+            self.read_as_resident(network.now);
             for index in 0..self.applications.len() {
-                self.read_buffer(index, network, truth);
+                self.serve(index, network, truth);
+            }
+            let has_news = self.upstream.step(self.clock, network);
+            if !has_news {
+                return;
+            }
+        }
+    }
+
+    /// Lets an application take its next steps.
+    fn serve(&mut self, index: usize, network: &mut Network, truth: &mut GroundTruth) {
+        if matches!(self.applications[index].source, Source::Away { returns_at } if returns_at <= network.now) {
+            self.subscribe(index, network, truth);
+        }
+        if matches!(self.applications[index].source, Source::Requested { .. }) {
+            self.answer_if_due(index, network, truth);
+        }
+        match self.applications[index].source {
+            Source::Away { .. } | Source::Requested { .. } => {}
+            Source::Library { feed } => self.read_own_feed(index, feed, network, truth),
+            Source::Sidecar { .. } => self.read_shared_feeds(index, network, truth),
+        }
+    }
+
+    fn subscribe(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
+        let now = network.now;
+        let topics = self.applications[index].checker.topics;
+        let start = self.applications[index].subscribe(network, truth);
+        self.applications[index].source = if self.is_sidecar {
+            match self.open_subscription(topics, start, now) {
+                Ok(subscription) => Source::Requested { subscription: Box::new(subscription) },
+                Err(Refused) => Source::Away { returns_at: now + RETRY_MS },
             }
         } else {
-            self.read_own_feed(number, network, truth);
+            Source::Library { feed: self.upstream.open_feed(&parse_topics(topics), start, self.clock.at(now), now) }
+        };
+    }
+
+    fn open_subscription(
+        &mut self,
+        topics: &[&str],
+        start: Start,
+        now: u64,
+    ) -> Result<Subscription<SharedFeed>, Refused> {
+        self.subscriptions += 1;
+        let interest = Interest::new(parse_topics(topics), Topics::from_iter([TopicFilter::all()]), u64::MAX);
+        let feeds = &mut self.upstream.at(self.clock, now);
+        Subscription::open(self.subscriptions, interest, start, feeds, self.clock.at(now))
+    }
+
+    /// Answers the request of an application once a daemon has accepted its feed, or has failed to for long enough.
+    fn answer_if_due(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
+        let now = network.now;
+        let time = self.clock.at(now);
+        let application = &mut self.applications[index];
+        let Source::Requested { subscription } = &mut application.source else { return };
+        let number = subscription.feed().number;
+        // A feed that has given up its session had been accepted.
+        let feed = self.upstream.feeds.get(&number);
+        let is_accepted = feed.is_none_or(|feed| feed.has_started);
+        if !is_accepted && (now < application.subscribed_at + ADMISSION_MS || !self.upstream.is_delayed(number)) {
+            return;
+        }
+        let up_to_date_at = match feed {
+            Some(feed) if subscription.feed().is_live() && is_accepted => feed.up_to_date_at(now),
+            _ => application.subscribed_at.saturating_sub(SHARED_REPLAY_MS),
+        };
+        if !is_accepted {
+            subscription.handle_delay(&mut self.upstream.at(self.clock, now), time).unwrap();
+        }
+        subscription.settle(time);
+
+        let position = subscription.position();
+        let doubt = subscription.doubt();
+        application.handle_answer();
+        self.hear(index, network);
+        let application = &mut self.applications[index];
+        if !application.has_begun() {
+            application.begin(&position, up_to_date_at.min(application.subscribed_at), network, truth);
+        }
+        application.handle_doubt(doubt, network, truth);
+    }
+
+    /// Tells the checker of an application which daemon serves it.
+    fn hear(&mut self, index: usize, network: &Network) {
+        let application = &mut self.applications[index];
+        let Some(number) = application.feed() else { return };
+        if application.last_feed.replace(number) != Some(number)
+            && let Source::Sidecar { subscription } = &application.source
+        {
+            trace!(network, "{} reads feed {number} at {:?}", application.checker.name, subscription.position());
+        }
+        if let Some(feed) = self.upstream.feeds.get(&number) {
+            application.checker.hear(&feed.connection);
         }
     }
 
     /// Lets an application that uses the library read all that its feed has.
-    fn read_own_feed(&mut self, number: usize, network: &Network, truth: &mut GroundTruth) {
+    fn read_own_feed(&mut self, index: usize, number: usize, network: &mut Network, truth: &mut GroundTruth) {
         let time = self.clock.at(network.now);
-        let feed = self.feeds.get_mut(&number).unwrap();
-        let owner = self.applications.iter_mut().find(|application| application.feed() == Some(number));
-        let Some(application) = owner else { return };
-        application.checker.hear(&feed.connection);
-        if feed.has_started && !application.has_begun() {
-            application.begin(&feed.subscription.position(time), network.now, network, truth);
+        let application = &mut self.applications[index];
+        let feed = self.upstream.feeds.get_mut(&number).unwrap();
+        if application.pause.lasts(network.now) {
+            feed.pause(network.now);
+            return;
         }
-        while let Some(item) = feed.poll_item(time) {
-            application.handle_item(item, network, truth);
-            if let Some(plan) = application.due_leave() {
-                application.leave(&feed.subscription.position(time), plan.away_ms, network, truth);
-                return;
+        while let Some(input) = feed.poll_input(network.now) {
+            feed.handle(input, self.clock, network);
+            application.checker.hear(&feed.connection);
+            if feed.has_started && !application.has_begun() {
+                application.begin(&feed.subscription.position(time), network.now, network, truth);
             }
+            while let Some(item) = feed.poll_item(time) {
+                application.handle_item(item, network, truth);
+                if let Some(plan) = application.due_leave() {
+                    self.leave(index, plan.away_ms, network, truth);
+                    return;
+                }
+            }
+            application.handle_doubt(feed.subscription.doubt(), network, truth);
+            application.handle_position(&feed.subscription.position(time), truth);
         }
-        application.handle_doubt(feed.subscription.doubt(), network, truth);
-        application.handle_position(&feed.subscription.position(time), truth);
     }
 
-    /// Lets an application of a sidecar read all that its feed's buffer has.
-    fn read_buffer(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
-        let application = &mut self.applications[index];
-        let topics = application.checker.topics;
-        let unix_ms = self.clock.at(network.now).unix_ms;
-        let is_wanted = |topic: &Topic| topics.contains(&topic.as_str());
-        while let Source::Sidecar { feed: number, reader } = &mut application.source {
-            let feed = &self.feeds[number];
-            let is_live = *number == LIVE;
-            application.checker.hear(&feed.connection);
-            match reader.read(feed.buffer(), is_wanted, unix_ms) {
-                Read::Item(Item::Gap { topic: None, .. }) if is_live => {
-                    // The live feed may have counted messages on topics that this application does not want.
-                    application.handle_item(Item::Gap { topic: None, missed: 0 }, network, truth);
-                }
-                Read::Item(item) => application.handle_item(item, network, truth),
-                Read::Doubt => {
-                    let doubt = reader.doubt();
-                    application.handle_doubt(doubt, network, truth);
-                }
-                Read::CaughtUp => {
-                    let is_quiet = false;
-                    let has_moved =
-                        if is_live { false } else { reader.move_to(self.feeds[&LIVE].buffer(), is_wanted, is_quiet) };
-                    if !has_moved {
-                        let position = reader.position();
-                        application.handle_position(&position, truth);
-                        return;
-                    }
-                    trace!(network, "{} moves to the live feed", application.checker.name);
-                    *number = LIVE;
-                }
-                Read::Evicted | Read::MayRepeat => {
-                    self.leave(index, 0, network, truth);
+    /// Lets an application of a sidecar read all that its subscription has.
+    fn read_shared_feeds(&mut self, index: usize, network: &mut Network, truth: &mut GroundTruth) {
+        let now = network.now;
+        while let application = &mut self.applications[index]
+            && let Source::Sidecar { subscription } = &mut application.source
+            && !application.pause.lasts(now)
+        {
+            let next =
+                subscription.poll_next(&mut self.upstream.at(self.clock, now), Waker::noop(), self.clock.at(now));
+            let doubt = subscription.doubt();
+            let position = subscription.position();
+            self.hear(index, network);
+            let application = &mut self.applications[index];
+            match next {
+                Poll::Ready(Ok(Next::Item(item))) => application.handle_item(item, network, truth),
+                Poll::Ready(Ok(Next::Doubt)) => application.handle_doubt(doubt, network, truth),
+                Poll::Ready(Err(Refused)) => panic!("{now}: the subscription of {} ends", application.checker.name),
+                Poll::Pending => {
+                    assert_eq!(
+                        application.cause(),
+                        doubt.map(|doubt| doubt.cause),
+                        "{now}: a change of doubt is untold"
+                    );
+                    application.handle_caught_up(network, truth);
+                    application.handle_position(&position, truth);
                     return;
                 }
             }
             if let Some(plan) = application.due_leave() {
                 self.leave(index, plan.away_ms, network, truth);
-                return;
             }
         }
+    }
+
+    fn read_as_resident(&mut self, now: u64) {
+        let Some(resident) = &mut self.resident else { return };
+        let feeds = &mut self.upstream.at(self.clock, now);
+        while resident.poll_next(feeds, Waker::noop(), self.clock.at(now)).is_ready() {}
     }
 }

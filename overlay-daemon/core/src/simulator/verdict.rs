@@ -36,7 +36,7 @@ impl World {
         let mut checked = 0;
         for id in self.applications() {
             let application = self.application(id);
-            if application.feed().is_some() && application.subscribed_at + CATCH_UP_MS <= now {
+            if application.feed().is_some() && application.reads_since() + CATCH_UP_MS <= now {
                 let checker = &application.checker;
                 assert_eq!(
                     checker.is_current, is_current,
@@ -62,10 +62,12 @@ impl World {
             assert!(is_checked, "{now}: a message was accepted too late to be checked: {message:?}");
         }
         for subscriber in self.subscribers.values_mut() {
-            let has_daemon = subscriber.settings.addresses.iter().any(|host| self.never_returns != Some(*host));
+            let has_daemon =
+                subscriber.upstream.settings.addresses.iter().any(|host| self.never_returns != Some(*host));
+            let must_be_current = has_daemon && !subscriber.may_lack_sessions(&self.truth);
             for application in &mut subscriber.applications {
                 let checker = &mut application.checker;
-                assert!(checker.is_current || !has_daemon, "{now}: {} is not current at the end", checker.name);
+                assert!(checker.is_current || !must_be_current, "{now}: {} is not current at the end", checker.name);
                 checker.handle_end(now, &mut self.truth);
             }
         }
@@ -85,6 +87,9 @@ impl World {
         for id in self.applications() {
             self.application(id).planned_leave = None;
             self.resume(id);
+            if self.application_ref(id).pause.lasts(self.now()) {
+                self.pause_application(id, 0);
+            }
         }
     }
 

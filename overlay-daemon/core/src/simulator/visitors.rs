@@ -23,10 +23,8 @@ fn move_visitor(world: &mut World, sidecars: &[Host]) {
     let id = world.random().pick(&applications);
     let away_ms = world.random().within(1..6_000);
     world.leave(id, away_ms);
-    let visitor = world.subscribers.get_mut(&id.host).unwrap().applications.remove(id.index);
     let sidecar = world.random().pick(sidecars);
-    world.subscribers.get_mut(&sidecar).unwrap().applications.push(visitor);
-    world.wake(sidecar);
+    world.move_application(id, sidecar);
 }
 
 /// Ends one session, which is as often one with a peer as one with a client.

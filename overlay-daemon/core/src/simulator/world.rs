@@ -41,6 +41,12 @@ struct Timer {
     overdue: u32,
 }
 
+/// A daemon that is paused.
+pub(super) struct Frozen {
+    pub(super) since: u64,
+    pub(super) waiting: Vec<Input>,
+}
+
 /// The network, the processes and the ground truth of one simulation.
 pub(super) struct World {
     pub(super) network: Network,
@@ -78,8 +84,8 @@ pub(super) struct World {
     pub(super) is_cut: bool,
     /// Whether publishers may offer more than the mesh carries. Subscriptions need not be current meanwhile.
     pub(super) is_overloaded: bool,
-    /// The paused daemons, and the inputs that wait for each.
-    pub(super) paused: BTreeMap<Host, Vec<Input>>,
+    /// The paused daemons.
+    pub(super) paused: BTreeMap<Host, Frozen>,
 }
 
 impl World {
@@ -181,8 +187,8 @@ impl World {
 
     /// Gives the process of a host an input, and sets its timer.
     pub(super) fn dispatch(&mut self, host: Host, input: Input) {
-        if let Some(waiting) = self.paused.get_mut(&host) {
-            waiting.push(input);
+        if let Some(frozen) = self.paused.get_mut(&host) {
+            frozen.waiting.push(input);
             return;
         }
         let is_timeout = matches!(input, Input::Timeout);
@@ -215,7 +221,7 @@ impl World {
             publisher.poll_timeout()
         } else if let Some(subscriber) = self.subscribers.get_mut(&host) {
             subscriber.handle(input, network, truth);
-            subscriber.poll_timeout()
+            subscriber.poll_timeout(network.now)
         } else if let Some(client) = self.value_clients.get_mut(&host) {
             client.handle(input, network);
             client.poll_timeout()
@@ -246,7 +252,7 @@ impl World {
         self.check_loss_counters();
         let Some(_ended) = self.daemons.remove(&host) else { return };
         trace!(self.network, "daemon {host} is gone");
-        self.truth.handle_end(host);
+        self.truth.handle_end(host, self.network.now);
         self.paused.remove(&host);
         self.network.kill(host, crash);
         self.update_connectivity();

@@ -197,7 +197,7 @@ mod tests {
     fn push(buffer: &mut Buffer, topic: &str, number: u8) -> Polled {
         let publisher = PublisherId([1; 16]);
         let topic = topic.parse().unwrap();
-        let item = Item::Message { publisher, topic, number: number.into(), serial: None, body: () };
+        let item = Item::Message { publisher, topic, number: number.into(), serial: None, is_repeat: false, body: () };
         buffer.advance(Some((item.clone(), 0)), after(number), Some(DOUBT), 100);
         Poll::Ready(Ok(Some(item)))
     }

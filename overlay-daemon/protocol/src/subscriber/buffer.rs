@@ -2,11 +2,16 @@
 //! which is called a *feed*. A [`Buffer`] keeps the last events of a feed, and finds the place at which a reader can
 //! join it without missing anything.
 //!
+//! A reader with counts joins by one rule, whether it resumes or moves from another feed. It joins at the last place
+//! before which it has had everything, and only if the feed knows all origins of its position.
+//!
 //! For example, a reader resumes with the counts A = 7, B = 2. The buffer has A6, B2, B3, A7. The reader joins after
-//! B2, the last place up to which its counts cover everything. It then gets B3, and skips A7.
+//! B2, the last place up to which its counts cover everything. It then gets B3, and skips A7. If its counts also listed
+//! C, the feed's daemon might never have heard of C, and would report none of its losses. So the reader gets a feed of its
+//! own, whose daemon judges that origin.
 //!
 //! If A7 had overtaken A6, it would have come without its number, and the reader could not tell that it has had it. Such
-//! a reader does not join, or leaves when A7 comes. It gets a feed of its own, whose daemon knows all numbers.
+//! a reader does not join, or leaves when A7 comes. It too gets a feed of its own, whose daemon knows all numbers.
 //!
 //! Times are milliseconds since 1970.
 
@@ -48,6 +53,8 @@ pub enum Item<T> {
         number: u64,
         /// See [`super::Message::serial`].
         serial: Option<Serial>,
+        /// Whether the feed has had it, or a gap for it, before. A reader that joined later may still lack it.
+        is_repeat: bool,
         /// What the application gets.
         body: T,
     },
@@ -106,12 +113,14 @@ impl Cursor {
 #[derive(Clone, Debug)]
 pub struct JoinPoint {
     pub(super) cursor: Cursor,
-    /// The reader has had the messages that these counts cover, and skips them.
+    /// The counts in which the reader is ahead of the feed. It has had the messages that they cover, and skips them.
     pub(super) covered: Counts,
     /// The time of the reader's position.
     pub(super) unix_ms: u64,
     /// The index of the buffer's head. The doubts in the entries before it are stale.
     pub(super) head_index: u64,
+    /// The reader has had what the feed has had from this index on. It is 0 if the reader wants nothing earlier.
+    pub(super) first_index: u64,
 }
 
 impl JoinPoint {
@@ -128,6 +137,8 @@ pub(super) struct Entry<T> {
     pub(super) item: Option<Item<T>>,
     /// The place of its message, if it has one.
     pub(super) record: Option<Arc<FlowRecord>>,
+    /// For a repeat, the index of the entry that had its message, or 0 if the buffer has none.
+    pub(super) repeats: Option<u64>,
     /// The state right after it.
     pub(super) state: Arc<FeedState>,
     bytes: usize,
@@ -234,9 +245,12 @@ impl<T> Buffer<T> {
         if needs_entry {
             bytes = ENTRY_BYTES + body_bytes.unwrap_or(0) + COUNT_BYTES * origins;
             let record = item.as_ref().and_then(|item| self.record(item, now));
+            let is_repeat = matches!(item, Some(Item::Message { is_repeat: true, .. }));
+            let repeats = if is_repeat { record.as_deref().map(|record| self.index_of(record)) } else { None };
             self.entries.push_back(Entry {
                 item,
                 record,
+                repeats,
                 state: Arc::clone(&self.head.state),
                 bytes,
                 received_at: now,
@@ -256,6 +270,17 @@ impl<T> Buffer<T> {
         let Item::Message { publisher, ref topic, number, serial, .. } = *item else { return None };
         let is_counted = self.head.state.position.counts.is_some();
         Some(FlowRecord::new(FlowMessage { publisher, topic, number, serial, is_counted }, now, &self.counter))
+    }
+
+    /// The index of the last entry with the same number in the same flow, or 0.
+    fn index_of(&self, record: &FlowRecord) -> u64 {
+        let is_same =
+            |other: &FlowRecord| other.message().number == record.message().number && other.key() == record.key();
+        let offset = self
+            .entries
+            .iter()
+            .rposition(|entry| entry.repeats.is_none() && entry.record.as_deref().is_some_and(is_same));
+        offset.map_or(0, |offset| self.base.index + offset as u64)
     }
 
     fn count_memory(&mut self) {
@@ -303,7 +328,7 @@ impl<T> Buffer<T> {
     /// Where a reader joins that wants only what comes from now on.
     #[must_use]
     pub fn seek_head(&self) -> JoinPoint {
-        self.join_point(self.head.clone(), &self.head.state.position)
+        JoinPoint { first_index: 0, ..self.join_point(self.head.clone(), &self.head.state.position) }
     }
 
     /// Where a new subscription begins: at the head, or before the messages on its topics that have just overtaken
@@ -347,15 +372,26 @@ impl<T> Buffer<T> {
     /// there is no such place, it needs a feed of its own.
     #[must_use]
     pub fn seek(&self, position: &Position, wants: impl Fn(&Topic) -> bool) -> Option<JoinPoint> {
-        let Some(counts) = &position.counts else { return self.seek_in_order(position) };
-        // Only a daemon can judge an origin that this feed does not know.
-        let head_counts = self.head.state.position.counts.as_ref();
-        let knows_all_origins = |feed_counts: &Counts| {
-            let is_known = |origin| feed_counts.lists(origin) || head_counts.is_some_and(|head| head.lists(origin));
-            counts.iter().all(|serial| is_known(serial.origin))
-        };
-        let point = self.seek_same(position).or_else(|| self.seek_covered(position, knows_all_origins))?;
+        let point = self.find_place(position)?;
         (!self.may_repeat(&point, |record| wants(record.topic()))).then_some(point)
+    }
+
+    /// The last place before which a reader at `position` has had everything.
+    pub(super) fn find_place(&self, position: &Position) -> Option<JoinPoint> {
+        let Some(counts) = &position.counts else { return self.find_last_message(position) };
+        let head_counts = self.head.state.position.counts.as_ref();
+        let point = self.seek_last(position, |state| {
+            let Some(feed_counts) = &state.position.counts else { return false };
+            let has_had_counted = feed_counts.iter().all(|serial| counts.covers(serial));
+            let has_had_others = state.position.is_exact || state.is_after_last_message_of(position);
+            let is_known = |origin| feed_counts.lists(origin) || head_counts.is_some_and(|head| head.lists(origin));
+            has_had_counted && has_had_others && counts.iter().all(|serial| is_known(serial.origin))
+        })?;
+        let mut covered = counts.clone();
+        if let Some(feed_counts) = &point.cursor.state.position.counts {
+            covered.retain(|serial| !feed_counts.covers(serial));
+        }
+        Some(JoinPoint { covered, ..point })
     }
 
     /// Where a reader without counts joins by the time of its position. It may get messages again.
@@ -371,14 +407,6 @@ impl<T> Buffer<T> {
         // The reader keeps its own position until it has read something.
         cursor.state = Arc::new(FeedState { position: position.clone(), ..*cursor.state });
         Some(self.join_point(cursor, position))
-    }
-
-    /// Where a current reader with counts joins this feed, which is current too. An origin that the feed does not know
-    /// is no obstacle here, because a daemon has judged the reader's position already.
-    pub(super) fn seek_current(&self, position: &Position) -> Option<JoinPoint> {
-        self.seek_same(position)
-            .or_else(|| self.seek_in_order(position))
-            .or_else(|| self.seek_covered(position, |_| true))
     }
 
     /// Whether a reader that joins at `point` may get a message from before its position, because the feed lacks the
@@ -406,29 +434,13 @@ impl<T> Buffer<T> {
         false
     }
 
-    /// The place after the same last message, with the same counts.
-    fn seek_same(&self, position: &Position) -> Option<JoinPoint> {
-        self.seek_last(position, |state| {
-            state.is_after_last_message_of(position) && state.position.counts == position.counts
-        })
-    }
-
-    /// The place after the same last message, if the feed has had one daemon's order since the time of `position`.
-    fn seek_in_order(&self, position: &Position) -> Option<JoinPoint> {
+    /// For a reader without counts, the place after the same last message. The feed must have had one daemon's order since
+    /// the time of `position`.
+    fn find_last_message(&self, position: &Position) -> Option<JoinPoint> {
         if !self.coverage.is_ordered(position) {
             return None;
         }
         self.seek_last(position, |state| state.is_after_last_message_of(position))
-    }
-
-    /// The last place up to which the counts of `position` cover everything, and whose own counts `accepts` accepts.
-    fn seek_covered(&self, position: &Position, accepts: impl Fn(&Counts) -> bool) -> Option<JoinPoint> {
-        let covered = position.counts.as_ref()?;
-        let point = self.seek_last(position, |state| {
-            let Some(feed_counts) = &state.position.counts else { return false };
-            state.position.is_exact && feed_counts.iter().all(|serial| covered.covers(serial)) && accepts(feed_counts)
-        })?;
-        Some(JoinPoint { covered: covered.clone(), ..point })
     }
 
     /// The last place whose state matches, for a reader at `position`.
@@ -440,7 +452,14 @@ impl<T> Buffer<T> {
     }
 
     fn join_point(&self, cursor: Cursor, position: &Position) -> JoinPoint {
-        JoinPoint { cursor, covered: Counts::default(), unix_ms: position.unix_ms, head_index: self.head.index }
+        let first_index = cursor.index;
+        JoinPoint {
+            cursor,
+            covered: Counts::default(),
+            unix_ms: position.unix_ms,
+            head_index: self.head.index,
+            first_index,
+        }
     }
 
     /// Whether this message is in the buffer.

@@ -11,7 +11,7 @@ use super::doubt::Doubt;
 use super::flows::Novelty;
 use super::position::Position;
 use super::reader_flows::ReaderFlows;
-use crate::counts::Cause;
+use crate::counts::{Cause, Counts, Serial};
 use crate::identity::Topic;
 
 /// A reader whose next item has waited for longer than this is behind.
@@ -59,16 +59,13 @@ impl Reader {
     }
 
     /// Moves to the buffer of a live feed, if that misses and repeats nothing on the topics that it `wants`, and returns
-    /// whether it did. `is_quiet` says that its present feed has brought nothing for a while.
+    /// whether it did. A reader that is current waits until the live feed is too. `is_quiet` says that its present feed has brought nothing for a while.
     pub fn move_to<T>(&mut self, live: &Buffer<T>, wants: impl Fn(&Topic) -> bool, is_quiet: bool) -> bool {
-        let position = self.position();
-        let head = &live.head().state;
-        let are_both_current = self.doubt.is_none() && head.doubt.is_none();
-        let point = match (&position.counts, &head.position.counts) {
-            (Some(_), Some(_)) if are_both_current => live.seek_current(&position),
-            (None, None) => live.seek(&position, &wants).or_else(|| self.seek_by_time(live, &position, is_quiet)),
-            _ => None,
-        };
+        if self.doubt.is_none() && live.doubt().is_some() {
+            return false;
+        }
+        let position = self.judged_position();
+        let point = live.find_place(&position).or_else(|| self.seek_by_time(live, &position, is_quiet));
         let Some(point) = point else { return false };
         if live.may_repeat(&point, |record| wants(record.topic()) && !self.flows.can_judge(record)) {
             return false;
@@ -77,9 +74,28 @@ impl Reader {
         true
     }
 
-    /// Finds a place in the live feed by time. Times depend on the clocks of other daemons, so this is the last resort,
-    /// for a reader that has caught up and whose last message can't name a place.
+    /// Its position, without an origin that no other feed needs to know.
+    ///
+    /// A daemon lists itself even if it has accepted nothing, so that a position always names a member of its mesh. No
+    /// other daemon lists it then. While it serves the reader, any other origin shows that a feed is of the same mesh.
+    fn judged_position(&self) -> Position {
+        let mut position = self.position();
+        if let Some(daemon) = self.point.cursor.state.daemon
+            && let Some(counts) = &mut position.counts
+            && counts.get(daemon) == 0
+            && counts.len() > 1
+        {
+            counts.retain(|serial| serial.origin != daemon);
+        }
+        position
+    }
+
+    /// In a mesh that does not count, finds a place in the live feed by time. Times depend on the clocks of other daemons,
+    /// so this is the last resort, for a reader that has caught up and whose last message can't name a place.
     fn seek_by_time<T>(&self, live: &Buffer<T>, position: &Position, is_quiet: bool) -> Option<JoinPoint> {
+        if live.position().counts.is_some() {
+            return None;
+        }
         // The live feed has had the reader's last message too, but from another daemon, whose order may differ.
         let overlaps = match (position.last, live.head().state.position.last) {
             (Some((own_daemon, message)), Some((live_daemon, _))) => {
@@ -128,9 +144,11 @@ impl Reader {
         if point.unix_ms < feed.unix_ms {
             point.unix_ms = 0;
         }
-        if let Some(feed_counts) = &feed.counts {
-            point.covered.retain(|serial| !feed_counts.covers(serial));
-        }
+        // The feed has listed each of these origins. If it no longer does, it will never reach their counts.
+        let has_read_backlog = point.cursor.index >= point.head_index;
+        let may_reach = |counts: &Counts, serial: Serial| !has_read_backlog || counts.lists(serial.origin);
+        let is_ahead = |counts: &Counts, serial| !counts.covers(serial) && may_reach(counts, serial);
+        point.covered.retain(|serial| feed.counts.as_ref().is_some_and(|counts| is_ahead(counts, serial)));
     }
 
     /// Skips to the next item for the topics that it `wants`, so that its first position and doubt are up to date.
@@ -175,14 +193,8 @@ impl Reader {
     fn may_have_had<T>(&self, entry: &Entry<T>, wants: impl Fn(&Topic) -> bool) -> bool {
         let Some(record) = &entry.record else { return false };
         let lacks_number = record.message().serial.is_none();
-        lacks_number && self.is_ahead_of_feed() && wants(record.topic()) && !self.flows.can_judge(record)
-    }
-
-    /// Whether its position has higher counts than the feed. An origin that the feed does not list is left out of that
-    /// position, so resuming would not help with it.
-    fn is_ahead_of_feed(&self) -> bool {
-        let Some(feed_counts) = &self.point.cursor.state.position.counts else { return false };
-        self.point.covered.iter().any(|serial| feed_counts.lists(serial.origin) && !feed_counts.covers(serial))
+        let is_ahead_of_feed = !self.point.covered.is_empty();
+        lacks_number && is_ahead_of_feed && wants(record.topic()) && !self.flows.can_judge(record)
     }
 
     /// Moves past the entry at the cursor, and returns its item if the reader needs that. If a gap must come first, it
@@ -214,12 +226,13 @@ impl Reader {
         item
     }
 
-    /// The item of an entry, if it is on the reader's topics and the reader's counts don't cover it.
+    /// The item of an entry, if it is on the reader's topics and neither its counts nor this feed show that it has had it.
     fn needed_item<'a, T>(&self, entry: &'a Entry<T>, wants: impl Fn(&Topic) -> bool) -> Option<&'a Item<T>> {
         let item = entry.item.as_ref()?;
         let is_covered =
             matches!(item, Item::Message { serial: Some(serial), .. } if self.point.covered.covers(*serial));
-        (item.is_for(wants) && !is_covered).then_some(item)
+        let has_had_it_here = entry.repeats.is_some_and(|index| index >= self.point.first_index);
+        (item.is_for(wants) && !is_covered && !has_had_it_here).then_some(item)
     }
 
     fn cause(&self) -> Option<Cause> {

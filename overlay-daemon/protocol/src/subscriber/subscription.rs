@@ -123,6 +123,7 @@ pub struct SubscriptionState {
     inexact_session_ended_at: Option<Millis>,
     /// What was received and not handed out yet. It has one entry at most, since the caller polls after each event.
     pending: VecDeque<Received>,
+    repeat: Option<Message>,
 }
 
 impl SubscriptionState {
@@ -143,6 +144,7 @@ impl SubscriptionState {
             current_until: time.now,
             inexact_session_ended_at: None,
             pending: VecDeque::new(),
+            repeat: None,
         }
     }
 
@@ -180,9 +182,10 @@ impl SubscriptionState {
             Some(Start::Since(since_ms)) => Some(since_ms),
             Some(Start::After(_)) | None => Some(self.watermark.since_ms(time)),
         };
-        // The last message names a place only in the log of the process that delivered it.
+        // The last message names a place only in the log of the process that delivered it. Exact counts don't need
+        // it, and daemons before version 0.11 would let it override them.
         let after = match self.position.last {
-            Some((delivered_by, message)) if daemon == Some(delivered_by) => Some(message),
+            Some((delivered_by, message)) if daemon == Some(delivered_by) && !self.position.is_exact => Some(message),
             _ => None,
         };
         if is_counting {
@@ -254,6 +257,12 @@ impl SubscriptionState {
             }
         }
         None
+    }
+
+    /// Takes the message that [`Self::poll_event`] has last left out, because it was handed out or reported before. Whoever
+    /// shares the subscription passes it on to the readers that have joined since.
+    pub fn take_repeat(&mut self) -> Option<Message> {
+        self.repeat.take()
     }
 
     /// Some frame has come from the daemon at this time, such as a ping.
@@ -477,6 +486,7 @@ impl SubscriptionState {
         self.position.last = daemon.map(|daemon| (daemon, envelope.id(self.tenant)));
         self.position.count_message(message.serial, self.max_origins);
         if novelty == Novelty::Repeated {
+            self.repeat = Some(message);
             return None;
         }
         if self.may_advance_watermark() {

@@ -12,10 +12,12 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use overlay_client::Client;
 use overlay_client::testing::{ScriptedDaemon, Tripwire, message};
 use overlay_protocol::control::Operation;
+use overlay_protocol::counts::{Cause, Counts, Serial};
 use overlay_protocol::feeds::Topics;
 use overlay_protocol::frame::Frame;
-use overlay_protocol::record::COUNTS_SINCE;
-use overlay_protocol::subscriber::Start;
+use overlay_protocol::identity::Incarnation;
+use overlay_protocol::record::{COUNTS_SINCE, Label, Progress, Reached, Record};
+use overlay_protocol::subscriber::{Position, Start, TableSizes};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -148,4 +150,92 @@ async fn the_position_of_a_quiet_reader_advances() {
     let start = reader.position().unix_ms;
     assert!(timeout(MINUTE, reader.next()).await.is_err());
     assert!(reader.position().unix_ms > start + 3_000_000);
+}
+
+fn exact(origin: u64, number: u64) -> Position {
+    let counts = Counts::from_iter([Serial { origin: Incarnation(origin), number }]);
+    Position { unix_ms: 0, last: None, counts: Some(counts), is_exact: true }
+}
+
+fn progress(cause: Option<Cause>, position: Position) -> Record {
+    let reached = Reached::Counts { counts: position.counts.unwrap(), is_exact: true };
+    Record::Progress(Progress { doubt: cause.map(|cause| (cause, 0)), reached })
+}
+
+fn numbered(origin: u64, number: u64, message: &Record) -> Record {
+    let serial = Serial { origin: Incarnation(origin), number };
+    Record::Numbered(Label { serial, continues: false }, message.encode())
+}
+
+/// Accepts a subscription as a daemon that counts.
+async fn accept_counting(daemon: &mut ScriptedDaemon, answer: &Record) -> Frame {
+    daemon.answer_hello_with(1, COUNTS_SINCE).await;
+    let start = daemon.receive().await.unwrap();
+    daemon.ok(&start, answer.encode()).await;
+    start
+}
+
+async fn next_message(reader: &mut Reader) -> u64 {
+    loop {
+        if let Next::Item(Item::Message { number, .. }) = reader.next().await.unwrap() {
+            return number;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_replays_than_sessions_take_turns() {
+    let Test { feeds, listener, mut tasks, _folder } = Test::new();
+    // Each session has an origin that no other knows, so no two feeds can be joined.
+    tasks.spawn(async move {
+        let mut sessions = JoinSet::new();
+        for origin in 1.. {
+            let mut daemon = ScriptedDaemon::new(listener.accept().await.unwrap().0);
+            sessions.spawn(async move {
+                let start = accept_counting(&mut daemon, &progress(Some(Cause::Partition), exact(origin, 1))).await;
+                daemon.push(&start, &numbered(origin, 2, &message(1, b"new"))).await;
+                while let Some(ping) = daemon.receive().await {
+                    daemon.ok(&ping, "").await;
+                }
+            });
+        }
+    });
+    let mut readers = JoinSet::new();
+    let (served, mut is_served) = tokio::sync::mpsc::channel(1);
+    let count = TableSizes::DEFAULT.sessions as u64 + 7;
+    for number in 0..count {
+        let start = Start::After(exact(u64::MAX - number, 1));
+        let opening = Reader::open(Arc::clone(&feeds), token().await, topics("news"), start);
+        let served = served.clone();
+        readers.spawn(async move {
+            let mut reader = opening.await.unwrap();
+            served.send(next_message(&mut reader).await).await.unwrap();
+            next_message(&mut reader).await
+        });
+    }
+    for _ in 0..count {
+        assert_eq!(timeout(MINUTE, is_served.recv()).await, Ok(Some(1)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_gets_a_message_that_its_feed_had_before_it_joined() {
+    let test = Test::new();
+    let open = async |start| Reader::open(Arc::clone(&test.feeds), token().await, topics("news"), start).await.unwrap();
+    let accept = async {
+        let mut daemon = ScriptedDaemon::new(test.listener.accept().await.unwrap().0);
+        let start = accept_counting(&mut daemon, &progress(None, exact(1, 0))).await;
+        (daemon, start)
+    };
+    let (mut first, (mut daemon, start)) = tokio::join!(open(Start::Now), accept);
+    // Nobody else has had this message, and its publisher repeats it once the counts are exact again.
+    daemon.push(&start, &message(1, b"repeated")).await;
+    daemon.push(&start, &progress(None, exact(1, 1))).await;
+    daemon.push(&start, &numbered(1, 2, &message(2, b"next"))).await;
+    assert_eq!([next_message(&mut first).await, next_message(&mut first).await], [1, 2]);
+
+    let mut second = open(Start::After(exact(1, 2))).await;
+    daemon.push(&start, &numbered(1, 3, &message(1, b"repeated"))).await;
+    daemon.push(&start, &numbered(1, 4, &message(3, b"last"))).await;
+    assert_eq!([next_message(&mut first).await, next_message(&mut second).await], [3, 1]);
 }

@@ -1,16 +1,19 @@
 //! A feed: one subscription to the mesh, and the task that receives it into a buffer.
 
-use std::ops::DerefMut;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::{ControlFlow, DerefMut};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
-use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update};
+use overlay_client::{
+    Client, Event, ReceivedMessage, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update,
+};
 use overlay_protocol::counts::Cause;
-use overlay_protocol::feeds::{self, SharedBuffer, Topics};
+use overlay_protocol::feeds::{self, SharedBuffer, Topics, Turn};
 use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start, TableSizes};
+use overlay_protocol::time::Millis;
 use overlay_service::budget::{Budget, Priority};
 use overlay_service::restart::{self, Panicked, catch_panic};
 use overlay_sync::CountedBytes;
@@ -26,11 +29,11 @@ use crate::problem::Problem;
 const MAX_SESSIONS: usize = TableSizes::DEFAULT.sessions;
 const LIVE_BYTES: usize = 4 << 20;
 const REPLAY_BYTES: usize = 1 << 20;
-/// In a burst, readers take their turn after so many bytes: it evicts nothing that they had no chance to read, and each
+/// In a burst, readers get to run after so many bytes: it evicts nothing that they had no chance to read, and each
 /// of them writes several small messages at once.
-const TURN_BYTES: usize = 64 << 10;
-/// A replay that nobody has read for this long gives up its session, if sessions or memory are scarce.
-const STALLED: Duration = Duration::from_secs(5);
+const BURST_BYTES: usize = 64 << 10;
+/// How often a replay that nobody reads looks whether it must give up its session.
+const UNREAD_INTERVAL: Duration = Duration::from_secs(1);
 /// What a feed and its task take, even while it waits for a session.
 const FEED_BYTES: usize = 8 << 10;
 /// So many replays run however short memory is, so that readers which are behind go on.
@@ -58,6 +61,8 @@ pub(super) struct Sessions {
     live: Arc<Semaphore>,
     replays: Arc<Semaphore>,
     reserved_replays: Semaphore,
+    /// The replays that wait for a session, or for its memory.
+    waiting_replays: AtomicUsize,
     /// When the log last said that the mesh is away.
     logged_at: AtomicU64,
     /// No replay begins before this time, so that a feed which always panics doesn't spin.
@@ -74,6 +79,7 @@ impl Sessions {
             live,
             replays,
             reserved_replays: Semaphore::new(RESERVED_REPLAYS),
+            waiting_replays: AtomicUsize::new(0),
             logged_at: AtomicU64::new(0),
             restart_at: AtomicU64::new(0),
         }
@@ -94,12 +100,36 @@ impl Sessions {
         self.budget.has_room(Priority::Upload, REPLAY_SESSION_BYTES + feeds::MIN_BYTES)
     }
 
+    /// Whether a replay must give up its session: another one waits for it, or its stalled readers hold scarce memory.
+    fn ends_turn(&self, turn: &Turn) -> bool {
+        let now = self.clock.now();
+        let has_come = |at: Option<Millis>| at.is_some_and(|at| at <= now);
+        let is_wanted = self.waiting_replays.load(Ordering::Relaxed) > 0;
+        (is_wanted && has_come(turn.ends_at())) || (has_come(turn.stalls_at()) && !self.has_memory_for_replay())
+    }
+
     fn log_delay(&self, error: &dyn std::fmt::Display) {
         let now = self.clock.now().0;
         if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {
             self.logged_at.store(now, Ordering::Relaxed);
             overlay_service::stderr::print_line(format_args!("warning: subscriptions wait for the mesh: {error}"));
         }
+    }
+}
+
+/// Counts a replay as waiting, until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -239,6 +269,7 @@ impl Receiver {
         if permit.is_none() {
             self.sessions.log_delay(&"all sessions that read the log are in use");
             self.state.admission.send_replace(Admission::Delayed);
+            let _waiting = Waiting::new(&self.sessions.waiting_replays);
             permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
         }
         let _session_memory = self.wait_for_memory().await;
@@ -274,6 +305,7 @@ impl Receiver {
             }
             self.sessions.log_delay(&"the sidecar's memory has no room for another session that reads the log");
             self.state.admission.send_replace(Admission::Delayed);
+            let _waiting = Waiting::new(&self.sessions.waiting_replays);
             sleep(MEMORY_INTERVAL).await;
         }
     }
@@ -313,34 +345,55 @@ impl Receiver {
 
     async fn receive(&self, mut subscription: Subscription) -> End {
         let mut renderer = Renderer::new(self.sessions.octet_stream);
-        let mut turn_bytes = 0;
+        let mut turn = Turn::default();
+        let mut burst_bytes = 0;
         let mut flows_memory = self.sessions.budget.count(0);
         loop {
-            while self.start != Start::Now && !self.state.buffer().has_demand() {
-                let is_stalled = timeout(STALLED, self.state.demand.notified()).await.is_err();
-                if is_stalled
-                    && (self.sessions.replays.available_permits() == 0 || !self.sessions.has_memory_for_replay())
-                {
-                    return End::Evicted;
-                }
+            if self.start != Start::Now && self.wait_for_demand(&mut turn).await.is_break() {
+                return End::Evicted;
             }
             let item = match subscription.next_state().await {
                 Some(Ok(Update::Event(event))) => self.handle_event(event, &subscription, &mut renderer),
-                Some(Ok(_)) => None,
+                Some(Ok(_)) => {
+                    let repeat = subscription.state().repeat.as_ref();
+                    repeat.map(|message| self.render(message, &subscription, &mut renderer))
+                }
                 Some(Err(error)) => return End::Failed(error.into()),
                 None => return End::Failed(Problem::unavailable("the subscription has ended")),
             };
-            turn_bytes += self.advance(item, &subscription);
+            burst_bytes += self.advance(item, &subscription);
+            if subscription.state().daemon.is_some() {
+                turn.handle_caught_up(self.sessions.clock.now());
+            }
             let flow_bytes = subscription.state().flow_bytes;
             flows_memory.set(flow_bytes);
             // Its readers go on at their positions in a new feed, with their own flows.
             if flow_bytes > MANY_FLOWS_BYTES && memory::is_exhausted(&self.sessions.budget) {
                 return End::Evicted;
             }
-            if turn_bytes >= TURN_BYTES {
-                turn_bytes = 0;
+            if burst_bytes >= BURST_BYTES {
+                burst_bytes = 0;
                 yield_now().await;
             }
+        }
+    }
+
+    /// Lets a replay wait until a reader wants more. Breaks if it must give up its session.
+    async fn wait_for_demand(&self, turn: &mut Turn) -> ControlFlow<()> {
+        loop {
+            let has_demand = self.state.buffer().has_demand();
+            if has_demand {
+                turn.handle_demand();
+            } else {
+                turn.handle_unread(self.sessions.clock.now());
+            }
+            if self.sessions.ends_turn(turn) {
+                return ControlFlow::Break(());
+            }
+            if has_demand {
+                return ControlFlow::Continue(());
+            }
+            let _ = timeout(UNREAD_INTERVAL, self.state.demand.notified()).await;
         }
     }
 
@@ -351,33 +404,37 @@ impl Receiver {
         let item = item.map(|item| (item, body_bytes));
         let mut buffer = self.state.buffer();
         buffer.limit_growth(self.sessions.budget.spare());
+        buffer.events.set_daemon(state.daemon);
         buffer.set_current_until(state.current_until_unix_ms);
         buffer.advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
     }
 
     fn handle_event(&self, event: Event, subscription: &Subscription, renderer: &mut Renderer) -> Option<Item> {
         match event {
-            Event::Message(message) => {
-                let state = subscription.state();
-                let envelope = &message.envelope;
-                // The position names this message, unless the daemon has not said which process it is.
-                let id = state.position.last.map_or_else(|| envelope.id(TenantId(0)), |(_, id)| id);
-                // A response may hold the body for longer than the buffer does, so it counts itself.
-                let body = renderer.message(&message, id);
-                let counted = self.sessions.budget.count(body.len());
-                Some(Item::Message {
-                    publisher: envelope.publisher,
-                    topic: envelope.topic.clone(),
-                    number: envelope.number,
-                    serial: state.serial,
-                    body: memory::guarded(body, counted),
-                })
-            }
+            Event::Message(message) => Some(self.render(&message, subscription, renderer)),
             Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),
             Event::Disconnected(_) | Event::Resumed => {
                 self.state.buffer().events.handle_resumption(self.sessions.clock.unix_ms());
                 None
             }
+        }
+    }
+
+    fn render(&self, message: &ReceivedMessage, subscription: &Subscription, renderer: &mut Renderer) -> Item {
+        let state = subscription.state();
+        let envelope = &message.envelope;
+        // The position names this message, unless the daemon has not said which process it is.
+        let id = state.position.last.map_or_else(|| envelope.id(TenantId(0)), |(_, id)| id);
+        // A response may hold the body for longer than the buffer does, so it counts itself.
+        let body = renderer.message(message, id);
+        let counted = self.sessions.budget.count(body.len());
+        Item::Message {
+            publisher: envelope.publisher,
+            topic: envelope.topic.clone(),
+            number: envelope.number,
+            serial: state.serial,
+            is_repeat: state.repeat.is_some(),
+            body: memory::guarded(body, counted),
         }
     }
 }

@@ -34,7 +34,7 @@ mod position;
 use std::collections::BTreeSet;
 
 use super::message::Message;
-use crate::counts::{Counts, Serial};
+use crate::counts::{Counts, MAX_LISTED, Serial};
 use crate::identity::Incarnation;
 use crate::record::{Count, Item, Name, Retirement, Row, Series, Stage, Trace};
 use crate::time::Millis;
@@ -83,6 +83,8 @@ pub(super) struct Ledger {
     highest_confirmed: u64,
     /// Whether subscriptions must be told of a change.
     has_news: bool,
+    /// The origins that a position lists, at most. Only tests lower it.
+    pub(super) max_listed: usize,
 }
 
 /// Drawing conclusions, and reading them.
@@ -102,6 +104,7 @@ impl Ledger {
             old_message_at: Millis(0),
             highest_confirmed: 0,
             has_news: false,
+            max_listed: MAX_LISTED,
         }
     }
 
@@ -236,7 +239,7 @@ impl Ledger {
 
     /// Makes and reads the positions of subscriptions.
     pub(super) fn positions(&self) -> Positions<'_> {
-        Positions::new(&self.table, &self.currency, self.is_counting(), self.mesh_started_at)
+        Positions::new(&self.table, &self.currency, self.is_counting(), self.mesh_started_at, self.max_listed)
     }
 
     /// A subscription resumes with these counts. Returns a time at which all of their unknown origins existed.

@@ -11,7 +11,7 @@ use super::currency::Currency;
 use super::ended::SPREAD_MS;
 use super::origin_table::OriginTable;
 use super::sequence::{Sequence, Slot};
-use crate::counts::{Counts, MAX_LISTED, Serial};
+use crate::counts::{Counts, MAX_COUNT, Serial};
 use crate::gossip::summary::is_wanted;
 use crate::identity::{Topic, TopicFilter};
 use crate::record::Reached;
@@ -37,6 +37,8 @@ pub(in crate::gossip) struct Positions<'a> {
     /// Whether counts say what a subscription has.
     is_counting: bool,
     mesh_started_at: Millis,
+    /// The origins that a position lists, at most.
+    max_listed: usize,
 }
 
 impl<'a> Positions<'a> {
@@ -45,8 +47,9 @@ impl<'a> Positions<'a> {
         currency: &'a Currency,
         is_counting: bool,
         mesh_started_at: Millis,
+        max_listed: usize,
     ) -> Self {
-        Self { table, currency, is_counting, mesh_started_at }
+        Self { table, currency, is_counting, mesh_started_at, max_listed }
     }
 
     /// The counts up to which the log has had everything.
@@ -83,13 +86,13 @@ impl<'a> Positions<'a> {
                 counts.raise(serial);
             }
         }
-        if counts.len() > MAX_LISTED {
+        if counts.len() > self.max_listed {
             return Reached::Counts { counts: self.truncate(&counts), is_exact: false };
         }
         Reached::Counts { counts, is_exact: self.is_exact() }
     }
 
-    /// Keeps the [`MAX_LISTED`] most important origins. Leaving one out is safe: its messages are then repeated, or
+    /// Keeps the most important origins. Leaving one out is safe: its messages are then repeated, or
     /// reported as a gap. That does not hold for an unknown origin, so those come first.
     fn truncate(self, counts: &Counts) -> Counts {
         let mut serials: Vec<Serial> = counts.iter().collect();
@@ -98,7 +101,19 @@ impl<'a> Positions<'a> {
             let is_other_daemon = serial.origin != self.table.sequences.own();
             (is_known, is_other_daemon, self.table.is_retired(serial.origin))
         });
-        serials.into_iter().take(MAX_LISTED).collect()
+        serials.into_iter().take(self.max_listed).collect()
+    }
+
+    /// If counts are so many that they may be [cut short](Self::truncate), lets them cover all of each other origin.
+    pub(in crate::gossip) fn add_left_out(self, counts: &mut Counts) {
+        if counts.len() < self.max_listed {
+            return;
+        }
+        for (origin, _) in self.table.sequences.iter() {
+            if !counts.lists(origin) {
+                counts.raise(Serial { origin, number: MAX_COUNT });
+            }
+        }
     }
 
     /// Whether a subscription with this count has more than the log has had, or knows an origin that is unknown here.

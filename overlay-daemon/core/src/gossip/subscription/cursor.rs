@@ -22,7 +22,7 @@ use crate::counts::{Cause, Counts};
 use crate::gossip::ledger::{DaemonDoubt, Ledger, MAX_LAG_MS};
 use crate::gossip::links::SyncState;
 use crate::gossip::state::context::Context;
-use crate::gossip::state::log::{Delivery, Entry, Log};
+use crate::gossip::state::log::{Delivery, Disposition, Entry, Log};
 use crate::gossip::summary::is_wanted;
 use crate::identity::{TenantId, Topic, TopicFilter};
 use crate::message::MessageId;
@@ -142,7 +142,7 @@ impl Cursor {
         let positions = ledger.positions();
         self.selection.covered = positions.backlog();
         let doubt = self.doubt(log, ledger, now);
-        let first_position = positions.at_end_of_log(&self.selection.covered);
+        let first_position = self.reach_end_of_log(ledger);
         let progress = self.tell(doubt, first_position, now);
 
         // The log may have messages that this position does not cover, such as those ahead of a hole. The subscription
@@ -180,16 +180,39 @@ impl Cursor {
         }
         // A late message could not be delivered here, so it does not show how far the subscription has read this log.
         let last_delivered = after.filter(|id| !log.is_late(id));
-        if let Some(position) = last_delivered.and_then(|id| log.position(&id)) {
-            self.begin_after(position, counts.unwrap_or_default(), ledger);
-        } else if let Some(counts) = counts {
-            self.begin_at_counts(counts, log, ledger);
-        } else {
-            self.next = log.position_at(self.selection.since);
-            if wants_history {
-                self.report_missing_history(ledger);
+        match (counts, last_delivered.and_then(|id| log.position(&id))) {
+            (Some(counts), Some(last)) if self.may_have_read(last, &counts, log, ledger) => {
+                self.begin_after(last, counts, ledger);
+            }
+            (Some(counts), _) => self.begin_at_counts(counts, log, ledger),
+            (None, Some(last)) => self.begin_after(last, Counts::default(), ledger),
+            (None, None) => {
+                self.next = log.position_at(self.selection.since);
+                if wants_history {
+                    self.report_missing_history(ledger);
+                }
             }
         }
+    }
+
+    /// Whether a subscription with these counts can have read this log up to the position `last`. It names its last message
+    /// only by its id, which the log may have had before.
+    ///
+    /// Each message that came with its number has raised the counts, so they must cover all of those. Only the messages
+    /// that have overtaken others are then skipped on the subscription's word.
+    fn may_have_read(&self, last: u64, counts: &Counts, log: &Log, ledger: &Ledger) -> bool {
+        let positions = ledger.positions();
+        let mut counts = counts.clone();
+        positions.add_left_out(&mut counts);
+        let resumption = positions.resume(&mut counts, &self.topics);
+        let is_unread = |entry: &Entry| {
+            let is_on_its_topics = entry.tenant == self.tenant && is_wanted(&self.topics, entry.topic());
+            let is_covered = entry.serials().any(|serial| counts.covers(serial));
+            is_on_its_topics && entry.disposition == Disposition::InOrder && !is_covered
+        };
+        let first_uncovered = resumption.position.unwrap_or(log.end()).max(log.start());
+        let mut skipped = (first_uncovered..=last).filter_map(|position| log.at(position));
+        resumption.gaps.is_empty() && !skipped.any(is_unread)
     }
 
     /// Begins right after the entry at `position` in the log, and skips what `counts` cover.
@@ -485,18 +508,25 @@ impl Cursor {
         let has_read_log = matches!(self.phase, Phase::Live) && !self.must_filter_backlog(cx, ledger);
         let report = self.reporter.as_mut()?.take_report(present, has_read_log)?;
         let reached = match report {
-            Report::Position => {
-                let positions = ledger.positions();
-                let reached = positions.at_end_of_log(&self.selection.covered);
-                // The subscription has read the whole log, so only the counts beyond the log can still make it skip
-                // anything.
-                self.selection.covered.retain(|serial| positions.is_beyond_log(serial));
-                reached
-            }
+            Report::Position => self.reach_end_of_log(ledger),
             Report::NoCounts => Reached::Uncounted,
             Report::Doubt => Reached::Unchanged,
         };
         Some(self.tell(doubt, reached, now))
+    }
+
+    /// The position of a subscription that has read the whole log.
+    ///
+    /// From now on, it skips only what that position lists beyond the log. A sidecar lets others join by the position, and
+    /// they would miss the messages of an origin that it leaves out.
+    fn reach_end_of_log(&mut self, ledger: &Ledger) -> Reached {
+        let positions = ledger.positions();
+        let reached = positions.at_end_of_log(&self.selection.covered);
+        self.selection.covered.retain(|serial| positions.is_beyond_log(serial));
+        if let Reached::Counts { counts, .. } = &reached {
+            self.selection.covered.retain(|serial| counts.lists(serial.origin));
+        }
+        reached
     }
 
     /// Whether the subscription must go on skipping messages by their age, because a connected peer has old messages

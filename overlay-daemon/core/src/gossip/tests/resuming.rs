@@ -34,6 +34,20 @@ fn a_subscriber_goes_on_after_the_message_that_it_names() {
 }
 
 #[test]
+fn a_new_subscription_skips_a_backlog_only_if_its_position_says_so() {
+    for (max_listed, expected) in [(2, &[][..]), (1, &["1"])] {
+        let mut test = with_origin();
+        test.engine.limit_tables(max_listed, None);
+        test.offer(LINK_A, 1);
+        test.run(6_000);
+        let mut subscriber = Subscriber::from_now(&mut test, "*");
+        assert_eq!((subscriber.cause, subscriber.count(ORIGIN) == Some(1)), (Some(Cause::Behind), expected.is_empty()));
+        test.push_numbered(LINK_A, 1, &message(1));
+        assert_eq!(listen(&mut subscriber, &mut test), expected);
+    }
+}
+
+#[test]
 fn a_doubt_and_its_end_are_told_without_a_ping() {
     let mut test = with_origin();
     let mut subscriber = Subscriber::from_now(&mut test, "*");

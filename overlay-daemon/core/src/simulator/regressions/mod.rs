@@ -5,10 +5,13 @@
 
 mod adoption;
 mod eviction;
+mod feeds;
 mod growth;
 mod removal;
 mod restarts;
 mod returns;
+mod thaws;
+mod timeouts;
 mod unheard;
 mod waiting;
 

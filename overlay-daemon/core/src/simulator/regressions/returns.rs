@@ -92,7 +92,7 @@ fn with_unknown_retirement(gaps: Gaps) -> (World, ApplicationId) {
     let is_left_out = |world: &World| world.position(application).counts.is_some_and(|counts| !counts.lists(origin));
     world.run_until("the position leaves out the first origin", is_left_out);
 
-    for feed in world.subscribers.get_mut(&application.host).unwrap().feeds.values_mut() {
+    for feed in world.subscribers.get_mut(&application.host).unwrap().upstream.feeds.values_mut() {
         feed.connection.addresses = vec![3];
     }
     world.move_client(application.host, 3);

@@ -6,6 +6,7 @@ use super::scene::{PAST_PROMISE_MS, Scene, draft, drafts};
 use crate::config::Values;
 use crate::counts::Cause;
 use crate::simulator::directed::NEWS;
+use crate::simulator::faults::Timers;
 use crate::simulator::network::{Crash, Host, Input};
 use crate::simulator::value_client::job::{Job, REVOKED};
 use crate::simulator::world::At;
@@ -16,18 +17,6 @@ fn revoke_large_keys(scene: &mut Scene, source: Host) {
     let large = "x".repeat(60_000);
     scene.send(source, (100..110).map(|key| draft(&format!("revoked/{key}"), &large)).collect());
     scene.await_accepted(source);
-}
-
-/// Lets a paused daemon go on, and handle all that has arrived before its timers.
-fn unpause_with_late_timers(scene: &mut Scene, daemon: Host) {
-    let mut waiting = scene.paused.remove(&daemon).unwrap();
-    waiting.retain(|input| !matches!(input, Input::Timeout));
-    scene.network.unpause(daemon);
-    scene.update_connectivity();
-    for input in waiting {
-        scene.dispatch(daemon, input);
-    }
-    scene.wake(daemon);
 }
 
 /// The daemon may have been cut off for seconds, so its watcher can't go on for as long as after a silence.
@@ -59,8 +48,8 @@ fn a_paused_daemon_that_answers_an_old_ping_makes_no_watcher_current() {
     scene.pass(PAST_PROMISE_MS);
     assert_eq!(cause(&scene, watcher), Some(Cause::Disconnected));
     assert_eq!(scene.client(watcher).watch.connection.daemon(), Some(2), "the session must outlast the pause");
-    assert!(scene.paused[&2].iter().any(|input| matches!(input, Input::Frame { .. })), "no ping waits");
-    unpause_with_late_timers(&mut scene, 2);
+    assert!(scene.paused[&2].waiting.iter().any(|input| matches!(input, Input::Frame { .. })), "no ping waits");
+    scene.thaw(2, Timers::Last);
     scene.until("the watcher hears of the cut", |scene| cause(scene, watcher) == Some(Cause::Isolated));
     scene.heal();
     assert_eq!(scene.assert_converged().len(), 2);

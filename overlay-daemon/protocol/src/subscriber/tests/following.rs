@@ -100,6 +100,22 @@ fn a_full_position_lists_no_further_origin() {
 }
 
 #[test]
+fn exact_counts_are_sent_without_the_last_message() {
+    let mut subscription = current();
+    send(&mut subscription, &[numbered(serial(1, 1), &message(1))], 0);
+    let follow = connect(&mut subscription, DAEMON, &progress(None, Reached::Unchanged), 0);
+    assert_eq!((follow.counts, follow.after), (Some(counts(&[(1, 1)])), None));
+}
+
+#[test]
+fn only_a_daemon_that_has_sent_its_counts_vouches_for_the_position() {
+    let mut subscription = current();
+    assert_eq!(subscription.counting_daemon(), DAEMON);
+    connect(&mut subscription, Some(Incarnation(2)), &progress(None, Reached::Unchanged), 0);
+    assert_eq!(subscription.counting_daemon(), None);
+}
+
+#[test]
 fn the_position_passes_a_message_only_when_it_is_handed_out() {
     let mut subscription = current();
     send(&mut subscription, &[message(1)], 0);

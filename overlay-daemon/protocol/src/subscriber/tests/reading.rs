@@ -23,7 +23,14 @@ fn inexact_after(name: u8, pairs: &[(u64, u64)]) -> Position {
 
 /// Adds the first message of the publisher `name`.
 fn push(buffer: &mut Buffer<()>, name: u8, serial: Option<Serial>, position: Position) {
-    let item = Item::Message { publisher: PublisherId([name; 16]), topic: news(), number: 1, serial, body: () };
+    let item = Item::Message {
+        publisher: PublisherId([name; 16]),
+        topic: news(),
+        number: 1,
+        serial,
+        is_repeat: false,
+        body: (),
+    };
     buffer.advance(Some((item, 0)), position, None, EPOCH + u64::from(name));
 }
 
@@ -139,7 +146,14 @@ fn a_reader_reports_a_publishers_gap_before_it_passes_the_message() {
     let mut buffer = feed(&[(1, 0)]);
     let mut reader = Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH);
     for (number, count) in [(1, 1), (1, 2), (4, 3)] {
-        let item = Item::Message { publisher: PublisherId([1; 16]), topic: news(), number, serial: None, body: () };
+        let item = Item::Message {
+            publisher: PublisherId([1; 16]),
+            topic: news(),
+            number,
+            serial: None,
+            is_repeat: false,
+            body: (),
+        };
         buffer.advance(Some((item, 0)), exact_position(&[(1, count)]), None, EPOCH);
     }
     reader.read(&buffer, |_| true, EPOCH);
@@ -149,12 +163,16 @@ fn a_reader_reports_a_publishers_gap_before_it_passes_the_message() {
 }
 
 #[test]
-fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
-    let uncounted = Position::uncounted(EPOCH, last_message(1));
+fn a_reader_moves_where_it_would_resume_unless_that_makes_it_stale() {
+    let uncounted = Position::uncounted(EPOCH, last_message(9));
     for (own, own_doubt, live_doubt, expected) in [
-        (exact_position(&[(1, 1), (2, 0), (3, 8)]), None, None, Some("2 3")),
-        (inexact_after(2, &[(1, 0)]), None, None, Some("3")),
-        (exact_position(&[(1, 1), (2, 0)]), Some(PARTITION), None, None),
+        (exact_position(&[(1, 1), (2, 0)]), None, None, Some("2 3")),
+        (exact_position(&[(1, 1), (2, 0), (3, 8)]), None, None, None),
+        (exact_position(&[(1, 1), (2, 0), (3, 0)]), None, None, None),
+        // The same last message doesn't make up for counts that lack the first.
+        (inexact_after(2, &[(1, 0)]), None, None, Some("1 2 3")),
+        (exact_position(&[(1, 1), (2, 0)]), Some(PARTITION), None, Some("2 3 current")),
+        (exact_position(&[(1, 1), (2, 0)]), Some(PARTITION), Some(PARTITION), Some("2 3")),
         (exact_position(&[(1, 1), (2, 0)]), None, Some(PARTITION), None),
         (uncounted, None, None, None),
     ] {
@@ -275,7 +293,14 @@ fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
         let mut live = feed(&[(1, 0), (2, 0)]);
         push(&mut live, 1, first_serial, inexact_after(1, &[(1, 0), (2, 1)]));
         let publisher = PublisherId([1; 16]);
-        let second = Item::Message { publisher, topic: news(), number: 2, serial: Some(serial(1, 3)), body: () };
+        let second = Item::Message {
+            publisher,
+            topic: news(),
+            number: 2,
+            serial: Some(serial(1, 3)),
+            is_repeat: false,
+            body: (),
+        };
         live.advance(Some((second, 0)), inexact_after(2, &[(1, 3), (2, 1)]), None, EPOCH);
 
         let after_both = exact_position(&[(1, 3)]);
@@ -341,8 +366,6 @@ fn a_reader_that_is_ahead_of_its_feed_leaves_at_a_message_that_it_may_have_had()
     let mut ahead = join(&exact_position(&[(1, 3)]));
     let mut ahead_on_other_topics = join(&exact_position(&[(1, 3)]));
     let mut level = join(&exact_position(&[(1, 0)]));
-    let mut with_unlisted_origin = Reader::new(feed(&[(1, 0), (2, 5)]).seek_head(), MAX_FLOWS, EPOCH);
-    assert!(with_unlisted_origin.move_to(&live, |_| true, false));
     push(&mut live, 1, None, inexact_after(1, &[(1, 0)]));
 
     assert_eq!(ahead.read(&live, |_| true, EPOCH), Read::MayRepeat);
@@ -350,5 +373,56 @@ fn a_reader_that_is_ahead_of_its_feed_leaves_at_a_message_that_it_may_have_had()
     assert_eq!(resumed(&live, &ahead.position()), None, "it must not come back to this feed");
     assert_eq!(ahead_on_other_topics.read(&live, |_| false, EPOCH), Read::CaughtUp);
     assert_eq!(read_all(&mut level, &live), "1");
-    assert_eq!(read_all(&mut with_unlisted_origin, &live), "1");
+}
+
+#[test]
+fn a_reader_is_no_longer_ahead_in_an_origin_that_its_feed_has_dropped() {
+    let mut live = feed(&[(1, 0), (2, 3)]);
+    let mut reader = Reader::new(live.seek(&exact_position(&[(1, 0), (2, 5)]), |_| true).unwrap(), MAX_FLOWS, EPOCH);
+    live.advance(None, exact_position(&[(1, 1)]), None, EPOCH);
+    push(&mut live, 1, None, inexact_after(1, &[(1, 1)]));
+    assert_eq!(read_all(&mut reader, &live), "1");
+}
+
+#[test]
+fn the_live_feed_need_not_know_a_daemon_that_serves_the_reader_and_has_accepted_nothing() {
+    for (pairs, daemon, moves, case) in [
+        (&[(1, 2), (2, 1), (7, 0)][..], Some(7), true, "both feeds know two origins"),
+        (&[(1, 2), (2, 1), (7, 0)], Some(1), false, "another daemon has yet to judge it"),
+        (&[(1, 2), (2, 1), (7, 0)], None, false, "it has no session"),
+        (&[(1, 2), (2, 1), (7, 1)], Some(7), false, "it has accepted a message"),
+        (&[(7, 0)], Some(7), false, "the live feed may be at a new mesh"),
+    ] {
+        let mut own = feed(&[]);
+        own.set_daemon(daemon.map(Incarnation));
+        own.advance(None, exact_position(pairs), None, EPOCH);
+        let mut reader = Reader::new(own.seek_head(), MAX_FLOWS, EPOCH);
+        assert_eq!(reader.move_to(&busy_feed(), |_| true, false), moves, "{case}");
+    }
+}
+
+#[test]
+fn a_repeat_of_the_feed_is_left_out_only_for_readers_that_have_had_it() {
+    let mut live = feed(&[(1, 0)]);
+    let join = |live: &Buffer<()>, count| live.seek(&exact_position(&[(1, count)]), |_| true).unwrap();
+    // These two forget a flow after four others.
+    let mut joined_before = Reader::new(join(&live, 0), 0, EPOCH);
+    let mut began_before = Reader::new(live.seek_head(), 0, EPOCH);
+    // The first message came from a daemon that has crashed before anybody else had it.
+    push(&mut live, 1, None, inexact_after(1, &[(1, 0)]));
+    for name in 2..=6 {
+        let count = u64::from(name);
+        push(&mut live, name, Some(serial(1, count)), exact_after(name, &[(1, count)]));
+    }
+    let mut joined_after = Reader::new(join(&live, 6), MAX_FLOWS, EPOCH);
+    let mut began_after = Reader::new(live.seek_head(), MAX_FLOWS, EPOCH);
+    let publisher = PublisherId([1; 16]);
+    let repeat =
+        Item::Message { publisher, topic: news(), number: 1, serial: Some(serial(1, 7)), is_repeat: true, body: () };
+    live.advance(Some((repeat, 0)), exact_after(1, &[(1, 7)]), None, EPOCH);
+
+    assert_eq!(read_all(&mut joined_before, &live), "1 2 3 4 5 6");
+    assert_eq!(read_all(&mut began_before, &live), "1 2 3 4 5 6");
+    assert_eq!(read_all(&mut joined_after, &live), "1");
+    assert_eq!(read_all(&mut began_after, &live), "");
 }

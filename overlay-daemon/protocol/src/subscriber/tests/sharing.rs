@@ -77,7 +77,14 @@ fn readers_share_the_records_of_their_flows_which_count_until_the_last_one_ends(
     let mut readers: Vec<_> = (0..50).map(|_| Reader::new(buffer.seek_head(), MAX_FLOWS, EPOCH)).collect();
     for order in 0..600 {
         let topic = format!("orders.{order}").parse().unwrap();
-        let item = Item::Message { publisher: PublisherId([1; 16]), topic, number: 1, serial: None, body: () };
+        let item = Item::Message {
+            publisher: PublisherId([1; 16]),
+            topic,
+            number: 1,
+            serial: None,
+            is_repeat: false,
+            body: (),
+        };
         buffer.advance(Some((item, 0)), exact_position(&[]), Some(doubt), EPOCH);
         for reader in &mut readers {
             assert!(matches!(reader.read(&buffer, |_| true, EPOCH), Read::Item(_)));

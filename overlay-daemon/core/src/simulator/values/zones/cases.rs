@@ -130,7 +130,7 @@ fn a_mesh_that_shrinks_by_its_lost_zone_reports_no_gap() {
     site.work(4_000);
     site.scene.crash_together(&[3, 4], Crash::Machine);
     site.work(RECOVERY_MS);
-    site.scene.subscribers.retain(|_, subscriber| subscriber.settings.addresses != [3]);
+    site.scene.subscribers.retain(|_, subscriber| subscriber.upstream.settings.addresses != [3]);
     site.scene.replan(3);
     site.set_rule(false);
     site.work(RECOVERY_MS);

@@ -1,0 +1,77 @@
+//! A mesh that reported gaps at random would keep its promise, and make every application reload for nothing. So each gap
+//! needs a cause that the manual names, on the gap's own topic.
+//!
+//! A cause counts until the application has been current in a settled mesh. Everything is reported by then.
+
+use super::excuses::Loss;
+use super::ground_truth::{DELAY_MS, GroundTruth};
+use super::process_set::ProcessSet;
+
+/// What an application knows about a gap that it gets.
+pub(super) struct Circumstances<'a> {
+    /// Whether a topic is one of the application's that the gap concerns.
+    pub(super) concerns: &'a dyn Fn(&str) -> bool,
+    /// Whether the gap may be one for any topic. Such a gap is narrowed to the topic of an application that has only one.
+    pub(super) may_be_for_all: bool,
+    pub(super) at: u64,
+    /// When the application was last current in a settled mesh.
+    pub(super) since: u64,
+    /// Whether it lacks a message that the gap concerns, and that has a [`Loss`](super::excuses::Loss).
+    pub(super) lacks_lost_message: bool,
+    /// Whether it has had a message that the gap concerns, and that had overtaken another.
+    pub(super) has_had_overtaker: bool,
+}
+
+/// Why an application may get a gap.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum GapCause {
+    /// It lacks a message that the mesh may be unable to deliver.
+    Lost,
+    /// A publisher has given up a message, and has skipped its number.
+    GivenUp,
+    /// A publisher has moved across a cut. Its messages may come too late, or a second time.
+    Moved,
+    /// A daemon has thawed with a message in its socket that the mesh may have forgotten.
+    Thawed,
+    /// Its position did not cover a message that it has had. That may come again after later ones, or be evicted.
+    Overtaker,
+    /// A daemon has ended while another was missing, so nobody can tell what the two have accepted.
+    UnheardEnd,
+    /// Its positions are cut short.
+    TooManyOrigins,
+}
+
+impl GroundTruth {
+    pub(super) fn gap_cause(&self, gap: &Circumstances) -> Option<GapCause> {
+        let has_given_up = self.given_up_at.iter().any(|(topic, at)| (gap.concerns)(topic) && *at >= gap.since);
+        let mut moves = self.moves.iter().filter(|moved| (gap.concerns)(moved.topic) && moved.at >= gap.since);
+        let has_moved = moves.any(|moved| self.crosses_cut(moved));
+        let ends = self.ends.iter().filter(|at| **at >= gap.since).count();
+        let was_troubled = self.troubled_at.is_some_and(|at| at >= gap.since);
+        let has_unheard_end = ends >= 2 || (ends == 1 && was_troubled);
+        let causes = [
+            (gap.lacks_lost_message, GapCause::Lost),
+            (has_given_up, GapCause::GivenUp),
+            (has_moved, GapCause::Moved),
+            (self.may_have_thawed_with_old_message(gap), GapCause::Thawed),
+            (gap.has_had_overtaker, GapCause::Overtaker),
+            (gap.may_be_for_all && has_unheard_end, GapCause::UnheardEnd),
+            (self.has_too_many_origins(), GapCause::TooManyOrigins),
+        ];
+        causes.into_iter().find(|(applies, _)| *applies).map(|(_, cause)| cause)
+    }
+
+    fn may_have_thawed_with_old_message(&self, gap: &Circumstances) -> bool {
+        let filled_since = self.log_filled_since();
+        let may_have_waited = |sent_at: u64| {
+            let mut freezes = self.freezes.iter().filter(|freeze| freeze.end >= gap.since);
+            freezes.any(|freeze| freeze.start <= sent_at + DELAY_MS && sent_at <= freeze.end)
+        };
+        self.messages.iter().enumerate().any(|(index, message)| {
+            let is_gone = || {
+                matches!(self.loss(index, filled_since, ProcessSet::ALL, gap.at), Some(Loss::Expired | Loss::Evicted))
+            };
+            (gap.concerns)(message.topic) && message.sent_at.is_some_and(may_have_waited) && is_gone()
+        })
+    }
+}

@@ -1,0 +1,80 @@
+//! Within one subscription, an application gets each message once, and the accepted messages of one sender in order. Over
+//! HTTP, a subscription is one response, however often the sidecar changes its feed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ground_truth::{GroundTruth, MessageIndex};
+use super::process_set::ProcessSet;
+
+/// A session holds a message back for this long at most, before one of its ends gives up.
+const MAX_TRANSIT_MS: u64 = 15_000;
+
+/// When an application got a message, and from which daemon process.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) at: u64,
+    pub(super) daemon: ProcessSet,
+}
+
+/// The messages that an application has got since it last subscribed.
+pub(super) struct Response {
+    arrivals: BTreeMap<MessageIndex, Arrival>,
+    /// The newest message of each sender.
+    newest: BTreeMap<u64, MessageIndex>,
+    /// The nonces of its messages. Each has one topic.
+    flows: BTreeSet<u64>,
+    /// The size of the subscriber's table of flows.
+    max_flows: usize,
+    /// Whether the application has paused, so that its messages may have waited for any time.
+    pub(super) has_paused: bool,
+}
+
+impl Response {
+    pub(super) fn new(max_flows: usize) -> Self {
+        Self {
+            arrivals: BTreeMap::new(),
+            newest: BTreeMap::new(),
+            flows: BTreeSet::new(),
+            max_flows,
+            has_paused: false,
+        }
+    }
+
+    /// The next response of the same application.
+    pub(super) fn next(&self) -> Self {
+        Self::new(self.max_flows)
+    }
+
+    /// Notes a message, and says what is wrong with it.
+    pub(super) fn insert(
+        &mut self,
+        index: MessageIndex,
+        arrival: Arrival,
+        truth: &mut GroundTruth,
+    ) -> Result<(), String> {
+        let message = &truth.messages[index];
+        // Beyond a full table, a subscriber can't recognise a message. That is a limit of the promise.
+        let has_full_table = self.flows.len() > self.max_flows;
+        self.flows.insert(message.publisher);
+        truth.coverage.beyond_full_table += u64::from(has_full_table);
+
+        if let Some(first) = self.arrivals.insert(index, arrival) {
+            let is_excused = has_full_table && !self.is_logged_twice(first, arrival, truth);
+            return if is_excused { Ok(()) } else { Err(format!("a message twice, first at {}", first.at)) };
+        }
+        let newest = self.newest.entry(message.sender).or_insert(index);
+        *newest = index.max(*newest);
+        // A message that was given up has no place among those of a later nonce.
+        let has_place = message.accepted_at.is_some() || message.publisher == truth.messages[*newest].publisher;
+        if *newest > index && has_place && !has_full_table {
+            return Err(format!("a message out of order, after {newest}"));
+        }
+        Ok(())
+    }
+
+    /// Whether one daemon has delivered a message again after it had left its history, although it knew the flow.
+    fn is_logged_twice(&self, first: Arrival, second: Arrival, truth: &GroundTruth) -> bool {
+        let had_expired = second.at - first.at > truth.retention.ms.saturating_add(MAX_TRANSIT_MS);
+        had_expired && first.daemon == second.daemon && !self.has_paused && truth.tables.daemon_flows.is_none()
+    }
+}

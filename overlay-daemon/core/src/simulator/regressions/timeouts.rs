@@ -4,9 +4,9 @@ use super::super::directed::{ApplicationPair, NEWS, assert_got, assert_got_with_
 use super::super::ground_truth::Gaps;
 use super::super::load::DEFAULT_TIMEOUT_MS;
 use super::super::network::Host;
-use super::super::publisher::SMALL;
+use super::super::publisher::{LARGE, SMALL};
 use super::super::world::{At, World};
-use super::mesh;
+use super::{mesh, slow_down};
 
 fn assert_given_up(world: &World) {
     assert!(world.truth.given_up_at.contains_key("news"));
@@ -87,4 +87,19 @@ fn a_timeout_of_a_message_that_never_arrives_costs_a_gap_and_no_wait() {
     let (mut world, applications) = with_timeout(|world, publisher| world.cut_one_way(&[publisher], &[0]));
     assert_got_with_gap(&mut world, applications, 2);
     world.finish();
+}
+
+#[test]
+fn the_message_after_a_timeout_does_not_overtake_one_that_a_slow_link_still_carries() {
+    let mut world = started(mesh(2, Gaps::Allowed));
+    let applications = subscribe(&mut world, NEWS, At::Only(1));
+    let publisher = world.add_publisher("news", At::Only(0), None);
+    world.publish(publisher, 1, SMALL);
+    slow_down(&mut world, &[0], &[1], 40);
+    world.send(publisher, 8 * LARGE);
+    world.run(DEFAULT_TIMEOUT_MS + 1);
+    assert_given_up(&world);
+    world.publish(publisher, 1, SMALL);
+    world.finish();
+    assert_got(&mut world, applications, 3);
 }

@@ -1,9 +1,9 @@
 """Drives an application of apps/, which passes each command to its library and reports what it saw.
 
 A command is a line of JSON with `id`, `op` and arguments, and runs beside all others. Its answer has that `id`, and
-`result` or `error`. Times are in seconds. {"$bytes": HEX} stands for bytes, and {"$invalid": KIND} for data that no
-library may send. The application also reports each `change` of its watch, and each `load` of its cache, which this side
-answers with the command `loaded`.
+`result` or `error`. Times are in seconds. {"$bytes": HEX} stands for bytes, {"$invalid": KIND} for data that no library
+may send, and {"$enum": TEXT} for a member of a Python enum. The application also reports each `change` of its watch,
+and each `load` of its cache, which this side answers with the command `loaded`.
 """
 
 import itertools
@@ -12,6 +12,7 @@ import os
 import sys
 import threading
 from concurrent.futures import Future
+from dataclasses import dataclass
 from pathlib import Path
 from subprocess import PIPE
 
@@ -40,16 +41,31 @@ class Failure(Exception):
         self.is_invalid = members.get("invalid", False)
 
 
+@dataclass
+class Load:
+    """A call of the cache's loader, which has read the database and waits for the suite."""
+
+    app: "App"
+    number: int
+    value: str | None
+    # The id of the command in whose thread or context the loader runs.
+    caller: int
+
+    def end(self, how="return"):
+        """The loader may `return` its value, `fail`, `panic`, or `reenter` the cache and return what that gives it."""
+        return self.app.start("loaded", load=self.number, value=self.value, how="fail" if self.value is None else how)
+
+
 class App:
     def __init__(self, language, log, environment):
         self.language = language
         self.process = Process(COMMANDS[language], log, environment, stdin=PIPE, stdout=PIPE)
-        # What the cache's loader reads. The loads of keys in `held` end only with `release`.
+        # What the cache's loader reads.
         self.database = {}
         self.loads = []
-        self.held = {}
         self.changes = []
         self.output = []
+        self._held = {}
         self._calls = {}
         self._ids = itertools.count()
         self._input = threading.Lock()
@@ -58,6 +74,7 @@ class App:
     def start(self, op, **arguments):
         id = next(self._ids)
         future = self._calls[id] = Future()
+        future.id = id
         with self._input:
             self.process.stdin.write(json.dumps({"id": id, "op": op, **arguments}).encode() + b"\n")
             self.process.stdin.flush()
@@ -91,8 +108,32 @@ class App:
     def until_cached(self, key, value):
         until(lambda: self.lookup(key) == (value, "cache"))
 
-    def release(self, key):
-        self.call("loaded", **self.held.pop(key))
+    def fill(self, topic, **options):
+        """Opens a cache with the keys a and b. Afterwards the database has new values for both."""
+        self.call("open_cache", topic=topic, **options)
+        self.refill("old", "new")
+
+    def refill(self, cached, stored):
+        self.database.update(a=cached, b=cached)
+        for key in "ab":
+            self.until_cached(key, cached)
+        self.database.update(a=stored, b=stored)
+
+    def hold(self, key):
+        """Returns a list that gets all further loads of the key. They wait until the test ends them."""
+        return self._held.setdefault(key, [])
+
+    def stop_holding(self, key):
+        """Later loads of the key end at once again."""
+        del self._held[key]
+
+    def begin_load(self, key):
+        """Asks the cache for a key that it lacks. Returns that call, and its load, which waits."""
+        loads = self.hold(key)
+        call = self.start("cached", key=key)
+        until(lambda: loads)
+        self.stop_holding(key)
+        return call, loads[0]
 
     def _read(self):
         for line in self.process.stdout:
@@ -101,7 +142,7 @@ class App:
             if "change" in members:
                 self.changes.append((members["change"], members["exists"]))
             elif "load" in members:
-                self._handle_load(members["load"], members["key"])
+                self._handle_load(members["load"], members["key"], members["caller"])
             elif "error" in members:
                 self._calls.pop(members["id"]).set_exception(Failure(members["error"]))
             else:
@@ -109,10 +150,10 @@ class App:
         for future in list(self._calls.values()):
             future.set_exception(RuntimeError(f"the application has ended: {self.process.log()[-2000:]}"))
 
-    def _handle_load(self, number, key):
+    def _handle_load(self, number, key, caller):
         self.loads.append(key)
-        row = {"load": number, "value": self.database.get(key)}
-        if key in self.held and self.held[key] is None:
-            self.held[key] = row
+        load = Load(self, number, self.database.get(key), caller)
+        if (held := self._held.get(key)) is None:
+            load.end()
         else:
-            self.start("loaded", **row)
+            held.append(load)

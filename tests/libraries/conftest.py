@@ -2,6 +2,8 @@
 
 import itertools
 import shutil
+import ssl
+import subprocess
 import tempfile
 import uuid
 from contextlib import ExitStack, contextmanager
@@ -11,6 +13,8 @@ import pytest
 from app import COMMANDS, INSTALLED, App
 from mesh import Mesh, Process, Sidecar
 from relay import Relay
+
+LIBRARY = {"PYTHONPATH": str(INSTALLED / "python")}
 
 
 @contextmanager
@@ -31,6 +35,7 @@ class World:
         self.stack = stack
         self.apps = []
         self.tokens = set()
+        self._trust = {}
         self._numbers = itertools.count()
 
     def log(self, name):
@@ -46,19 +51,26 @@ class World:
         self.tokens.add(sidecar.token_file.read_text().strip())
         return sidecar
 
-    def relay(self, sidecar):
-        relay = self.stack.enter_context(Relay(sidecar.port))
+    def relay(self, sidecar, tls=None):
+        relay = self.stack.enter_context(Relay(sidecar.port, tls))
         self.stack.callback(relay.shutdown)
         relay.token_file = sidecar.token_file
         return relay
 
+    def tls(self):
+        """Makes a certificate for a server on 127.0.0.1, which all further programs trust."""
+        key = self.folder / "key.pem"
+        certificate = self.folder / "certificate.pem"
+        command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=relay -addext subjectAltName=IP:127.0.0.1"
+        subprocess.run([*command.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True)
+        self._trust = dict.fromkeys(["SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"], str(certificate))
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(certificate, key)
+        return context
+
     def environment(self, sidecar):
         """What a pod has. `sidecar` may be a relay."""
-        return {
-            "OVERLAY_URL": sidecar.url,
-            "OVERLAY_TOKEN_FILE": str(sidecar.token_file),
-            "PYTHONPATH": str(INSTALLED / "python"),
-        }
+        return {"OVERLAY_URL": sidecar.url, "OVERLAY_TOKEN_FILE": str(sidecar.token_file)} | LIBRARY | self._trust
 
     def process(self, command, sidecar, **options):
         process = Process(command, self.log("program"), self.environment(sidecar), **options)
@@ -70,6 +82,13 @@ class World:
         self.stack.callback(app.process.end)
         self.apps.append(app)
         app.call("connect")
+        return app
+
+    def app_in_memory(self, language, **environment):
+        """By default, the application has no address and no token."""
+        app = App(language, self.log(language), {"OVERLAY_URL": "", "OVERLAY_TOKEN_FILE": ""} | LIBRARY | environment)
+        self.stack.callback(app.process.end)
+        app.call("connect_in_memory")
         return app
 
 
@@ -108,8 +127,14 @@ def bystander(world, mesh):
 
 
 @pytest.fixture
-def relay(world, sidecar):
-    return world.relay(sidecar)
+def scheme():
+    """That of the relay. A test may have it as a parameter."""
+    return "http"
+
+
+@pytest.fixture
+def relay(world, sidecar, scheme):
+    return world.relay(sidecar, world.tls() if scheme == "https" else None)
 
 
 @pytest.fixture

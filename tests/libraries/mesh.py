@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import socket
+import struct
 import subprocess
 import threading
 import time
@@ -59,6 +60,14 @@ class Process(subprocess.Popen):
     def thaw(self):
         self.send_signal(signal.SIGCONT)
 
+    def sockets(self):
+        """The number of its open sockets."""
+        count = 0
+        for file in Path(f"/proc/{self.pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                count += os.readlink(file).startswith("socket:")
+        return count
+
 
 class Mesh:
     """A run of `overlay-operator local`."""
@@ -83,6 +92,16 @@ class Mesh:
         daemons = self.daemons()
         assert len(daemons) == len(self.sockets)
         for pid in daemons:
+            os.kill(pid, number)
+
+    def signal_peers(self, daemon, number):
+        """Signals all daemons but one."""
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.connect(str(self.sockets[daemon]))
+            spared, _, _ = struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+        peers = set(self.daemons()) - {spared}
+        assert len(peers) == len(self.sockets) - 1
+        for pid in peers:
             os.kill(pid, number)
 
     def token(self, *arguments):
@@ -153,7 +172,19 @@ class Witness:
     def messages(self):
         return [event for event in self.events if "overlaytopic" in event]
 
+    def invalidated(self):
+        """The keys of all invalidations."""
+        return [key for message in self.messages() if isinstance(message["data"], list) for key in message["data"]]
+
+    def notices(self, type):
+        """The data of all events of a type such as `gap`."""
+        return [event["data"] for event in self.events if event["type"] == f"io.rustyonions.overlay.{type}"]
+
+    def heartbeats(self):
+        """On a quiet topic, this is a clock that stops while the sidecar does."""
+        return len(self.notices("position"))
+
     def outlast_deadline(self):
         """Waits for more heartbeats than fit into the 5 s of a library's deadline."""
-        count = len(self.events) + 8
-        until(lambda: len(self.events) >= count)
+        count = self.heartbeats() + 8
+        until(lambda: self.heartbeats() >= count)

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import math
 import socket
 import socketserver
 import threading
@@ -25,10 +26,14 @@ BUSY = "busy"
 # The same, but the connection stays open for another request.
 BUSY_KEEPING_ALIVE = "busy, keeping alive"
 REFUSED = "refused"
+INVALID = "invalid"
+TOO_LARGE = "too large"
 _ANSWERS = {
     BUSY: (503, "Retry-After: 1\r\nConnection: close", "the sidecar is short of memory"),
     BUSY_KEEPING_ALIVE: (503, "Retry-After: 1", "the sidecar is short of memory"),
     REFUSED: (403, "Connection: close", "the token lacks the permission"),
+    INVALID: (400, "Connection: close", "the topic is not valid"),
+    TOO_LARGE: (413, "Connection: close", "the message is too large"),
 }
 
 
@@ -48,21 +53,41 @@ class Delay:
     may_pass: threading.Event = field(default_factory=threading.Event)
 
 
+@dataclass
+class OddLine:
+    """The answer is a stream that claims to be current, and has this line."""
+
+    line: str
+
+
 class Relay(socketserver.ThreadingTCPServer):
     daemon_threads = True
     request_queue_size = 256
 
-    def __init__(self, port):
+    def __init__(self, port, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self.sidecar_port = port
-        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_address[1]}"
         self.exchanges = []
-        # The next requests get these: one of the answers above, a Loss or a Delay.
+        # The next requests get these: one of the answers above, a Loss, a Delay or an OddLine.
         self.faults = deque()
+        # A larger body gets 413, as from a proxy.
+        self.max_body = math.inf
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def requests(self, start):
         return [exchange for exchange in self.exchanges if exchange.line.startswith(start)]
+
+    def published(self):
+        """The data of each POST, whatever its answer."""
+        return [json.loads(exchange.body) for exchange in self.requests("POST")]
+
+    def delay_next_request(self):
+        delay = Delay()
+        self.faults.append(delay)
+        return delay
 
     def lose_next_answer(self):
         loss = Loss()
@@ -82,6 +107,13 @@ class Handler(socketserver.StreamRequestHandler):
         )
         self.server.exchanges.append(exchange)
         fault = self.server.faults.popleft() if self.server.faults else None
+        if len(exchange.body) > self.server.max_body:
+            fault = TOO_LARGE
+        if isinstance(fault, OddLine):
+            self.wfile.write(f"HTTP/1.1 200 OK\r\nOverlay-Current: true\r\n\r\n{fault.line}\n".encode())
+            # The application has to end the connection.
+            self.rfile.read()
+            return
         if isinstance(fault, str):
             exchange.status, head, detail = _ANSWERS[fault]
             body = json.dumps({"status": exchange.status, "detail": detail})

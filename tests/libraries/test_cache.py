@@ -2,26 +2,12 @@
 
 import signal
 
-from app import HERE, PYTHON
 from mesh import DEADLINE, PACK, until
 from relay import BUSY
 
 
-def fill(app, topic, **options):
-    """Caches the keys a and b. Afterwards the database has new values for both."""
-    app.call("open_cache", topic=topic, **options)
-    refill(app, "old", "new")
-
-
-def refill(app, cached, stored):
-    app.database.update(a=cached, b=cached)
-    for key in "ab":
-        app.until_cached(key, cached)
-    app.database.update(a=stored, b=stored)
-
-
 def test_a_message_drops_its_keys(app, sidecar, name):
-    fill(app, name)
+    app.fill(name)
     # The last two have the same id.
     same_id = {"ce-specversion": "1.0", "ce-id": "1", "ce-source": "/a", "ce-type": "t"}
     for round, message in enumerate([(["b"],), (["x", "b"], PACK), ([["x"], ["b"]], PACK), *[(["b"], same_id)] * 2]):
@@ -34,18 +20,18 @@ def test_a_message_drops_its_keys(app, sidecar, name):
 def test_a_message_that_it_does_not_understand_drops_all(app, sidecar, name):
     app.call("open_cache", topic=name)
     messages = [("x",), ({"key": "x"},), ([{"key": "x"}], PACK), ([7],), ([["x"]],), (["x", None],), (None,)]
-    refill(app, "0", "1")
+    app.refill("0", "1")
     for round, message in enumerate(messages, 1):
         sidecar.publish(name, *message)
-        refill(app, str(round), str(round + 1))
+        app.refill(str(round), str(round + 1))
 
 
 def test_invalidate_reaches_this_replica_at_once_and_others_soon(world, language, relayed, relay, bystander, name):
     other = world.app(language, bystander)
     for replica in [relayed, other]:
-        fill(replica, name)
+        replica.fill(name)
     relay.faults.extend([BUSY] * 1000)
-    invalidating = relayed.start("invalidate", key="a")
+    invalidating = relayed.start("invalidate", keys=["a"])
     until(lambda: relay.requests("POST"))
     assert relayed.lookup("a") == ("new", "database")
     relay.faults.clear()
@@ -56,30 +42,28 @@ def test_invalidate_reaches_this_replica_at_once_and_others_soon(world, language
 
 def test_invalidate_refuses_a_key_that_no_message_can_name(app, name):
     app.call("open_cache", topic=name)
-    assert app.failure("invalidate", key="\ud800").is_invalid
+    assert app.failure("invalidate", keys=["\ud800"]).is_invalid
     if app.language != "go":
-        assert "are strings" in str(app.failure("invalidate", key=7))
+        assert "are strings" in str(app.failure("invalidate", keys=[7]))
 
 
 def test_a_load_that_an_invalidation_overtakes_is_not_kept(app, sidecar, name):
-    fill(app, name)
+    app.fill(name)
     for round, message in enumerate([["c", "a"], "all"]):
         key = "cd"[round]
         app.database.update({key: "before", "a": f"round {round}"})
-        app.held[key] = None
-        loading = app.start("cached", key=key)
-        until(lambda key=key: app.held[key])
+        loading, load = app.begin_load(key)
         app.database[key] = "after"
         sidecar.publish(name, message)
         # This also shows that a load blocks neither invalidations nor other keys.
         app.until_cached("a", f"round {round}")
-        app.release(key)
+        load.end()
         assert loading.result(DEADLINE) == "before"
         assert app.lookup(key) == ("after", "database")
 
 
 def test_it_is_bounded_and_keeps_no_error(app, name):
-    fill(app, name, max_entries=2)
+    app.fill(name, max_entries=2)
     assert "no such row" in str(app.failure("cached", key="c"))
     app.until_cached("a", "old")
     app.database["c"] = "new"
@@ -89,12 +73,12 @@ def test_it_is_bounded_and_keeps_no_error(app, name):
 
 
 def test_entries_end_with_their_lifetime(app, name):
-    fill(app, name, ttl=3)
+    app.fill(name, ttl=3)
     app.until_cached("a", "new")
 
 
 def test_it_is_bypassed_without_its_sidecar_and_survives_the_reconnect(app, sidecar, bystander, name):
-    fill(app, name)
+    app.fill(name)
     app.database["c"] = "old"
     app.until_cached("c", "old")
     app.database["c"] = "new"
@@ -110,16 +94,14 @@ def test_it_is_bypassed_without_its_sidecar_and_survives_the_reconnect(app, side
 
 
 def test_a_load_that_a_bypassing_load_overtakes_is_not_kept(app, sidecar, name):
-    fill(app, name)
+    app.fill(name)
     app.database["c"] = "old"
-    app.held["c"] = None
-    loading = app.start("cached", key="c")
-    until(lambda: app.held["c"])
+    loading, load = app.begin_load("c")
     app.database["c"] = "new"
     sidecar.process.end()
     app.until_current("cache", False)
     assert app.lookup("c") == ("new", "database")
-    app.release("c")
+    load.end()
     assert loading.result(DEADLINE) == "old"
     sidecar.start()
     app.until_current("cache")
@@ -127,7 +109,7 @@ def test_a_load_that_a_bypassing_load_overtakes_is_not_kept(app, sidecar, name):
 
 
 def test_it_is_bypassed_while_its_sidecar_is_frozen(app, sidecar, bystander, name):
-    fill(app, name)
+    app.fill(name)
     sidecar.process.freeze()
     bystander.publish(name, ["b"])
     until(lambda: app.lookup("b") == ("new", "database"))
@@ -138,7 +120,7 @@ def test_it_is_bypassed_while_its_sidecar_is_frozen(app, sidecar, bystander, nam
 
 
 def test_old_heartbeats_do_not_revive_it_after_a_pause_of_its_process(relayed, relay, sidecar, bystander, name):
-    fill(relayed, name)
+    relayed.fill(name)
     relayed.process.freeze()
     sidecar.witness(name).outlast_deadline()
     sidecar.process.freeze()
@@ -158,12 +140,66 @@ def test_old_heartbeats_do_not_revive_it_after_a_pause_of_its_process(relayed, r
 def test_a_restart_of_the_mesh_empties_it(world, language, name):
     mesh = world.mesh()
     app = world.app(language, world.sidecar(mesh))
-    fill(app, name)
+    app.fill(name)
     mesh.signal_daemons(signal.SIGKILL)
     for key in "ab":
         app.until_cached(key, "new")
 
 
-def test_a_forked_python_process_starts_afresh(world, sidecar, name):
-    program = world.process([PYTHON, HERE / "apps/forking.py", name], sidecar)
-    assert program.wait(2 * DEADLINE) == 0, program.log()
+def test_it_empties_itself_after_its_daemon_was_isolated(world, language, name):
+    """The mesh may lose a message behind a cut without reporting a gap."""
+    mesh = world.mesh(replicas=3, readiness={"minPeers": 1})
+    sidecar = world.sidecar(mesh)
+    app = world.app(language, sidecar)
+    app.fill(name)
+    witness = sidecar.witness(name)
+    app.database["c"] = "old"
+    call, load = app.begin_load("c")
+    app.database["c"] = "new"
+    mesh.signal_peers(0, signal.SIGSTOP)
+    until(lambda: any(state.get("reason") == "isolated" for state in witness.notices("position")))
+    app.until_current("cache", False)
+    mesh.signal_peers(0, signal.SIGCONT)
+    app.until_current("cache")
+    load.end()
+    assert call.result(DEADLINE) == "old"
+    assert [app.lookup(key) for key in "abc"] == [("new", "database")] * 3
+    assert not witness.notices("gap")
+
+
+def test_it_keeps_its_entries_while_its_sidecar_has_no_daemon(world, language, name):
+    mesh = world.mesh()
+    app = world.app(language, world.sidecar(mesh))
+    app.fill(name)
+    mesh.signal_daemons(signal.SIGSTOP)
+    app.until_current("cache", False)
+    mesh.signal_daemons(signal.SIGCONT)
+    app.until_current("cache")
+    app.until_cached("a", "old")
+
+
+def test_it_counts_each_get_once(app, sidecar, name):
+    app.database.update(a="a", b="b")
+    app.call("open_cache", topic=name, max_entries=1)
+    app.call("wait_until_current", what="cache")
+    assert app.call("stats") == {"hits": 0, "misses": 0, "bypassed": 0}
+    for key in "aaabba":
+        app.call("cached", key=key)
+    app.failure("cached", key="absent")
+    assert app.call("stats") == {"hits": 3, "misses": 4, "bypassed": 0}
+
+    # Each of these waits for the first load, and then for its own.
+    call, load = app.begin_load("absent")
+    waiters = [app.start("cached", key="absent") for _ in range(5)]
+    app.call("together", calls=[{"op": "cached", "key": "a"}] * 300)
+    load.end()
+    assert all(each.exception(DEADLINE) for each in [call, *waiters])
+    app.call("clear")
+    assert app.call("stats") == {"hits": 303, "misses": 10, "bypassed": 0}
+
+    sidecar.process.end()
+    app.until_current("cache", False)
+    app.call("cached", key="a")
+    app.call("close", what="cache")
+    app.call("cached", key="a")
+    assert app.call("stats") == {"hits": 303, "misses": 10, "bypassed": 2}

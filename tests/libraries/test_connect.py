@@ -159,11 +159,18 @@ def test_a_closed_client_has_flushed_and_ended_everything(relayed, relay, bystan
 
 @pytest.mark.parametrize("language", ["node", "go"])
 def test_a_cancelled_call_says_that_its_outcome_is_unknown(relayed, relay, sidecar, name):
-    relayed.call("subscribe", topics=[f"{name}.quiet"])
-    reading = relayed.start("next", count=1)
     loss = relay.lose_next_answer()
     publishing = relayed.start("publish", topic=name, data=1, timeout=10 * DEADLINE)
     assert loss.has_answered.wait(DEADLINE)
-    relayed.call("cancel")
+    relayed.call("cancel", call=publishing.id)
     assert publishing.exception(DEADLINE).maybe
+
+
+@pytest.mark.parametrize("language", ["node", "go"])
+def test_a_cancelled_subscription_ends_its_reader(app, name):
+    subscribing = app.start("subscribe", topics=[name])
+    subscribing.result(DEADLINE)
+    reading = app.start("next", count=1)
+    # Node.js takes a signal when it subscribes, and Go a context when it reads.
+    app.call("cancel", call=(subscribing if app.language == "node" else reading).id)
     assert reading.exception(DEADLINE) or reading.result() == []

@@ -5,7 +5,6 @@ import signal
 import pytest
 from app import COMMANDS
 from mesh import DEADLINE, until
-from relay import Delay
 
 SAMPLES = {
     "text": "é 🧅",
@@ -67,8 +66,7 @@ def test_a_watch_does_not_go_back_after_a_late_download(relayed, relay, sidecar,
     key = f"{name}/key"
     relayed.call("open_watch", keys=[f"{name}/*"])
     until_watched(relayed, {})
-    download = Delay()
-    relay.faults.append(download)
+    download = relay.delay_next_request()
     sidecar.write("PUT", f"/values/{key}", SAMPLES["large"])
     assert download.has_arrived.wait(DEADLINE)
     sidecar.write("DELETE", f"/values/{key}")

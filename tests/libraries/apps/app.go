@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -20,20 +21,22 @@ import (
 type object = map[string]any
 
 type command struct {
-	ID, Count                                                    int
+	ID, Count, Call                                              int
 	Op, What, URL, Token, Topic, Key, Sender, Traceparent, After string
 	Topics, Keys                                                 []string
 	Data                                                         json.RawMessage
 	Events                                                       []json.RawMessage
-	Timeout, Since, TTL                                          float64
+	Timeout, Since, TTL, Seconds                                 float64
 	MaxEntries                                                   int `json:"max_entries"`
 	Load                                                         int64
-	Value                                                        *string
+	Value, How                                                   string
+	Calls                                                        []command
 }
 
-var (
-	root, cancelRoot = context.WithCancel(context.Background())
+// The key under which a context has the id of its command.
+type callerKey struct{}
 
+var (
 	client       *overlay.Client
 	publisher    *overlay.Publisher
 	subscription *overlay.Subscription
@@ -45,6 +48,9 @@ var (
 	loads     sync.Map
 	loadCount atomic.Int64
 	output    sync.Mutex
+	pause     atomic.Int64
+	// The function that cancels each command, by its id.
+	cancels sync.Map
 )
 
 func send(members object) {
@@ -122,15 +128,57 @@ func listing(l overlay.Listing) object {
 	return object{"values": values, "current": l.Current, "remembers_since": l.RemembersSince.UnixMilli()}
 }
 
-func load(_ context.Context, key string) (string, error) {
+func load(ctx context.Context, key string) (string, error) {
 	number := loadCount.Add(1)
-	row := make(chan *string, 1)
-	loads.Store(number, row)
-	send(object{"load": number, "key": key})
-	if value := <-row; value != nil {
-		return *value, nil
+	rows := make(chan command, 1)
+	loads.Store(number, rows)
+	send(object{"load": number, "key": key, "caller": ctx.Value(callerKey{})})
+	var row command
+	select {
+	case row = <-rows:
+	case <-ctx.Done():
+		return "", ctx.Err()
 	}
-	return "", errors.New("no such row")
+	switch row.How {
+	case "fail":
+		return "", errors.New("no such row")
+	case "panic":
+		panic("Panic")
+	case "reenter":
+		return cache.Get(ctx, key)
+	}
+	return row.Value, nil
+}
+
+func onChange(key string, v *overlay.Value) {
+	send(object{"change": key, "exists": v != nil})
+	time.Sleep(time.Duration(pause.Load()))
+}
+
+// readWhile returns when the last read began that has got the value.
+func readWhile(ctx context.Context, key, value string) (lastRead any, err error) {
+	for {
+		began := time.Now()
+		if found, err := cache.Get(ctx, key); found != value {
+			return lastRead, err
+		}
+		lastRead = float64(began.UnixMilli()) / 1000
+	}
+}
+
+func together(ctx context.Context, calls []command) (any, error) {
+	results := make([]any, len(calls))
+	failures := make([]error, len(calls))
+	var running sync.WaitGroup
+	running.Add(len(calls))
+	for index, c := range calls {
+		go func() {
+			defer running.Done()
+			results[index], failures[index] = runInTime(ctx, c)
+		}()
+	}
+	running.Wait()
+	return results, cmp.Or(failures...)
 }
 
 func next(ctx context.Context, count int) (any, error) {
@@ -181,10 +229,20 @@ func run(ctx context.Context, c command) (result any, err error) {
 	case "connect":
 		client, err = overlay.NewClient(overlay.WithURL(c.URL), overlay.WithToken(c.Token))
 		result = fmt.Sprintf("%+v", client)
+	case "connect_in_memory":
+		client = overlay.NewInMemoryClient()
 	case "close":
 		err = closePart(c.What)
+	case "close_and_exit":
+		_ = client.Close()
+		os.Exit(0)
 	case "cancel":
-		cancelRoot()
+		cancel, _ := cancels.Load(c.Call)
+		cancel.(context.CancelFunc)()
+	case "set_pause":
+		pause.Store(int64(seconds(c.Seconds)))
+	case "together":
+		return together(ctx, c.Calls)
 	case "publish":
 		return client.Publish(ctx, c.Topic, decode(c.Data), overlay.WithSender(c.Sender), overlay.WithTraceparent(c.Traceparent))
 	case "open_publisher":
@@ -208,6 +266,8 @@ func run(ctx context.Context, c command) (result any, err error) {
 		subscription, err = client.Subscribe(ctx, c.Topics, options...)
 	case "next":
 		return next(ctx, c.Count)
+	case "wait_until_current":
+		err = map[string]func(context.Context) error{"watch": watch.WaitUntilCurrent, "cache": cache.WaitUntilCurrent}[c.What](ctx)
 	case "is_current":
 		result = map[string]interface{ Current() bool }{"subscription": subscription, "watch": watch, "cache": cache}[c.What].Current()
 	case "get":
@@ -221,9 +281,7 @@ func run(ctx context.Context, c command) (result any, err error) {
 		found, err := client.List(ctx, c.Keys)
 		return listing(found), err
 	case "open_watch":
-		watch, err = client.Watch(ctx, c.Keys, overlay.OnChange(func(key string, v *overlay.Value) {
-			send(object{"change": key, "exists": v != nil})
-		}))
+		watch, err = client.Watch(ctx, c.Keys, overlay.OnChange(onChange))
 	case "watched":
 		result = listing(watch.List())
 	case "watched_key":
@@ -236,16 +294,41 @@ func run(ctx context.Context, c command) (result any, err error) {
 		cache = overlay.NewCache(client, c.Topic, load, options...)
 	case "cached":
 		return cache.Get(ctx, c.Key)
+	case "read_while":
+		return readWhile(ctx, c.Key, c.Value)
 	case "invalidate":
 		// The decoder has replaced half a surrogate pair. In Go, the like of it is a byte that is not UTF-8.
-		err = cache.Invalidate(ctx, strings.ReplaceAll(c.Key, "\ufffd", "\xff"))
+		for index, key := range c.Keys {
+			c.Keys[index] = strings.ReplaceAll(key, "\ufffd", "\xff")
+		}
+		err = cache.Invalidate(ctx, c.Keys...)
+	case "clear":
+		err = cache.Clear(ctx)
+	case "stats":
+		stats := cache.Stats()
+		result = object{"hits": stats.Hits, "misses": stats.Misses, "bypassed": stats.Bypassed}
 	case "loaded":
-		row, _ := loads.LoadAndDelete(c.Load)
-		row.(chan *string) <- c.Value
+		rows, _ := loads.LoadAndDelete(c.Load)
+		rows.(chan command) <- c
 	default:
 		panic(c.Op)
 	}
 	return result, err
+}
+
+// runInTime applies the command's timeout. Like an HTTP server, it recovers from a panic.
+func runInTime(ctx context.Context, c command) (result any, err error) {
+	if c.Timeout != 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, seconds(c.Timeout))
+		defer cancel()
+	}
+	defer func() {
+		if reason := recover(); reason != nil {
+			err = fmt.Errorf("%v", reason)
+		}
+	}()
+	return run(ctx, c)
 }
 
 func main() {
@@ -254,14 +337,10 @@ func main() {
 		if input.Decode(&c) != nil {
 			return
 		}
+		ctx, cancel := context.WithCancel(context.WithValue(context.Background(), callerKey{}, c.ID))
+		cancels.Store(c.ID, cancel)
 		go func() {
-			ctx := root
-			if c.Timeout != 0 {
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeout(root, seconds(c.Timeout))
-				defer cancel()
-			}
-			members := outcome(run(ctx, c))
+			members := outcome(runInTime(ctx, c))
 			members["id"] = c.ID
 			send(members)
 		}()

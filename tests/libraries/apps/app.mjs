@@ -1,6 +1,8 @@
 // The application of the suite, with the library for Node.js. tests/libraries/app.py describes its commands.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { Client, OverlayError } from "@rustyonions/overlay";
 
@@ -8,10 +10,15 @@ const open = {};
 const loads = new Map();
 let loadCount = 0;
 let receipts = [];
-let abortController;
+let pause = 0;
+// One for each command, by its id.
+const abortControllers = new Map();
+// The id of the command that is running.
+const caller = new AsyncLocalStorage();
 
 const send = (members) => console.log(JSON.stringify(members));
 const ms = (seconds) => (seconds === undefined ? undefined : seconds * 1000);
+const limits = (timeout) => ({ timeout: ms(timeout), signal: abortControllers.get(caller.getStore()).signal });
 const encode = (data) => (Buffer.isBuffer(data) ? { $bytes: data.toString("hex") } : data);
 const value = (value) => (value ? { data: encode(value.data), version: value.version } : null);
 const answer = (answer) => ({ value: value(answer.value), current: answer.current });
@@ -36,27 +43,39 @@ function listing({ values, current, remembersSince }) {
   return { values: Object.fromEntries(entries), current, remembers_since: remembersSince?.getTime() ?? null };
 }
 
-function load(key) {
+async function load(key) {
   const number = loadCount++;
-  send({ load: number, key });
-  return new Promise((resolve, reject) => loads.set(number, { resolve, reject }));
+  send({ load: number, key, caller: caller.getStore() ?? null });
+  const { value, how } = await new Promise((resolve) => loads.set(number, resolve));
+  if (how === "fail") throw new Error("no such row");
+  // The reason of a rejection may be anything.
+  if (how === "panic") return Promise.reject(undefined);
+  return how === "reenter" ? open.cache.get(key) : value;
+}
+
+async function onChange(key, value) {
+  send({ change: key, exists: !!value });
+  if (value?.data === "panic") return Promise.reject(undefined);
+  if (pause) await sleep(pause);
 }
 
 const commands = {
   connect({ url, token }) {
     open.client = new Client({ url, token });
-    abortController = new AbortController();
     return inspect(open.client, { depth: null, showHidden: true });
   },
+  connect_in_memory() {
+    open.client = Client.inMemory();
+  },
   close: ({ what }) => open[what].close(),
-  cancel: () => abortController.abort(),
+  close_and_exit: () => open.client.close().finally(() => process.exit(0)),
+  cancel: ({ call }) => abortControllers.get(call).abort(),
+  set_pause({ seconds }) {
+    pause = ms(seconds);
+  },
+  together: ({ calls }) => Promise.all(calls.map((command) => commands[command.op](command))),
   publish: ({ topic, data, timeout, sender, traceparent }) =>
-    open.client.publish(topic, decode(data), {
-      timeout: ms(timeout),
-      sender,
-      traceparent,
-      signal: abortController.signal,
-    }),
+    open.client.publish(topic, decode(data), { sender, traceparent, ...limits(timeout) }),
   open_publisher({ topic, sender, timeout }) {
     open.publisher = open.client.publisher(topic, { sender, timeout: ms(timeout) });
     receipts = [];
@@ -67,11 +86,7 @@ const commands = {
   queued: () => receipts.length,
   results: () => Promise.all(receipts),
   async subscribe({ topics, since, after }) {
-    open.subscription = await open.client.subscribe(topics, {
-      since: ms(since),
-      after,
-      signal: abortController.signal,
-    });
+    open.subscription = await open.client.subscribe(topics, { since: ms(since), after, ...limits() });
   },
   async next({ count }) {
     const { subscription } = open;
@@ -87,13 +102,17 @@ const commands = {
     }
     return events;
   },
+  async end_iterator() {
+    await open.subscription[Symbol.asyncIterator]().return();
+  },
   is_current: ({ what }) => open[what].current,
+  wait_until_current: ({ what, timeout }) => open[what].waitUntilCurrent(limits(timeout)),
   get: async ({ key, timeout }) => answer(await open.client.get(key, { timeout: ms(timeout) })),
   set: ({ key, data, ttl, timeout }) => open.client.set(key, decode(data), { ttl: ms(ttl), timeout: ms(timeout) }),
   delete: ({ key, timeout }) => open.client.delete(key, { timeout: ms(timeout) }),
   list: async ({ keys, timeout }) => listing(await open.client.list(keys, { timeout: ms(timeout) })),
   async open_watch({ keys }) {
-    open.watch = await open.client.watch(keys, { onChange: (key, value) => send({ change: key, exists: !!value }) });
+    open.watch = await open.client.watch(keys, { onChange });
   },
   watched: () => listing(open.watch.list()),
   watched_key: ({ key }) => answer(open.watch.get(key)),
@@ -101,15 +120,27 @@ const commands = {
     open.cache = open.client.cache(topic, load, { maxEntries, ttl: ms(ttl) });
   },
   cached: ({ key }) => open.cache.get(key),
-  invalidate: ({ key }) => open.cache.invalidate(key),
-  loaded({ load, value }) {
-    if (value === null) loads.get(load).reject(new Error("no such row"));
-    else loads.get(load).resolve(value);
+  async read_while({ key, value }) {
+    let lastRead = null;
+    for (;;) {
+      const began = Date.now() / 1000;
+      if ((await open.cache.get(key)) !== value) return lastRead;
+      lastRead = began;
+    }
+  },
+  invalidate: ({ keys, timeout }) => open.cache.invalidate(keys.length === 1 ? keys[0] : keys, limits(timeout)),
+  clear: ({ timeout }) => open.cache.clear(limits(timeout)),
+  stats: () => open.cache.stats,
+  loaded({ load, value, how }) {
+    loads.get(load)({ value, how });
     loads.delete(load);
   },
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
-  outcome(() => commands[command.op](command)).then((members) => send({ id: command.id, ...members }));
+  abortControllers.set(command.id, new AbortController());
+  outcome(() => caller.run(command.id, commands[command.op], command)).then((members) =>
+    send({ id: command.id, ...members }),
+  );
 }

@@ -5,18 +5,34 @@ import json
 import logging
 import threading
 import traceback
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from contextvars import ContextVar
+from enum import Enum
 
 from rustyonions_overlay import Gap, OverlayError
 
 # No level may show a token.
 logging.basicConfig(level=logging.DEBUG)
 output = threading.Lock()
+# The id of the command that is running.
+caller = ContextVar("caller", default=None)
+
+
+class Panic(BaseException):
+    """No `except Exception` catches it, like a timeout of gevent or a KeyboardInterrupt."""
 
 
 def send(**members):
     with output:
         print(json.dumps(members, default=lambda data: {"$bytes": data.hex()}), flush=True)
+
+
+def parse(line):
+    def convert(members):
+        return Enum("Name", {"MEMBER": members["$enum"]}, type=str).MEMBER if "$enum" in members else members
+
+    return json.loads(line, object_hook=convert)
 
 
 def options(command):
@@ -60,6 +76,10 @@ def listing(listing):
     return {"values": values, "current": listing.current, "remembers_since": since}
 
 
+def stats(stats):
+    return {"hits": stats.hits, "misses": stats.misses, "bypassed": stats.bypassed}
+
+
 class Database:
     """Asks the suite for each value."""
 
@@ -70,14 +90,21 @@ class Database:
     def load(self, key):
         number = next(self.numbers)
         future = self.loads[number] = Future()
-        send(load=number, key=key)
+        send(load=number, key=key, caller=caller.get())
         return future
 
-    def finish(self, number, value):
-        if value is None:
-            self.loads.pop(number).set_exception(LookupError("no such row"))
-        else:
-            self.loads.pop(number).set_result(value)
+    def finish(self, number, value, how):
+        # The load may have been cancelled.
+        with suppress(InvalidStateError):
+            self.loads.pop(number).set_result((value, how))
+
+
+def outcome_of_load(value, how):
+    if how == "fail":
+        raise LookupError("no such row")
+    if how == "panic":
+        raise Panic
+    return value
 
 
 database = Database()

@@ -2,21 +2,59 @@
 
 import asyncio
 import inspect
-import json
+import os
 import sys
+import time
 
-from conversions import answer, database, decode, event, failure, listing, options, send
+from conversions import (
+    Panic,
+    answer,
+    caller,
+    database,
+    decode,
+    event,
+    failure,
+    listing,
+    options,
+    outcome_of_load,
+    parse,
+    send,
+    stats,
+)
 from rustyonions_overlay import AsyncClient
+
+# The running commands, by their ids.
+tasks = {}
 
 
 class App:
+    pause = 0
+
     async def connect(self, **arguments):
         self.client = AsyncClient(**arguments)
         return repr(self.client)
 
+    async def connect_in_memory(self):
+        self.client = AsyncClient.in_memory()
+
     async def close(self, what):
         if inspect.isawaitable(closing := getattr(self, what).close()):
             await closing
+
+    async def close_and_exit(self):
+        try:
+            await self.client.close()
+        finally:
+            os._exit(0)
+
+    async def cancel(self, call):
+        tasks[call].cancel()
+
+    async def set_pause(self, seconds):
+        self.pause = seconds
+
+    async def together(self, calls):
+        return await asyncio.gather(*(getattr(self, command["op"])(**options(command)) for command in calls))
 
     async def publish(self, topic, data, **rest):
         return await self.client.publish(topic, decode(data), **rest)
@@ -59,6 +97,9 @@ class App:
     async def is_current(self, what):
         return getattr(self, what).current
 
+    async def wait_until_current(self, what, **rest):
+        await getattr(self, what).wait_until_current(**rest)
+
     async def get(self, key, **rest):
         return answer(await self.client.get(key, **rest))
 
@@ -74,6 +115,9 @@ class App:
     async def open_watch(self, keys):
         async def on_change(key, value):
             send(change=key, exists=value is not None)
+            if value and value.data == "panic":
+                raise Panic
+            await asyncio.sleep(self.pause)
 
         self.watch = await self.client.watch(*keys, on_change=on_change)
 
@@ -84,32 +128,51 @@ class App:
         return answer(self.watch.get(key))
 
     async def open_cache(self, topic, **rest):
-        self.cache = self.client.cache(topic, lambda key: asyncio.wrap_future(database.load(key)), **rest)
+        async def load(key):
+            value, how = await asyncio.wrap_future(database.load(key))
+            return await self.cache.get(key) if how == "reenter" else outcome_of_load(value, how)
+
+        self.cache = self.client.cache(topic, load, **rest)
 
     async def cached(self, key):
         return await self.cache.get(key)
 
-    async def invalidate(self, key):
-        await self.cache.invalidate(key)
+    async def read_while(self, key, value):
+        last_read = None
+        while True:
+            began = time.time()
+            if await self.cache.get(key) != value:
+                return last_read
+            last_read = began
 
-    async def loaded(self, load, value):
-        database.finish(load, value)
+    async def invalidate(self, keys, **rest):
+        await self.cache.invalidate(*keys, **rest)
+
+    async def clear(self, **rest):
+        await self.cache.clear(**rest)
+
+    async def stats(self):
+        return stats(self.cache.stats)
+
+    async def loaded(self, load, value, how):
+        database.finish(load, value, how)
 
 
 async def run(app, command):
+    caller.set(command["id"])
     try:
         send(id=command["id"], result=await getattr(app, command["op"])(**options(command)))
-    except Exception as error:
+    except BaseException as error:
         send(id=command["id"], **failure(error))
+    finally:
+        del tasks[command["id"]]
 
 
 async def main():
     app = App()
-    tasks = set()
     while line := await asyncio.to_thread(sys.stdin.readline):
-        task = asyncio.create_task(run(app, json.loads(line)))
-        tasks.add(task)
-        task.add_done_callback(tasks.discard)
+        command = parse(line)
+        tasks[command["id"]] = asyncio.create_task(run(app, command))
 
 
 asyncio.run(main())

@@ -1,21 +1,60 @@
 """The application of the suite, with Python's Client. tests/libraries/app.py describes its commands."""
 
-import json
+import os
 import sys
 import threading
-from concurrent.futures import Future
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
 
-from conversions import answer, database, decode, event, failure, listing, options, send
+from conversions import (
+    Panic,
+    answer,
+    caller,
+    database,
+    decode,
+    event,
+    failure,
+    listing,
+    options,
+    outcome_of_load,
+    parse,
+    send,
+    stats,
+)
 from rustyonions_overlay import Client
 
 
 class App:
+    pause = 0
+
     def connect(self, **arguments):
         self.client = Client(**arguments)
         return repr(self.client)
 
+    def connect_in_memory(self):
+        self.client = Client.in_memory()
+
     def close(self, what):
         getattr(self, what).close()
+
+    def close_and_exit(self):
+        try:
+            self.client.close()
+        finally:
+            os._exit(0)
+
+    def set_pause(self, seconds):
+        self.pause = seconds
+
+    def together(self, calls):
+        barrier = threading.Barrier(len(calls))
+
+        def call(command):
+            barrier.wait()
+            return getattr(self, command["op"])(**options(command))
+
+        with ThreadPoolExecutor(len(calls)) as pool:
+            return list(pool.map(call, calls))
 
     def publish(self, topic, data, **rest):
         return self.client.publish(topic, decode(data), **rest)
@@ -47,6 +86,9 @@ class App:
     def is_current(self, what):
         return getattr(self, what).current
 
+    def wait_until_current(self, what, **rest):
+        getattr(self, what).wait_until_current(**rest)
+
     def get(self, key, **rest):
         return answer(self.client.get(key, **rest))
 
@@ -60,7 +102,13 @@ class App:
         return listing(self.client.list(*keys, **rest))
 
     def open_watch(self, keys):
-        self.watch = self.client.watch(*keys, on_change=lambda key, value: send(change=key, exists=value is not None))
+        def on_change(key, value):
+            send(change=key, exists=value is not None)
+            if value and value.data == "panic":
+                raise Panic
+            time.sleep(self.pause)
+
+        self.watch = self.client.watch(*keys, on_change=on_change)
 
     def watched(self):
         return listing(self.watch.list())
@@ -69,25 +117,44 @@ class App:
         return answer(self.watch.get(key))
 
     def open_cache(self, topic, **rest):
-        self.cache = self.client.cache(topic, lambda key: database.load(key).result(), **rest)
+        def load(key):
+            value, how = database.load(key).result()
+            return self.cache.get(key) if how == "reenter" else outcome_of_load(value, how)
+
+        self.cache = self.client.cache(topic, load, **rest)
 
     def cached(self, key):
         return self.cache.get(key)
 
-    def invalidate(self, key):
-        self.cache.invalidate(key)
+    def read_while(self, key, value):
+        last_read = None
+        while True:
+            began = time.time()
+            if self.cache.get(key) != value:
+                return last_read
+            last_read = began
 
-    def loaded(self, load, value):
-        database.finish(load, value)
+    def invalidate(self, keys, **rest):
+        self.cache.invalidate(*keys, **rest)
+
+    def clear(self, **rest):
+        self.cache.clear(**rest)
+
+    def stats(self):
+        return stats(self.cache.stats)
+
+    def loaded(self, load, value, how):
+        database.finish(load, value, how)
 
 
 def run(app, command):
+    caller.set(command["id"])
     try:
         send(id=command["id"], result=getattr(app, command["op"])(**options(command)))
-    except Exception as error:
+    except BaseException as error:
         send(id=command["id"], **failure(error))
 
 
 app = App()
 for line in sys.stdin:
-    threading.Thread(target=run, args=[app, json.loads(line)], daemon=True).start()
+    threading.Thread(target=run, args=[app, parse(line)], daemon=True).start()

@@ -1,0 +1,98 @@
+"""The client for an application's own tests. Each test with `either` shows that a sidecar gives the same results."""
+
+import pytest
+from mesh import DEADLINE, until
+
+SAMPLES = ["é 🧅", "", {"$bytes": "00ff"}, {"a": [1, None]}, [1, 2], None, 0]
+
+
+@pytest.fixture(params=["in memory", "with a sidecar"])
+def either(request, world, language):
+    return world.app_in_memory(language) if request.param == "in memory" else request.getfixturevalue("app")
+
+
+def test_messages(either, name):
+    either.call("publish", topic=f"{name}.a", data="too early")
+    either.call("subscribe", topics=[f"{name}.*"])
+    either.call("publish", topic=name, data="another topic")
+    ids = [either.call("publish", topic=f"{name}.é/?", data=data, sender="mé") for data in SAMPLES]
+    either.call("open_publisher", topic=f"{name}.é/?", sender="mé")
+    either.call("enqueue", events=SAMPLES)
+    ids += either.results()
+    events = either.call("next", count=len(ids))
+    assert [(event["id"], event["data"]) for event in events] == list(zip(ids, 2 * SAMPLES, strict=True))
+    assert {(event["topic"], event["sender"]) for event in events} == {(f"{name}.é/?", "mé")}
+    assert len(set(ids)) == len(ids)
+    assert either.failure("publish", topic=name, data={"$invalid": "nan"}).is_invalid
+
+
+def test_values(either, name):
+    keys = [f"{name}/é?{number}" for number in range(len(SAMPLES))]
+    values = {
+        key: {"data": data, "version": either.call("set", key=key, data=data)}
+        for key, data in zip(keys, SAMPLES, strict=True)
+    }
+    either.call("set", key=f"{name}-other", data=1)
+    either.call("open_watch", keys=[f"{name}/*"])
+    assert sorted(either.changes) == [(key, True) for key in keys]
+    either.call("wait_until_current", what="watch")
+    assert {key: either.call("get", key=key, timeout=DEADLINE)["value"] for key in keys} == values
+    assert either.call("list", keys=[f"{name}/*"], timeout=DEADLINE)["values"] == values
+    assert either.call("watched")["values"] == values
+
+    assert either.call("set", key=keys[0], data="brief", ttl=2) > values[keys[0]]["version"]
+    either.call("delete", key=keys[1])
+    for key in keys[:2]:
+        until(lambda key=key: (key, False) in either.changes)
+        until(lambda key=key: either.call("get", key=key, timeout=DEADLINE) == {"value": None, "current": True})
+
+
+def test_a_cache(either, name):
+    either.fill(name)
+    either.call("invalidate", keys=["a"])
+    assert either.lookup("a") == ("new", "database")
+    either.until_cached("b", "old")
+    either.call("publish", topic=name, data=["b"])
+    either.refill("new", "newer")
+    either.call("clear")
+    either.refill("newer", "newest")
+
+
+def test_closing(either, name):
+    either.call("subscribe", topics=[name])
+    reading = either.start("next", count=1)
+    either.call("open_watch", keys=[name])
+    either.fill(name)
+    either.call("close", what="client")
+    assert reading.result(DEADLINE) == []
+    assert not any(either.call("is_current", what=what) for what in ["subscription", "watch", "cache"])
+    assert "closed" in either.failure("publish", topic=name, data=1).detail
+    either.process.stdin.close()
+    assert either.process.wait(DEADLINE) == 0
+
+
+def test_it_stays_current_and_uses_no_sidecar_that_the_environment_names(world, language, relay, sidecar, name):
+    app = world.app_in_memory(language, **world.environment(relay))
+    sockets = app.process.sockets()
+    app.fill(name)
+    app.call("open_watch", keys=[name])
+    app.call("invalidate", keys=["b"])
+    sidecar.witness(name).outlast_deadline()
+    assert app.lookup("a") == ("old", "cache")
+    assert app.call("is_current", what="watch")
+    assert relay.exchanges == []
+    assert app.process.sockets() == sockets
+
+
+def test_two_clients_share_nothing(world, language, name):
+    app = world.app_in_memory(language)
+    app.call("set", key=name, data=1)
+    app.call("connect_in_memory")
+    assert app.call("get", key=name) == {"value": None, "current": True}
+
+
+def test_a_missing_variable_does_not_choose_it(world, language):
+    app = world.app_in_memory(language)
+    advice = str(app.failure("connect"))
+    assert "set OVERLAY_URL" in advice
+    assert {"node": "inMemory", "go": "NewInMemoryClient"}.get(language, "in_memory") in advice

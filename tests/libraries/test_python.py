@@ -1,0 +1,91 @@
+"""What only Python has: forks, threads and tasks that are interrupted anywhere, and enums that are strings."""
+
+import pytest
+from app import HERE, PYTHON
+from mesh import DEADLINE, until
+
+
+def run(world, sidecar, program, *arguments):
+    process = world.process([PYTHON, HERE / "apps" / program, *arguments], sidecar, cwd=world.folder)
+    assert process.wait(3 * DEADLINE) == 0, process.log()
+
+
+def test_a_forked_process_starts_afresh(world, sidecar, name):
+    run(world, sidecar, "forking.py", name)
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        "during_each_import",
+        "while_threads_are_busy",
+        "and_read_a_watch_at_once",
+        "and_read_a_watch_without_a_sidecar",
+        "and_read_a_watch_in_its_callback",
+    ],
+)
+def test_a_process_may_be_forked(world, sidecar, name, case):
+    run(world, sidecar, "forks.py", case, name)
+
+
+def test_a_forked_process_leaves_the_waiting_keys_to_its_parent(world, sidecar, name):
+    witness = sidecar.witness(name)
+    run(world, sidecar, "forks.py", "with_waiting_keys_and_counts", name)
+    until(lambda: "last" in witness.invalidated())
+    assert sorted(witness.invalidated()) == ["last", "of the child", "of the parent"]
+
+
+@pytest.mark.parametrize("case", ["forks_after_closing", "forks_during_a_warning"])
+def test_a_forked_process_inherits_no_held_lock_and_revives_nothing(world, sidecar, name, case):
+    run(world, sidecar, "process.py", case, name)
+
+
+def test_invalidate_works_at_exit_where_no_threads_can_start(world, sidecar, name):
+    witness = sidecar.witness(name)
+    run(world, sidecar, "process.py", "invalidates_at_exit", name)
+    assert until(witness.invalidated) == ["a"]
+
+
+def test_a_hit_in_one_of_many_threads_blocks_no_invalidation(world, sidecar, name):
+    run(world, sidecar, "stopped_hit.py", name)
+
+
+def test_asyncio_may_cancel_a_call_at_any_step(world, sidecar, name):
+    run(world, sidecar, "cancelling.py", name)
+
+
+def enum(text):
+    return {"$enum": text}
+
+
+@pytest.mark.parametrize("language", ["threads", "asyncio"])
+class TestEnums:
+    """`str()` of a member of a `(str, Enum)` is its name, and not its value."""
+
+    def test_cache(self, app, sidecar, name):
+        witness = sidecar.witness(name)
+        app.fill(enum(name))
+        assert app.call("cached", key=enum("a")) == "old"
+        sidecar.publish(name, ["a"])
+        app.until_cached("a", "new")
+        app.call("invalidate", keys=[enum("b")])
+        assert app.lookup("b") == ("new", "database")
+        until(lambda: witness.invalidated() == ["a", "b"])
+
+    def test_messages(self, app, name):
+        app.call("subscribe", topics=[enum(name)])
+        app.call("publish", topic=enum(name), data=enum("text"), sender=enum("me"))
+        app.call("open_publisher", topic=enum(name), sender=enum("me"))
+        app.call("enqueue", events=[enum("text")])
+        events = app.start("next", count=2).result(DEADLINE)
+        assert [(event["topic"], event["data"], event["sender"]) for event in events] == [(name, "text", "me")] * 2
+
+    def test_values(self, app, name):
+        value = {"data": "text", "version": app.call("set", key=enum(name), data=enum("text"))}
+        for key in [name, enum(name)]:
+            assert app.call("get", key=key, timeout=DEADLINE)["value"] == value
+        assert app.call("list", keys=[enum(name)], timeout=DEADLINE)["values"] == {name: value}
+        app.call("open_watch", keys=[enum(name)])
+        until(lambda: app.call("watched_key", key=enum(name)) == {"value": value, "current": True})
+        app.call("delete", key=enum(name))
+        until(lambda: (name, False) in app.changes)

@@ -21,6 +21,10 @@ def blocks(page, language):
     return re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
 
 
+def section(heading):
+    return PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+
+
 def shell(folder, script, **environment):
     environment = os.environ | OFFLINE_GO | {name: str(value) for name, value in environment.items()}
     command = ["bash", "-e", "-c", script]
@@ -43,67 +47,84 @@ def use_built_package(folder, language):
     if language == "js":
         shutil.copytree(INSTALLED / "node_modules/@rustyonions", folder / "node_modules/@rustyonions")
     if language == "go":
-        (folder / "overlay-daemon/sdk").mkdir(parents=True)
-        shutil.copytree(ROOT / "overlay-daemon/sdk/go", folder / "overlay-daemon/sdk/go")
-        shell(folder, f"go mod init example.org/app\n{install_commands('go')}", CLONE=folder)
+        shell(folder, f"go mod init example.org/app\n{install_commands('go')}", CLONE=ROOT)
     return {"PYTHONPATH": INSTALLED / "python"}
 
 
-def install_commands(program):
-    commands = [line.removeprefix("$ ") for line in blocks(PAGE, "console")[0].splitlines()]
-    chosen = [command for command in commands if re.search(rf"(^| ){program} ", command)]
-    assert chosen
-    return "\n".join(chosen)
+def install_commands(language):
+    return dict(zip(FILES, blocks(section("Install"), "sh")[0].split("\n\n"), strict=True))[language]
+
+
+# What the examples leave to their reader. Each frame prints the price before and after the first example's write.
+FRAMES = {
+    "python": """
+database = {"tea": 3}
+read_price, write_price, changed_keys = database.get, database.__setitem__, ["tea"]
+EXAMPLES
+print(price, prices.get("tea"))
+client.close()
+""",
+    "js": """
+const database = new Map([["tea", 3]]);
+const [readPrice, writePrice] = [(key) => database.get(key), (key, price) => database.set(key, price)];
+EXAMPLES
+console.log(`${price} ${await prices.get("tea")}`);
+await client.close();
+""",
+    "go": """
+package main
+import ("context"; "encoding/json"; "fmt"; "log"; "time"; "overlay.rustyonions.io/overlay")
+var _, _ = json.Valid, log.Fatal
+var database = map[string]int{"tea": 3}
+func readPrice(_ context.Context, key string) (int, error) { return database[key], nil }
+func writePrice(key string, price int) { database[key] = price }
+func main() {
+ctx := context.Background()
+EXAMPLES
+if err != nil { panic(err) }
+later, _ := prices.Get(ctx, "tea")
+fmt.Println(price, later)
+}
+""",
+}
+
+
+def program(language, *headings):
+    examples = [block for heading in headings for block in blocks(section(heading), language)]
+    return FRAMES[language].replace("EXAMPLES", "".join(examples))
 
 
 @pytest.mark.parametrize("language", FILES)
 def test_the_built_package_runs_the_first_example(tmp_path, language):
     environment = use_built_package(tmp_path, language)
-    assert run_example(tmp_path, language, blocks(PAGE, language)[0], **environment) == "orders.new 7\n"
-
-
-PYTHON_FRAME = """
-from rustyonions_overlay import Client
-client = Client()
-database = {{"tea": 3}}
-read_price, write_price, changed_keys = database.get, database.__setitem__, ["tea"]
-{}
-print(price, prices.get("tea"))
-"""
-FRAMES = {
-    "python": PYTHON_FRAME,
-    "js": """
-import {{ Client }} from "@rustyonions/overlay";
-const client = new Client();
-const database = new Map([["tea", 3]]);
-const [readPrice, writePrice] = [(key) => database.get(key), (key, price) => database.set(key, price)];
-{}
-console.log(`${{price}} ${{await prices.get("tea")}}`);
-await client.close();
-""",
-    "go": """
-package main
-import ("context"; "fmt"; "time"; "overlay.rustyonions.io/overlay")
-var database = map[string]int{{"tea": 3}}
-func readPrice(_ context.Context, key string) (int, error) {{ return database[key], nil }}
-func writePrice(key string, price int) {{ database[key] = price }}
-func main() {{
-ctx := context.Background()
-client, _ := overlay.NewClient()
-{}
-if err != nil {{ panic(err) }}
-later, _ := prices.Get(ctx, "tea")
-fmt.Println(price, later)
-}}
-""",
-}
+    assert run_example(tmp_path, language, program(language, "Cache"), **environment) == "3 4\n"
 
 
 @pytest.mark.parametrize("language", FILES)
-def test_the_other_examples_work(tmp_path, language):
+def test_the_examples_for_values_and_messages_work(tmp_path, language):
     environment = use_built_package(tmp_path, language)
-    source = FRAMES[language].format("".join(blocks(PAGE, language)[1:]))
-    assert run_example(tmp_path, language, source, **environment) == ("20\n3 4\n" if language == "python" else "3 4\n")
+    source = program(language, "Cache", "Values", "Messages", "Current")
+    printed = run_example(tmp_path, language, source, **environment)
+    assert printed == ("20\n" if language == "python" else "") + "orders.new 7\n3 4\n"
+
+
+def test_the_example_for_tests_needs_no_sidecar(tmp_path):
+    (example,) = blocks(section("Test your code"), "python")
+    prelude = FRAMES["python"].partition("EXAMPLES")[0] + "from rustyonions_overlay import Client\n"
+    (tmp_path / "main.py").write_text(prelude + example)
+    shell(tmp_path, f"{PYTHON} main.py", OVERLAY_URL="", **use_built_package(tmp_path, "python"))
+
+
+def test_the_example_for_asyncio_works(tmp_path):
+    (example,) = blocks(section("Forks and asyncio"), "python")
+    source = f"import asyncio\nasync def fetch_price(key): return 3\n{example}asyncio.run(main())"
+    assert run_example(tmp_path, "python", source, **use_built_package(tmp_path, "python")) == "3\n"
+
+
+def test_no_example_of_the_page_is_left_out():
+    headings = ["Cache", "Values", "Messages", "Current", "Test your code", "Forks and asyncio"]
+    for language in FILES:
+        assert blocks(PAGE, language) == [block for each in headings for block in blocks(section(each), language)]
 
 
 @pytest.mark.parametrize("page", ["README.md", "overlay-daemon/docs/messages.md", "overlay-daemon/docs/values.md"])
@@ -129,26 +150,48 @@ def clone(tmp_path):
     return clone
 
 
-@pytest.mark.parametrize("source", ["path", "git"])
-def test_pip_installs_from_a_clone(tmp_path, clone, source):
-    from_git = 'pip install "git+file://$CLONE#subdirectory=overlay-daemon/sdk/python"'
-    install = install_commands("pip") if source == "path" else from_git
-    shell(tmp_path, f"{sys.executable} -m venv venv && . venv/bin/activate\n{install}", CLONE=clone)
-    shutil.rmtree(clone)
-    assert run_example(tmp_path, "python", blocks(PAGE, "python")[0], "venv/bin/python") == "orders.new 7\n"
+VENV = f"{sys.executable} -m venv venv && . venv/bin/activate"
+# For each language: how a project begins, the files that list its dependencies, and the step that installs them.
+PROJECTS = {
+    "python": (VENV, ["requirements.txt"], f"{VENV} && pip install -r requirements.txt"),
+    "js": ("echo {} > package.json", ["package.json", "package-lock.json"], "npm ci"),
+    "go": ("go mod init example.org/app", ["go.mod"], "go mod download"),
+}
 
 
-def test_npm_installs_from_a_clone_with_types(tmp_path, clone):
+@pytest.mark.parametrize("language", FILES)
+def test_a_project_builds_elsewhere_without_the_clone(tmp_path, clone, language):
+    """As a Docker build does, it copies only `third_party` and the lists of dependencies, and has no cache of npm."""
+    begin, manifests, install = PROJECTS[language]
     project = tmp_path / "project"
     project.mkdir()
-    shell(project, f"echo {{}} > package.json\n{install_commands('npm')}", CLONE=clone)
-    # The types must be complete without those of Node.js, and without the parts that are marked as internal.
-    (project / "typed.mts").write_text(
-        'import { Client } from "@rustyonions/overlay";\n'
-        'export const price: number = await new Client().cache("a", (key) => key.length).get("tea");\n'
-    )
-    shell(
-        project, f"{clone}/overlay-daemon/sdk/node/node_modules/.bin/tsc --strict --noEmit --module nodenext typed.mts"
-    )
+    shell(project, f"{begin}\n{install_commands(language)}", CLONE=clone)
+
+    image = tmp_path / "image"
+    shutil.copytree(project / "third_party", image / "third_party")
+    for manifest in manifests:
+        shutil.copy(project / manifest, image)
+    for folder in [clone, project]:
+        shutil.rmtree(folder)
+    shell(image, install, npm_config_cache=tmp_path / "npm")
+    assert run_example(image, language, program(language, "Cache"), "venv/bin/python") == "3 4\n"
+
+
+def test_pip_installs_from_git(tmp_path, clone):
+    shell(tmp_path, f'{VENV} && pip install "git+file://{clone}#subdirectory=overlay-daemon/sdk/python"')
     shutil.rmtree(clone)
-    assert run_example(project, "js", blocks(PAGE, "js")[0]) == "orders.new 7\n"
+    assert run_example(tmp_path, "python", program("python", "Cache"), "venv/bin/python") == "3 4\n"
+
+
+def test_the_package_for_node_has_complete_types(tmp_path, clone):
+    project = tmp_path / "project"
+    project.mkdir()
+    shell(project, f"echo {{}} > package.json\n{install_commands('js')}", CLONE=clone)
+    # The types must be complete without those of Node.js, and without the parts that are marked as internal.
+    for file in ["typed.mts", "typed.cts"]:
+        (project / file).write_text(
+            'import { Client } from "@rustyonions/overlay";\n'
+            'export const price: Promise<number> = new Client().cache("a", (key) => key.length).get("tea");\n'
+        )
+    compiler = clone / "overlay-daemon/sdk/node/node_modules/.bin/tsc"
+    shell(project, f"{compiler} --strict --noEmit --module node16 typed.mts typed.cts")

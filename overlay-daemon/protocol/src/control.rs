@@ -285,9 +285,6 @@ impl LastMessage {
     #[doc(hidden)]
     #[must_use]
     pub fn skip(self, count: u64) -> Self {
-        if count == 0 {
-            return self;
-        }
         let last_accepted = self.id.last_accepted().unwrap_or(self.number);
         Self { number: self.number + count, id: MessageId::given_up(last_accepted) }
     }

@@ -188,6 +188,14 @@ impl Envelope {
         ]))
     }
 
+    /// How many numbers right before it its publisher has given up. Nobody is owed those messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skips(&self) -> u32 {
+        let Some(accepted) = self.previous.last_accepted() else { return 0 };
+        u32::try_from(self.number.saturating_sub(accepted).saturating_sub(1)).unwrap_or(u32::MAX)
+    }
+
     /// How many chunks its payload travels in; 0 if it travels whole.
     #[must_use]
     pub fn chunk_count(&self) -> u32 {

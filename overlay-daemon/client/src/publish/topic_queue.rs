@@ -123,7 +123,7 @@ pub(super) enum Load {
 
 #[derive(Debug, Default)]
 pub(super) struct TopicQueue {
-    /// `None` until the first message.
+    /// `None` until a message is sent, and again if that is given up before any was accepted.
     nonce: Option<PublisherNonce>,
     /// What the next message follows. `None` until one is accepted.
     last: Option<LastMessage>,

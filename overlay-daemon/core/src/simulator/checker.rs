@@ -339,6 +339,7 @@ impl Checker {
         }
         if truth.settled_at == now {
             self.settled_at = now;
+            self.overtaking_topics.clear();
         }
         while let Some(&index) = truth.accepted.get(self.checked) {
             let message = &truth.messages[index];

@@ -16,7 +16,7 @@ pub(super) struct Coverage {
     /// Old messages that a new subscription must not get, and did not.
     pub(super) history: u64,
     pub(super) resumptions: u64,
-    /// Messages that came after their subscription had had more flows than its table holds.
+    /// Messages whose flow a full table may have evicted.
     pub(super) beyond_full_table: u64,
     /// Moments at which the applications of a sidecar had to share one feed.
     pub(super) shared_feeds: u64,

@@ -59,6 +59,7 @@ fn item_of(message: &Message, is_repeat: bool) -> Item<MessageIndex> {
         publisher: message.envelope.publisher,
         topic: message.envelope.topic.clone(),
         number: message.envelope.number,
+        skips: message.envelope.skips(),
         serial: message.serial,
         is_repeat,
         body: index_of(&message.payload),

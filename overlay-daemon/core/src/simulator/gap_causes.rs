@@ -27,7 +27,7 @@ pub(super) struct Circumstances<'a> {
 pub(super) enum GapCause {
     /// It lacks a message that the mesh may be unable to deliver.
     Lost,
-    /// A publisher has given up a message, and has skipped its number.
+    /// A publisher has given up a message, which may arrive after its next one.
     GivenUp,
     /// A publisher has moved across a cut. Its messages may come too late, or a second time.
     Moved,
@@ -46,9 +46,10 @@ impl GroundTruth {
         let has_given_up = self.given_up_at.iter().any(|(topic, at)| (gap.concerns)(topic) && *at >= gap.since);
         let mut moves = self.moves.iter().filter(|moved| (gap.concerns)(moved.topic) && moved.at >= gap.since);
         let has_moved = moves.any(|moved| self.crosses_cut(moved));
-        let ends = self.ends.iter().filter(|at| **at >= gap.since).count();
+        let crashes = self.crashes.iter().filter(|at| **at >= gap.since).count();
+        let has_ended = self.ended_at.is_some_and(|at| at >= gap.since);
         let was_troubled = self.troubled_at.is_some_and(|at| at >= gap.since);
-        let has_unheard_end = ends >= 2 || (ends == 1 && was_troubled);
+        let has_unheard_end = crashes >= 2 || (has_ended && was_troubled);
         let causes = [
             (gap.lacks_lost_message, GapCause::Lost),
             (has_given_up, GapCause::GivenUp),

@@ -88,7 +88,7 @@ pub(super) struct GroundTruth {
     /// The holders of each message that a daemon has accepted. The answer may still be on its way to the publisher.
     holders: BTreeMap<MessageId, ProcessSet>,
     pub(super) moves: Vec<PublisherMove>,
-    /// When a publisher last gave up a message that a daemon may have accepted, by topic.
+    /// When a publisher last skipped the number of a message that it had given up, by topic.
     pub(super) given_up_at: BTreeMap<&'static str, u64>,
 
     /// The processes that run.
@@ -125,8 +125,10 @@ pub(super) struct GroundTruth {
     pub(super) settled_at: u64,
     /// When each daemon that has thawed was frozen.
     pub(super) freezes: Vec<Range<u64>>,
-    /// When each process ended.
-    pub(super) ends: Vec<u64>,
+    /// When a process last ended.
+    pub(super) ended_at: Option<u64>,
+    /// When each process crashed.
+    pub(super) crashes: Vec<u64>,
     /// The last time at which a daemon was cut off, or two were down.
     pub(super) troubled_at: Option<u64>,
     /// When each cut began that was not the first of its disturbance.
@@ -167,7 +169,8 @@ impl GroundTruth {
             two_down_since: None,
             settled_at: 0,
             freezes: Vec::new(),
-            ends: Vec::new(),
+            ended_at: None,
+            crashes: Vec::new(),
             troubled_at: None,
             further_cuts: Vec::new(),
             congested_hops: 1,
@@ -210,7 +213,10 @@ impl GroundTruth {
     }
 
     pub(super) fn handle_end(&mut self, daemon: Host, now: u64) {
-        self.ends.push(now);
+        self.ended_at = Some(now);
+        if !self.latest_process[daemon].overlaps(self.drained) {
+            self.crashes.push(now);
+        }
         self.living = self.living.without(self.latest_process[daemon]);
         let was_cut_off = |survivor| (0..MAX_DAEMONS).any(|other| self.was_unreachable(other, survivor));
         if self.living.is_single() && self.hosts_of(self.living).any(was_cut_off) {

@@ -208,13 +208,11 @@ impl Publisher {
     /// Goes on after it has given up messages that may have been accepted.
     fn skip_numbers(&mut self, given_up: usize, network: &mut Network, truth: &mut GroundTruth) {
         trace!(network, "publisher {:x} gives up {given_up} messages on {}", self.nonce, self.topic);
-        truth.handle_given_up(self.topic, network.now);
         self.connection.end_stream(network);
         self.stream = Stream::Closed;
-        match self.last {
-            Some(last) => self.last = Some(last.skip(given_up as u64)),
-            None => self.take_new_nonce(network),
-        }
+        let Some(last) = self.last else { return self.take_new_nonce(network) };
+        self.last = Some(last.skip(given_up as u64));
+        truth.handle_given_up(self.topic, network.now);
     }
 
     /// The daemon has rejected a message or the stream, or has ended the stream.

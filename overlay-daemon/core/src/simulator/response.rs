@@ -1,7 +1,7 @@
 //! Within one subscription, an application gets each message once, and the accepted messages of one sender in order. Over
 //! HTTP, a subscription is one response, however often the sidecar changes its feed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::ground_truth::{GroundTruth, MessageIndex};
 use super::process_set::ProcessSet;
@@ -21,8 +21,10 @@ pub(super) struct Response {
     arrivals: BTreeMap<MessageIndex, Arrival>,
     /// The newest message of each sender.
     newest: BTreeMap<u64, MessageIndex>,
-    /// The nonces of its messages. Each has one topic.
-    flows: BTreeSet<u64>,
+    /// The nonces of its messages, the one that came last at the end. Each has one topic.
+    flows: Vec<u64>,
+    /// The flows that the table may have evicted, each with its newest message until then.
+    forgotten: BTreeMap<u64, MessageIndex>,
     /// The size of the subscriber's table of flows.
     max_flows: usize,
     /// Whether the application has paused, so that its messages may have waited for any time.
@@ -34,7 +36,8 @@ impl Response {
         Self {
             arrivals: BTreeMap::new(),
             newest: BTreeMap::new(),
-            flows: BTreeSet::new(),
+            flows: Vec::new(),
+            forgotten: BTreeMap::new(),
             max_flows,
             has_paused: false,
         }
@@ -54,9 +57,14 @@ impl Response {
     ) -> Result<(), String> {
         let message = &truth.messages[index];
         // Beyond a full table, a subscriber can't recognise a message. That is a limit of the promise.
-        let has_full_table = self.flows.len() > self.max_flows;
-        self.flows.insert(message.publisher);
-        truth.coverage.beyond_full_table += u64::from(has_full_table);
+        let later_flows = self.flows.iter().rev().position(|flow| *flow == message.publisher);
+        if later_flows.is_some_and(|later_flows| later_flows >= self.max_flows) {
+            self.forgotten.insert(message.publisher, self.newest[&message.sender]);
+        }
+        let has_full_table = self.forgotten.get(&message.publisher).is_some_and(|newest| index <= *newest);
+        self.flows.retain(|flow| *flow != message.publisher);
+        self.flows.push(message.publisher);
+        truth.coverage.beyond_full_table += u64::from(self.forgotten.contains_key(&message.publisher));
 
         if let Some(first) = self.arrivals.insert(index, arrival) {
             let is_excused = has_full_table && !self.is_logged_twice(first, arrival, truth);

@@ -36,7 +36,7 @@ impl Tables {
     pub(super) fn draw(random: &mut Random) -> Self {
         let mut tables = Self::draw_harmless(random);
         if random.one_in(4) {
-            tables.subscriber.origins = random.pick(&[2, 4]);
+            tables.subscriber.origins = random.pick(&[2, 4, 8]);
         }
         if random.one_in(4) {
             tables.daemon_flows = Some(random.pick(&[2, 8]));

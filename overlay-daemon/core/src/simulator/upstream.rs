@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::{Arc, Mutex, Weak};
 
-use overlay_protocol::feeds::{self, End, FeedRequest, SharedBuffer, Topics, Turn};
+use overlay_protocol::feeds::{self, End, FeedRequest, ReplayTurn, SharedBuffer, Topics};
 use overlay_sync::ByteCounter;
 
 use super::clock::Clock;
@@ -54,7 +54,7 @@ struct Receiver {
     shared: Weak<SharedFeed>,
     is_live: bool,
     /// None while it waits for a session.
-    turn: Option<Turn>,
+    turn: Option<ReplayTurn>,
     /// Whether its first attempt has failed, or could not be made at once.
     is_delayed: bool,
 }
@@ -162,7 +162,7 @@ impl Upstream {
         let is_live = false;
         while self.lacks_sessions() && self.has_free_session(is_live) {
             let oldest = self.receivers.values_mut().find(|receiver| receiver.turn.is_none()).unwrap();
-            oldest.turn = Some(Turn::default());
+            oldest.turn = Some(ReplayTurn::default());
         }
     }
 
@@ -276,7 +276,7 @@ impl feeds::Feeds for SharedFeeds<'_> {
         let number = upstream.open_feed(&topics, start, self.time, self.now);
         let replay_from = (!is_live).then_some(position);
         let shared = Arc::new(SharedFeed { number, topics, replay_from, buffer: Mutex::new(buffer) });
-        let turn = has_session.then(Turn::default);
+        let turn = has_session.then(ReplayTurn::default);
         upstream
             .receivers
             .insert(number, Receiver { shared: Arc::downgrade(&shared), is_live, turn, is_delayed: false });

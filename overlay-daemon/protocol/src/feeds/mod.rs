@@ -26,4 +26,4 @@ pub use shared_buffer::{End, MIN_BYTES, SharedBuffer};
 pub use shell::{Feed, FeedRequest, Feeds};
 pub use subscription::{Next, Subscription};
 pub use topics::Topics;
-pub use turn::Turn;
+pub use turn::ReplayTurn;

@@ -21,8 +21,8 @@ pub(super) type Place<F> = (Arc<F>, JoinPoint);
 pub(super) enum Occasion {
     /// It begins, and so may get messages from a little before its start.
     Beginning,
-    /// It has lost its feed, and has this doubt, if any.
-    LostFeed(Option<Doubt>),
+    /// It has lost its feed.
+    LostFeed,
 }
 
 /// The feeds that one subscription may use, at one moment.
@@ -55,11 +55,16 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
         Ok(newest)
     }
 
-    /// A feed that has everything from `start` on.
+    /// A feed that has everything from `start` on. `doubt` is that of the subscription, if it has one.
     ///
     /// Once the token's feeds take a quarter of the sessions, a new replay asks for the topics of all, so that others can
     /// share it. From three quarters on, subscriptions without counts share replays even if that repeats messages.
-    pub(super) fn replay(&mut self, mut start: Start, occasion: Occasion) -> Result<Place<F>, F::Error> {
+    pub(super) fn replay(
+        &mut self,
+        mut start: Start,
+        occasion: Occasion,
+        doubt: Option<Doubt>,
+    ) -> Result<Place<F>, F::Error> {
         let feeds = self.shared();
         let sessions = self.feeds.sizes().sessions;
         let is_crowded = feeds.len() >= sessions / 4;
@@ -88,11 +93,7 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
         } else {
             self.interest.union(std::iter::empty())
         };
-        let doubt = match occasion {
-            Occasion::LostFeed(Some(doubt)) => doubt,
-            Occasion::LostFeed(None) | Occasion::Beginning => self.doubt(Cause::Behind),
-        };
-        self.open(topics, start, doubt)
+        self.open(topics, start, doubt.unwrap_or_else(|| self.doubt(Cause::Behind)))
     }
 
     /// The newest of these feeds that suits a subscription at `position`, and in which `seek` finds a place.

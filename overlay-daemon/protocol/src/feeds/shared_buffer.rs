@@ -168,7 +168,12 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         }
     }
 
-    /// Whether a reader waits for more.
+    /// Whether this reader has read everything, and waits for more.
+    pub(super) fn waits(&self, id: u64) -> bool {
+        self.waiters.get(&id).is_some_and(|waiter| waiter.next.is_none())
+    }
+
+    /// Whether any reader waits for more.
     #[must_use]
     pub fn has_demand(&self) -> bool {
         self.waiters.values().any(|waiter| waiter.next.is_none())
@@ -197,7 +202,15 @@ mod tests {
     fn push(buffer: &mut Buffer, topic: &str, number: u8) -> Polled {
         let publisher = PublisherId([1; 16]);
         let topic = topic.parse().unwrap();
-        let item = Item::Message { publisher, topic, number: number.into(), serial: None, is_repeat: false, body: () };
+        let item = Item::Message {
+            publisher,
+            topic,
+            number: number.into(),
+            serial: None,
+            skips: 0,
+            is_repeat: false,
+            body: (),
+        };
         buffer.advance(Some((item.clone(), 0)), after(number), Some(DOUBT), 100);
         Poll::Ready(Ok(Some(item)))
     }

@@ -63,7 +63,7 @@ impl<F: Feed> Subscription<F> {
             let point = feed.buffer().seek_start(&interest.topics, unix_ms);
             (feed, point)
         } else {
-            registry.replay(start, Occasion::Beginning)?
+            registry.replay(start, Occasion::Beginning, None)?
         };
         let reader = Reader::new(point, max_flows, unix_ms);
         let move_at = Some(time.now.after(MOVE_INTERVAL_MS));
@@ -139,7 +139,7 @@ impl<F: Feed> Subscription<F> {
                 Err(End::Failed(error)) => return Poll::Ready(Err(error)),
                 Err(End::Evicted | End::Panicked) => {
                     let doubt_before = self.doubt();
-                    self.replay(Occasion::LostFeed(doubt_before), feeds, time)?;
+                    self.replay(Occasion::LostFeed, feeds, time)?;
                     if self.doubt().map(|doubt| doubt.cause) != doubt_before.map(|doubt| doubt.cause) {
                         return Poll::Ready(Ok(Next::Doubt));
                     }
@@ -160,7 +160,7 @@ impl<F: Feed> Subscription<F> {
 
     fn replay(&mut self, occasion: Occasion, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<(), F::Error> {
         let mut registry = Registry { feeds, interest: &self.interest, unix_ms: time.unix_ms };
-        let (feed, point) = registry.replay(Start::After(self.position()), occasion)?;
+        let (feed, point) = registry.replay(Start::After(self.position()), occasion, self.reader.doubt())?;
         self.reader.resume(point, time.unix_ms);
         self.join(feed);
         self.move_at.get_or_insert(time.now.after(MOVE_INTERVAL_MS));
@@ -194,8 +194,10 @@ impl<F: Feed> Subscription<F> {
         if Arc::ptr_eq(&live, &self.feed) {
             return;
         }
+        let has_read_all = self.feed.buffer().waits(self.id);
         self.feed.buffer().stop_waiting(self.id, &mut self.reader);
-        let is_quiet = self.waiting_since.is_some_and(|since| time.now.since(since) >= MOVE_INTERVAL_MS);
+        let is_quiet =
+            has_read_all && self.waiting_since.is_some_and(|since| time.now.since(since) >= MOVE_INTERVAL_MS);
         let wants = |topic: &_| self.interest.topics.contains(topic);
         let mut buffer = live.buffer();
         buffer.expire(time.unix_ms);

@@ -11,12 +11,12 @@ const TURN_MS: u64 = 5_000;
 /// A replay that is still reading the daemon's log keeps its session. Its position may be only a time, from which it would
 /// have to begin again in each turn.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub struct ReplayTurn {
     caught_up_at: Option<Millis>,
     unread_since: Option<Millis>,
 }
 
-impl Turn {
+impl ReplayTurn {
     /// The replay has read the whole log of its daemon.
     pub fn handle_caught_up(&mut self, now: Millis) {
         self.caught_up_at.get_or_insert(now);

@@ -2,16 +2,12 @@
 //! which is called a *feed*. A [`Buffer`] keeps the last events of a feed, and finds the place at which a reader can
 //! join it without missing anything.
 //!
-//! A reader with counts joins by one rule, whether it resumes or moves from another feed. It joins at the last place
-//! before which it has had everything, and only if the feed knows all origins of its position.
+//! A reader with counts joins by one rule, whether it resumes or moves from another feed: at the last place before which
+//! it has had everything, and only if the feed knows all origins of its position. `docs/completeness.md` has the argument
+//! and an example.
 //!
-//! For example, a reader resumes with the counts A = 7, B = 2. The buffer has A6, B2, B3, A7. The reader joins after
-//! B2, the last place up to which its counts cover everything. It then gets B3, and skips A7. If its counts also listed
-//! C, the feed's daemon might never have heard of C, and would report none of its losses. So the reader gets a feed of its
-//! own, whose daemon judges that origin.
-//!
-//! If A7 had overtaken A6, it would have come without its number, and the reader could not tell that it has had it. Such
-//! a reader does not join, or leaves when A7 comes. It too gets a feed of its own, whose daemon knows all numbers.
+//! A message that has overtaken another comes without its number. A reader that is ahead of the feed can't tell whether it
+//! has had such a message. So it does not join, or leaves when one comes, and asks a daemon, which knows all numbers.
 //!
 //! Times are milliseconds since 1970.
 
@@ -51,6 +47,8 @@ pub enum Item<T> {
         topic: Topic,
         /// Its number among this publisher's messages on this topic.
         number: u64,
+        /// See [`Envelope::skips`](crate::message::Envelope::skips).
+        skips: u32,
         /// See [`super::Message::serial`].
         serial: Option<Serial>,
         /// Whether the feed has had it, or a gap for it, before. A reader that joined later may still lack it.
@@ -84,7 +82,7 @@ pub(super) struct FeedState {
     pub(super) doubt: Option<Doubt>,
     /// See [`Buffer::set_daemon`].
     pub(super) daemon: Option<Incarnation>,
-    /// Whether a gap has come since the last message. A reader that names only that message has not had the gap.
+    /// Whether a reader that has had the last message may still lack a gap that the feed has had.
     follows_gap: bool,
 }
 
@@ -137,7 +135,7 @@ pub(super) struct Entry<T> {
     pub(super) item: Option<Item<T>>,
     /// The place of its message, if it has one.
     pub(super) record: Option<Arc<FlowRecord>>,
-    /// For a repeat, the index of the entry that had its message, or 0 if the buffer has none.
+    /// For a repeat, the lowest index that the first copy can have had.
     pub(super) repeats: Option<u64>,
     /// The state right after it.
     pub(super) state: Arc<FeedState>,
@@ -230,8 +228,9 @@ impl<T> Buffer<T> {
         let before = &self.head.state;
         let follows_gap = match &item {
             Some(Item::Gap { .. }) => true,
-            Some(Item::Message { .. }) => false,
-            None => before.follows_gap,
+            // A session begins with the gaps for all that is gone, also for what follows its first messages in the log.
+            Some(Item::Message { .. }) if self.daemon.is_some() || position.counts.is_none() => false,
+            Some(Item::Message { .. }) | None => before.follows_gap,
         };
         let has_moved = position.last != before.position.last
             || position.counts != before.position.counts
@@ -267,12 +266,12 @@ impl<T> Buffer<T> {
 
     /// The record of an item that has brought the feed to its head. None for a gap.
     fn record(&self, item: &Item<T>, now: u64) -> Option<Arc<FlowRecord>> {
-        let Item::Message { publisher, ref topic, number, serial, .. } = *item else { return None };
+        let Item::Message { publisher, ref topic, number, skips, serial, .. } = *item else { return None };
         let is_counted = self.head.state.position.counts.is_some();
-        Some(FlowRecord::new(FlowMessage { publisher, topic, number, serial, is_counted }, now, &self.counter))
+        Some(FlowRecord::new(FlowMessage { publisher, topic, number, skips, serial, is_counted }, now, &self.counter))
     }
 
-    /// The index of the last entry with the same number in the same flow, or 0.
+    /// The index of the entry that has the first copy of a repeat. If that is evicted, any index is possible.
     fn index_of(&self, record: &FlowRecord) -> u64 {
         let is_same =
             |other: &FlowRecord| other.message().number == record.message().number && other.key() == record.key();

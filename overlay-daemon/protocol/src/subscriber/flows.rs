@@ -31,6 +31,8 @@ pub(super) struct FlowMessage<'a> {
     pub(super) topic: &'a Topic,
     /// The number that its publisher gave it.
     pub(super) number: u64,
+    /// See [`Envelope::skips`](crate::message::Envelope::skips).
+    pub(super) skips: u32,
     /// The number that its origin gave it, if the daemon has sent that.
     pub(super) serial: Option<Serial>,
     /// Whether the subscription's position has counts. Without them, resuming brings old messages as a matter of
@@ -41,7 +43,7 @@ pub(super) struct FlowMessage<'a> {
 /// What a subscription has had of one flow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flow {
-    /// Every number from this one up to `last` was delivered or reported.
+    /// Every number from this one up to `last` was delivered, reported, or given up by its publisher.
     pub(super) complete_from: u64,
     pub(super) last: u64,
     /// The origin that counted `last`, if that is known.
@@ -68,8 +70,9 @@ impl Flow {
     }
 
     /// Notes a further message, and returns how it follows those before it. `restarted` is from [`Self::begin`].
-    pub(super) fn advance(&mut self, restarted: Self, is_counted: bool) -> Novelty {
-        let number = restarted.last;
+    pub(super) fn advance(&mut self, restarted: Self, message: FlowMessage<'_>) -> Novelty {
+        let FlowMessage { number, skips, is_counted, .. } = message;
+        let last_owed = number.saturating_sub(1).saturating_sub(skips.into());
         if number < self.complete_from && is_counted {
             // It was neither delivered nor reported, and delivering it now would break the publisher's order. This one
             // gap stands for all earlier messages.
@@ -77,28 +80,28 @@ impl Flow {
             Novelty::Gap(0)
         } else if number <= self.last {
             Novelty::Repeated
-        } else if number - 1 == self.last {
+        } else if last_owed <= self.last {
             *self = Self { complete_from: self.complete_from, ..restarted };
             Novelty::New
         } else if self.follows_gap {
             *self = restarted;
             Novelty::New
         } else {
-            let lost = self.lost_before(&restarted);
+            let lost = self.lost_before(&restarted, last_owed);
             self.last = number - 1;
             Novelty::Gap(lost)
         }
     }
 
-    /// How many messages are certainly lost between `last` and a later message.
-    fn lost_before(&self, next: &Self) -> u32 {
+    /// How many messages are certainly lost between `last` and a later message, up to the number `last_owed`.
+    fn lost_before(&self, next: &Self, last_owed: u64) -> u32 {
         // A daemon that was frozen publishes what the publisher has long since repeated elsewhere. The messages between
         // that one and the next may have been delivered before the subscription resumed.
         let has_moved = self.origin.zip(next.origin).is_some_and(|(before, after)| before != after);
         if has_moved || !self.are_skips_losses {
             return 0;
         }
-        u32::try_from(next.last - self.last - 1).unwrap_or(u32::MAX)
+        u32::try_from(last_owed - self.last).unwrap_or(u32::MAX)
     }
 }
 
@@ -142,7 +145,7 @@ impl Flows {
         let key = (message.publisher, message.topic.clone());
         let restarted = Flow::begin(message, self.was_current, now);
         if let Some(flow) = self.flows.get_mut(&key) {
-            return flow.advance(restarted, message.is_counted);
+            return flow.advance(restarted, message);
         }
         self.flows.put(key, restarted);
         self.bytes += flow_bytes(message.topic);

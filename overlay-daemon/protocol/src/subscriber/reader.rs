@@ -11,7 +11,7 @@ use super::doubt::Doubt;
 use super::flows::Novelty;
 use super::position::Position;
 use super::reader_flows::ReaderFlows;
-use crate::counts::{Cause, Counts, Serial};
+use crate::counts::{Cause, Counts};
 use crate::identity::Topic;
 
 /// A reader whose next item has waited for longer than this is behind.
@@ -58,8 +58,10 @@ impl Reader {
         self.update_doubt();
     }
 
-    /// Moves to the buffer of a live feed, if that misses and repeats nothing on the topics that it `wants`, and returns
-    /// whether it did. A reader that is current waits until the live feed is too. `is_quiet` says that its present feed has brought nothing for a while.
+    /// Moves to the buffer of a live feed, if that misses and repeats nothing on the topics that it `wants`. Returns
+    /// whether it did. A reader that is current waits until the live feed is too.
+    ///
+    /// `is_quiet` says that its present feed has brought nothing for a while.
     pub fn move_to<T>(&mut self, live: &Buffer<T>, wants: impl Fn(&Topic) -> bool, is_quiet: bool) -> bool {
         if self.doubt.is_none() && live.doubt().is_some() {
             return false;
@@ -74,10 +76,10 @@ impl Reader {
         true
     }
 
-    /// Its position, without an origin that no other feed needs to know.
+    /// Its position, without the daemon that serves it if that has accepted nothing.
     ///
-    /// A daemon lists itself even if it has accepted nothing, so that a position always names a member of its mesh. No
-    /// other daemon lists it then. While it serves the reader, any other origin shows that a feed is of the same mesh.
+    /// A daemon always lists itself, so that a position names some member of its mesh. Other daemons list it only once it
+    /// has accepted a message, so their feeds would never seem to know it. Any other origin serves the same purpose.
     fn judged_position(&self) -> Position {
         let mut position = self.position();
         if let Some(daemon) = self.point.cursor.state.daemon
@@ -144,11 +146,15 @@ impl Reader {
         if point.unix_ms < feed.unix_ms {
             point.unix_ms = 0;
         }
-        // The feed has listed each of these origins. If it no longer does, it will never reach their counts.
-        let has_read_backlog = point.cursor.index >= point.head_index;
-        let may_reach = |counts: &Counts, serial: Serial| !has_read_backlog || counts.lists(serial.origin);
-        let is_ahead = |counts: &Counts, serial| !counts.covers(serial) && may_reach(counts, serial);
-        point.covered.retain(|serial| feed.counts.as_ref().is_some_and(|counts| is_ahead(counts, serial)));
+        let Some(feed_counts) = &feed.counts else {
+            point.covered = Counts::default();
+            return;
+        };
+        point.covered.retain(|serial| !feed_counts.covers(serial));
+        // The feed had listed each of these origins when the reader joined. It will never reach one that it has dropped.
+        if point.cursor.index >= point.head_index {
+            point.covered.retain(|serial| feed_counts.lists(serial.origin));
+        }
     }
 
     /// Skips to the next item for the topics that it `wants`, so that its first position and doubt are up to date.
@@ -213,6 +219,12 @@ impl Reader {
                 // A reader that is ahead of this feed may have had from another one what this one has missed.
                 let missed = if self.point.covered.is_empty() { *missed } else { 0 };
                 Some(Item::Gap { missed, topic: topic.clone() })
+            }
+            // It may or may not have had this repeat, so only a gap is safe.
+            Some(Item::Message { topic, is_repeat: true, .. })
+                if entry.record.as_ref().is_some_and(|record| self.flows.may_have_evicted(record)) =>
+            {
+                Some(Item::Gap { missed: 0, topic: Some(topic.clone()) })
             }
             Some(message @ Item::Message { topic, .. }) => {
                 match entry.record.as_ref().map_or(Novelty::New, |record| self.flows.insert(record, counter)) {

@@ -31,6 +31,7 @@ pub(super) struct FlowRecord {
     publisher: PublisherId,
     topic: Topic,
     number: u64,
+    skips: u32,
     serial: Option<Serial>,
     is_counted: bool,
     received_at: u64,
@@ -40,9 +41,9 @@ pub(super) struct FlowRecord {
 
 impl FlowRecord {
     pub(super) fn new(message: FlowMessage<'_>, received_at: u64, counter: &ByteCounter) -> Arc<Self> {
-        let FlowMessage { publisher, topic, number, serial, is_counted } = message;
+        let FlowMessage { publisher, topic, number, skips, serial, is_counted } = message;
         let _memory = counter.count(RECORD_BYTES + topic.as_str().len());
-        Arc::new(Self { publisher, topic: topic.clone(), number, serial, is_counted, received_at, _memory })
+        Arc::new(Self { publisher, topic: topic.clone(), number, skips, serial, is_counted, received_at, _memory })
     }
 
     pub(super) fn topic(&self) -> &Topic {
@@ -50,8 +51,8 @@ impl FlowRecord {
     }
 
     pub(super) fn message(&self) -> FlowMessage<'_> {
-        let Self { publisher, number, serial, is_counted, .. } = *self;
-        FlowMessage { publisher, topic: &self.topic, number, serial, is_counted }
+        let Self { publisher, number, skips, serial, is_counted, .. } = *self;
+        FlowMessage { publisher, topic: &self.topic, number, skips, serial, is_counted }
     }
 
     pub(super) fn key(&self) -> (&[u8; 16], &Topic) {
@@ -109,11 +110,12 @@ pub(super) struct ReaderFlows {
     uses: u32,
     known_since: u64,
     was_current: bool,
+    has_evicted: bool,
 }
 
 impl ReaderFlows {
     pub(super) fn new(capacity: usize, now: u64) -> Self {
-        Self { slots: Vec::new(), capacity, uses: 0, known_since: now, was_current: false }
+        Self { slots: Vec::new(), capacity, uses: 0, known_since: now, was_current: false, has_evicted: false }
     }
 
     /// The memory that it shares with no other reader, with an eighth for the allocator's rounding.
@@ -130,6 +132,11 @@ impl ReaderFlows {
     pub(super) fn can_judge(&self, record: &FlowRecord) -> bool {
         let found = self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key());
         found.is_ok_and(|index| record.number >= self.slots[index].flow().complete_from)
+    }
+
+    /// Whether the reader may have had the flow of a message, and have forgotten it.
+    pub(super) fn may_have_evicted(&self, record: &FlowRecord) -> bool {
+        self.has_evicted && self.slots.binary_search_by_key(&record.key(), |slot| slot.last.key()).is_err()
     }
 
     /// Notes that the reader is current.
@@ -159,7 +166,7 @@ impl ReaderFlows {
             }
         };
         let mut flow = slot.flow();
-        let novelty = flow.advance(restarted, record.is_counted);
+        let novelty = flow.advance(restarted, record.message());
         let last = if novelty == Novelty::New {
             Arc::clone(record)
         } else if flow.last == slot.last.number {
@@ -188,6 +195,7 @@ impl ReaderFlows {
     }
 
     fn evict_excess(&mut self) {
+        self.has_evicted = true;
         let uses = self.uses;
         let age = |slot: &Slot| uses.wrapping_sub(slot.used_at);
         let mut ages: Vec<u32> = self.slots.iter().map(age).collect();

@@ -123,6 +123,7 @@ pub struct SubscriptionState {
     inexact_session_ended_at: Option<Millis>,
     /// What was received and not handed out yet. It has one entry at most, since the caller polls after each event.
     pending: VecDeque<Received>,
+    /// See [`Self::take_repeat`].
     repeat: Option<Message>,
 }
 
@@ -471,6 +472,7 @@ impl SubscriptionState {
             publisher: envelope.publisher,
             topic: &envelope.topic,
             number: envelope.number,
+            skips: envelope.skips(),
             serial: message.serial,
             is_counted: self.position.counts.is_some(),
         };

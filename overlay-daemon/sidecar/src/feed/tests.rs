@@ -119,6 +119,15 @@ async fn a_reader_resumes_after_a_panic_of_its_feed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn without_a_daemon_a_reader_begins_disconnected() {
+    let Test { feeds, listener, tasks: _tasks, _folder } = Test::new();
+    drop(listener);
+    let reader = Reader::open(feeds, token().await, topics("news"), Start::Now).await.unwrap();
+    assert!(reader.is_replaying());
+    assert_eq!(reader.doubt().map(|doubt| doubt.cause), Some(Cause::Disconnected));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_quiet_reader_is_woken_only_while_there_is_a_newer_feed() {
     let mut test = Test::new();
     let mut reader = test.open("a", Start::Now).await;

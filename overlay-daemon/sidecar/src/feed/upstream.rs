@@ -11,7 +11,7 @@ use overlay_client::{
     Client, Event, ReceivedMessage, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update,
 };
 use overlay_protocol::counts::Cause;
-use overlay_protocol::feeds::{self, SharedBuffer, Topics, Turn};
+use overlay_protocol::feeds::{self, ReplayTurn, SharedBuffer, Topics};
 use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start, TableSizes};
 use overlay_protocol::time::Millis;
 use overlay_service::budget::{Budget, Priority};
@@ -101,7 +101,7 @@ impl Sessions {
     }
 
     /// Whether a replay must give up its session: another one waits for it, or its stalled readers hold scarce memory.
-    fn ends_turn(&self, turn: &Turn) -> bool {
+    fn ends_turn(&self, turn: &ReplayTurn) -> bool {
         let now = self.clock.now();
         let has_come = |at: Option<Millis>| at.is_some_and(|at| at <= now);
         let is_wanted = self.waiting_replays.load(Ordering::Relaxed) > 0;
@@ -345,7 +345,7 @@ impl Receiver {
 
     async fn receive(&self, mut subscription: Subscription) -> End {
         let mut renderer = Renderer::new(self.sessions.octet_stream);
-        let mut turn = Turn::default();
+        let mut turn = ReplayTurn::default();
         let mut burst_bytes = 0;
         let mut flows_memory = self.sessions.budget.count(0);
         loop {
@@ -379,7 +379,7 @@ impl Receiver {
     }
 
     /// Lets a replay wait until a reader wants more. Breaks if it must give up its session.
-    async fn wait_for_demand(&self, turn: &mut Turn) -> ControlFlow<()> {
+    async fn wait_for_demand(&self, turn: &mut ReplayTurn) -> ControlFlow<()> {
         loop {
             let has_demand = self.state.buffer().has_demand();
             if has_demand {
@@ -432,6 +432,7 @@ impl Receiver {
             publisher: envelope.publisher,
             topic: envelope.topic.clone(),
             number: envelope.number,
+            skips: envelope.skips(),
             serial: state.serial,
             is_repeat: state.repeat.is_some(),
             body: memory::guarded(body, counted),

@@ -175,11 +175,13 @@ impl Sequencer {
         let Content::Message { message, missed } = &mut entry.content else { return };
         let turn = self.buffer.turn(message, &cx.log, now);
         if let Turn::AfterMissing(count) = turn {
-            *missed = count;
+            *missed = count.saturating_sub(message.envelope.skips().into());
         }
         if matches!(turn, Turn::Late | Turn::AfterTooMany) {
             entry.disposition = Disposition::Late;
+            self.buffer.handle_late(message);
         } else {
+            entry.may_be_second_copy = self.buffer.may_be_second_copy(message);
             self.buffer.handle_delivery(message, turn, now);
         }
         for successor in self.buffer.successors(message) {

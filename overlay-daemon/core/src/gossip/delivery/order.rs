@@ -72,8 +72,10 @@ struct LastDelivered {
     number: u64,
     /// The number under which it was counted.
     serial: Serial,
-    /// The number of the last delivered message that a delivered one has named as its previous one, or 0.
+    /// The number of the last message that a delivered one has named as its previous one, or 0.
     followed: u64,
+    /// The number of the last message that was late, or 0.
+    refused: u64,
     delivered_at: Millis,
     /// A message that a delivery has skipped is too late if it was published before this time. Its number alone proves
     /// nothing, because a peer may have invented the message that skipped it.
@@ -81,16 +83,27 @@ struct LastDelivered {
 }
 
 impl LastDelivered {
-    /// Whether a message with an id that the log doesn't know was delivered or skipped already.
-    ///
-    /// A repeat looks new if it has waited in the socket of a frozen daemon, so its number decides. An invention that takes
-    /// a number, or skips some, is followed by nothing, and so makes no real message late. Neither does a chain of them while
-    /// the flow is busy: if the id of the previous message is still known, so is that of a repeat.
-    fn is_late(&self, message: &Message, log: &Log) -> bool {
-        let Envelope { number, previous, .. } = *message.envelope;
-        let is_passed = number <= self.followed && log.delivered_number(&previous).is_none();
-        let is_repeat = message.id == self.id || is_passed;
-        number <= self.number && (is_repeat || message.published_at < self.skipped_before)
+    /// Whether a message whose id the log doesn't know was delivered or skipped already. `follows_known` says whether the
+    /// log knows the id of its previous message.
+    fn is_late(&self, message: &Message, follows_known: bool) -> bool {
+        let was_skipped = message.published_at < self.skipped_before;
+        message.envelope.number <= self.number && (was_skipped || self.is_repeat(message, follows_known))
+    }
+
+    /// Whether a message was delivered so long ago that its id has expired. It looks new if it has waited in the socket of
+    /// a frozen daemon, so its number decides. But a peer may have invented the message that had this number.
+    fn is_repeat(&self, message: &Message, follows_known: bool) -> bool {
+        if message.id == self.id {
+            // Under the same number of its origin, it is an overtaker that the log has evicted, and that counts as new.
+            return message.label.serial != self.serial;
+        }
+        // Ids expire in order. So if that of the previous message is known, that of a repeat would be too.
+        if follows_known {
+            return false;
+        }
+        // Only a publisher that is still at a number sends a second message with it.
+        let number = message.envelope.number;
+        number <= self.followed && number != self.refused
     }
 }
 
@@ -129,6 +142,7 @@ pub(in crate::gossip) struct ReorderBuffer {
     flow_bytes: u64,
     flow_footprint: u64,
     max_flow_bytes: u64,
+    has_evicted_flows: bool,
     held: BTreeMap<FlowKey, HeldInFlow>,
     held_bytes_by_sender: BTreeMap<Incarnation, u64>,
     /// When a loss was last logged.
@@ -142,6 +156,7 @@ impl Default for ReorderBuffer {
             flow_bytes: 0,
             flow_footprint: 0,
             max_flow_bytes: MAX_FLOW_BYTES,
+            has_evicted_flows: false,
             held: BTreeMap::new(),
             held_bytes_by_sender: BTreeMap::new(),
             lost_at: None,
@@ -155,10 +170,11 @@ impl ReorderBuffer {
         let number = message.envelope.number;
         let previous = self.previous_id(message.tenant, &message.envelope);
         let last = self.flows.peek(&FlowKey::of(message));
-        if last.is_some_and(|last| last.is_late(message, log)) {
+        let previous_number = log.delivered_number(&previous);
+        if last.is_some_and(|last| last.is_late(message, previous_number.is_some())) {
             return Turn::Late;
         }
-        let previous_number = match (log.delivered_number(&previous), last) {
+        let previous_number = match (previous_number, last) {
             (Some(logged_number), _) => Some(logged_number),
             (None, Some(last)) if last.id == previous => Some(last.number),
             (None, _) if number == 1 => Some(0),
@@ -203,6 +219,18 @@ impl ReorderBuffer {
         self.flows.peek(&FlowKey::of(message)).is_some_and(|last| message.envelope.number <= last.number)
     }
 
+    /// Whether the log may have had this message before, and have forgotten it.
+    pub(super) fn may_be_second_copy(&self, message: &Message) -> bool {
+        self.has_evicted_flows || self.has_passed(message)
+    }
+
+    /// A message has come too late.
+    pub(super) fn handle_late(&mut self, message: &Message) {
+        if let Some(last) = self.flows.peek_mut(&FlowKey::of(message)) {
+            last.refused = message.envelope.number;
+        }
+    }
+
     /// A loss was logged.
     pub(super) fn handle_loss(&mut self, now: Millis) {
         self.lost_at = Some(now);
@@ -239,6 +267,7 @@ impl ReorderBuffer {
             number: message.envelope.number,
             serial: message.label.serial,
             followed: 0,
+            refused: 0,
             delivered_at: now,
             skipped_before: Millis(0),
         };
@@ -247,7 +276,8 @@ impl ReorderBuffer {
                 delivered.followed = delivered.number - 1;
                 delivered.skipped_before = last.skipped_before;
             } else {
-                delivered.followed = last.followed;
+                let accepted = message.envelope.previous.last_accepted().unwrap_or(0);
+                delivered.followed = last.followed.max(accepted.min(last.number));
                 delivered.skipped_before = last.skipped_before.max(now.before(LATE_MS));
             }
             *last = delivered;
@@ -290,6 +320,7 @@ impl ReorderBuffer {
     }
 
     fn count_eviction(&mut self, key: &FlowKey) {
+        self.has_evicted_flows = true;
         self.flow_bytes -= key.bytes();
         self.flow_footprint -= key.footprint();
     }

@@ -46,6 +46,8 @@ pub struct Entry {
     pub(in crate::gossip) aliases: Vec<Serial>,
     /// Whether another daemon has it, or none is needed.
     pub(in crate::gossip) is_confirmed: bool,
+    /// Whether an earlier entry may have had the same id.
+    pub(in crate::gossip) may_be_second_copy: bool,
     pub(in crate::gossip) logged_at: Millis,
     /// The bytes of everything that was logged up to it.
     offset: u64,
@@ -80,7 +82,16 @@ pub enum Disposition {
 
 impl Entry {
     pub(in crate::gossip) fn new(tenant: TenantId, content: Content, disposition: Disposition) -> Self {
-        Self { tenant, content, disposition, aliases: Vec::new(), is_confirmed: true, logged_at: Millis(0), offset: 0 }
+        Self {
+            tenant,
+            content,
+            disposition,
+            aliases: Vec::new(),
+            is_confirmed: true,
+            may_be_second_copy: false,
+            logged_at: Millis(0),
+            offset: 0,
+        }
     }
 
     /// The message. None for a loss.

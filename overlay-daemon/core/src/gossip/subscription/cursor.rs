@@ -149,13 +149,12 @@ impl Cursor {
         // reads them now. Otherwise it would get these old messages only when it resumes from this position.
         let log_has_uncovered_messages = ledger.is_counting() && !positions.is_exact();
         if log_has_uncovered_messages {
-            // While it reads them, it skips the messages that its position covers, and the losses from before it began.
+            // While it reads them, it skips what its position covers.
             for serial in positions.logged_counts().iter() {
                 self.selection.covered.raise(serial);
             }
             let resumption = positions.resume(&mut self.selection.covered, &[]);
             self.next = resumption.position.unwrap_or(log.end());
-            self.selection.losses_from = log.end();
             self.phase = Phase::Behind { unread: 0, is_slow: false };
         }
         progress
@@ -198,9 +197,14 @@ impl Cursor {
     /// Whether a subscription with these counts can have read this log up to the position `last`. It names its last message
     /// only by its id, which the log may have had before.
     ///
-    /// Each message that came with its number has raised the counts, so they must cover all of those. Only the messages
-    /// that have overtaken others are then skipped on the subscription's word.
+    /// Each message that came with its number has raised the counts, so they must cover those. Overtakers, and the origins
+    /// that the counts have no room for, are skipped on the subscription's word. For that, `last` must be the only entry
+    /// that it can mean, or one that its counts cover.
     fn may_have_read(&self, last: u64, counts: &Counts, log: &Log, ledger: &Ledger) -> bool {
+        let is_meant = |entry: &Entry| !entry.may_be_second_copy || entry.serials().any(|serial| counts.covers(serial));
+        if !log.at(last).is_some_and(is_meant) {
+            return false;
+        }
         let positions = ledger.positions();
         let mut counts = counts.clone();
         positions.add_left_out(&mut counts);

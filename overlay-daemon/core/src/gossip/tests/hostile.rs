@@ -320,6 +320,39 @@ fn g1_invented_messages_silence_nobody() {
     }
 }
 
+/// G1: a link invents a chain of a publisher's next messages. A busy publisher loses nothing. If one was quiet until its
+/// ids have expired, its next message looks like a repeat, and those after it are delivered.
+#[test]
+fn g1_a_chain_of_invented_messages_blocks_nobody() {
+    for (pause_ms, late) in [(1_000, 0), (300_000, 1)] {
+        let mut test = Scripted::new(2);
+        let mut chain = Chain::new(1);
+        test.push(LINK_B, &chain.next(vec![0]));
+        let mut previous = chain.last.id;
+        for number in 2..6 {
+            let invented = chain.invent(number, previous);
+            test.push(LINK_A, &invented);
+            previous = id_of(&invented);
+        }
+        test.run(pause_ms);
+        // The number of a message that is refused stays free.
+        let accepted = chain.last;
+        let mut sent = Vec::new();
+        for round in 0..3_u8 {
+            let message = chain.next(vec![round]);
+            sent.push(id_of(&message));
+            test.push(LINK_B, &message);
+            test.run(11_000);
+            if usize::from(round) < late {
+                chain.last = accepted;
+            }
+        }
+        let got: Vec<MessageId> =
+            test.delivered().iter().map(|message| message.id).filter(|id| sent.contains(id)).collect();
+        assert_eq!(got, sent[late..], "after {pause_ms} ms");
+    }
+}
+
 /// G5: a link offers a message and withholds it. What follows it waits for a bounded time, and is delivered in order.
 #[test]
 fn g5_a_withheld_message_reorders_nothing() {

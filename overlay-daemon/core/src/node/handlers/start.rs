@@ -246,8 +246,8 @@ impl Node {
     /// Creates the publisher of a new stream.
     ///
     /// A publisher numbers its messages, so that they stay in order. With a nonce, the publisher's id derives from the
-    /// client's identity and that nonce, so the id is the same on the client's next stream. `after` then names the last
-    /// accepted message, which the next message follows. Without a nonce, the id is unique to this stream.
+    /// client's identity and that nonce, so the id is the same on the client's next stream. `after` then names the
+    /// message that the next one follows. Without a nonce, the id is unique to this stream.
     fn new_publisher(
         &self,
         id: SessionId,

@@ -6,6 +6,7 @@ use super::super::clients::ApplicationId;
 use super::super::directed::{NEWS, started};
 use super::super::faults::Timers;
 use super::super::ground_truth::{Gaps, MessageIndex};
+use super::super::load::DEFAULT_TIMEOUT_MS;
 use super::super::network::Host;
 use super::super::publisher::SMALL;
 use super::super::world::{At, World};
@@ -64,6 +65,29 @@ fn resuming_after_a_message_that_is_logged_again_skips_nothing() {
     world.finish();
     let checker = &world.application_ref(application).checker;
     assert_eq!(checker.delivered.len(), 5, "{:?}", checker.gaps);
+}
+
+#[test]
+fn a_repeat_is_recognised_after_its_publisher_has_skipped_the_next_number() {
+    let (mut world, application, message) = with_message_in_socket(|_| {});
+    let publisher = *world.publishers.keys().next().unwrap();
+    world.cut(&[publisher], &[1, 2]);
+    world.send(publisher, SMALL);
+    world.run(DEFAULT_TIMEOUT_MS + 1);
+    world.heal();
+    world.move_client(publisher, 1);
+    world.publish(publisher, 1, SMALL);
+    world.run(2 * RETENTION_MS + 3_000);
+    assert!(
+        !world.truth.given_up_at.is_empty()
+            && !world.application_ref(application).checker.delivered.contains(&(message + 1))
+    );
+    let witness = world.add_library_application(NEWS, At::Only(1));
+    world.run(1_000);
+    world.thaw(FROZEN, Timers::Last);
+    world.finish();
+    assert_eq!(times_got(&world, witness, message), 0);
+    assert!(!world.application_ref(witness).checker.gaps.is_empty(), "the repeat has not reached the mesh");
 }
 
 #[test]

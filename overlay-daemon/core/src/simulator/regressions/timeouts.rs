@@ -83,9 +83,9 @@ fn a_timeout_of_a_message_that_has_arrived_costs_nothing() {
 }
 
 #[test]
-fn a_timeout_of_a_message_that_never_arrives_costs_a_gap_and_no_wait() {
+fn a_timeout_of_a_message_that_never_arrives_costs_nothing() {
     let (mut world, applications) = with_timeout(|world, publisher| world.cut_one_way(&[publisher], &[0]));
-    assert_got_with_gap(&mut world, applications, 2);
+    assert_got(&mut world, applications, 2);
     world.finish();
 }
 

@@ -100,6 +100,17 @@ fn a_full_position_lists_no_further_origin() {
 }
 
 #[test]
+fn numbers_that_their_publisher_has_given_up_are_no_gap() {
+    let after_giving_up = |number, last_accepted| {
+        let envelope =
+            Envelope { previous: MessageId::given_up(last_accepted), ..(*envelope(number, b"hello")).clone() };
+        Record::Message { origin: ORIGIN, envelope: Arc::new(envelope), payload: "hello".into() }
+    };
+    let records = [message(1), after_giving_up(4, 1), message(3), after_giving_up(9, 6)];
+    assert_eq!(send(&mut current(), &records, 0), "1 4 gap2 9");
+}
+
+#[test]
 fn exact_counts_are_sent_without_the_last_message() {
     let mut subscription = current();
     send(&mut subscription, &[numbered(serial(1, 1), &message(1))], 0);
@@ -154,7 +165,8 @@ fn the_least_recent_flow_is_evicted() {
     let mut flows = Flows::new(2);
     let mut insert = |publisher, now| {
         let publisher = PublisherId([publisher; 16]);
-        flows.insert(FlowMessage { publisher, topic: &news(), number: 1, serial: None, is_counted: true }, now)
+        flows
+            .insert(FlowMessage { publisher, topic: &news(), number: 1, skips: 0, serial: None, is_counted: true }, now)
     };
     let novelties = [insert(1, 10), insert(2, 20), insert(1, 30), insert(3, 40), insert(1, 50)];
     assert_eq!(novelties, [Novelty::New, Novelty::New, Novelty::Repeated, Novelty::New, Novelty::Repeated]);

@@ -28,10 +28,19 @@ fn push(buffer: &mut Buffer<()>, name: u8, serial: Option<Serial>, position: Pos
         topic: news(),
         number: 1,
         serial,
+        skips: 0,
         is_repeat: false,
         body: (),
     };
     buffer.advance(Some((item, 0)), position, None, EPOCH + u64::from(name));
+}
+
+/// Adds the first message of the publisher `name` again, under another number of the first origin.
+fn push_repeat(buffer: &mut Buffer<()>, name: u8, count: u64) {
+    let publisher = PublisherId([name; 16]);
+    let serial = Some(serial(1, count));
+    let item = Item::Message { publisher, topic: news(), number: 1, serial, skips: 0, is_repeat: true, body: () };
+    buffer.advance(Some((item, 0)), exact_after(name, &[(1, count)]), None, EPOCH);
 }
 
 fn push_gap(buffer: &mut Buffer<()>, position: Position) {
@@ -151,6 +160,7 @@ fn a_reader_reports_a_publishers_gap_before_it_passes_the_message() {
             topic: news(),
             number,
             serial: None,
+            skips: 0,
             is_repeat: false,
             body: (),
         };
@@ -298,6 +308,7 @@ fn a_reader_stays_out_of_a_feed_in_which_it_could_not_skip_what_it_has_had() {
             topic: news(),
             number: 2,
             serial: Some(serial(1, 3)),
+            skips: 0,
             is_repeat: false,
             body: (),
         };
@@ -416,13 +427,37 @@ fn a_repeat_of_the_feed_is_left_out_only_for_readers_that_have_had_it() {
     }
     let mut joined_after = Reader::new(join(&live, 6), MAX_FLOWS, EPOCH);
     let mut began_after = Reader::new(live.seek_head(), MAX_FLOWS, EPOCH);
-    let publisher = PublisherId([1; 16]);
-    let repeat =
-        Item::Message { publisher, topic: news(), number: 1, serial: Some(serial(1, 7)), is_repeat: true, body: () };
-    live.advance(Some((repeat, 0)), exact_after(1, &[(1, 7)]), None, EPOCH);
+    push_repeat(&mut live, 1, 7);
 
     assert_eq!(read_all(&mut joined_before, &live), "1 2 3 4 5 6");
     assert_eq!(read_all(&mut began_before, &live), "1 2 3 4 5 6");
     assert_eq!(read_all(&mut joined_after, &live), "1");
     assert_eq!(read_all(&mut began_after, &live), "");
+}
+
+#[test]
+fn a_repeat_is_a_gap_if_neither_the_reader_nor_the_buffer_remembers_the_first_copy() {
+    let mut live = feed(&[(1, 0)]);
+    let mut reader = Reader::new(live.seek(&exact_position(&[(1, 0)]), |_| true).unwrap(), 0, EPOCH);
+    for name in 1..=6 {
+        let count = u64::from(name);
+        push(&mut live, name, Some(serial(1, count)), exact_after(name, &[(1, count)]));
+    }
+    assert_eq!(read_all(&mut reader, &live), "1 2 3 4 5 6");
+    live.clear();
+    push_repeat(&mut live, 1, 7);
+    assert_eq!(read_all(&mut reader, &live), "gap");
+}
+
+#[test]
+fn a_gap_at_the_start_of_a_session_is_not_skipped_with_the_messages_that_follow_it() {
+    let mut replay = Buffer::new(inexact_after(1, &[(1, 1)]), PARTITION, 1 << 20);
+    push_gap(&mut replay, inexact_after(1, &[(1, 1)]));
+    push(&mut replay, 2, Some(serial(1, 2)), inexact_after(2, &[(1, 2)]));
+    // In the daemon's log, the loss comes after the second message.
+    assert_eq!(resumed(&replay, &exact_after(2, &[(1, 2)])), None);
+
+    replay.set_daemon(Some(Incarnation(1)));
+    push(&mut replay, 3, None, inexact_after(3, &[(1, 3)]));
+    assert_eq!(resumed(&replay, &inexact_after(3, &[(1, 3)])).as_deref(), Some(""));
 }

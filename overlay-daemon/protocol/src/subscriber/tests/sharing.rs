@@ -8,7 +8,7 @@ use crate::subscriber::flows::{FlowMessage, Flows, Novelty};
 use crate::subscriber::reader_flows::{FlowRecord, ReaderFlows};
 
 fn in_flow(publisher: u8, topic: &Topic, number: u64) -> FlowMessage<'_> {
-    FlowMessage { publisher: PublisherId([publisher; 16]), topic, number, serial: None, is_counted: true }
+    FlowMessage { publisher: PublisherId([publisher; 16]), topic, number, skips: 0, serial: None, is_counted: true }
 }
 
 fn insert(flows: &mut ReaderFlows, message: FlowMessage<'_>, now: u64) -> Novelty {
@@ -82,6 +82,7 @@ fn readers_share_the_records_of_their_flows_which_count_until_the_last_one_ends(
             topic,
             number: 1,
             serial: None,
+            skips: 0,
             is_repeat: false,
             body: (),
         };

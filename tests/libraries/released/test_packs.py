@@ -55,6 +55,6 @@ def test_a_cache_reads_and_writes_the_same_invalidation(app, sidecar, name, reco
     app.until_cached("other", "old")
 
     witness = sidecar.witness(name)
-    app.call("invalidate", key=key)
+    app.call("invalidate", keys=[key])
     [message] = until(witness.messages)
     assert (message["datacontenttype"], message["data"]) == (invalidation["datacontenttype"], invalidation["data"])

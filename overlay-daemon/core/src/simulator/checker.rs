@@ -378,10 +378,12 @@ impl Checker {
     /// The subscription ends. Checks the counts of its gaps, for each topic and for all topics together.
     pub(super) fn handle_end(&mut self, now: u64, truth: &mut GroundTruth) {
         self.handle_not_current(now, truth);
-        for topic in self.topics {
-            self.check_gap_counts(&[*topic], now, truth);
+        if !self.response.has_gone_back() {
+            for topic in self.topics {
+                self.check_gap_counts(&[*topic], now, truth);
+            }
+            self.check_gap_counts(self.topics, now, truth);
         }
-        self.check_gap_counts(self.topics, now, truth);
         self.response = self.response.next();
         self.subscription = Subscription { first_gap: self.gaps.len(), ..Subscription::default() };
     }

@@ -21,10 +21,11 @@ pub(super) struct Response {
     arrivals: BTreeMap<MessageIndex, Arrival>,
     /// The newest message of each sender.
     newest: BTreeMap<u64, MessageIndex>,
-    /// The nonces of its messages, the one that came last at the end. Each has one topic.
-    flows: Vec<u64>,
+    /// The nonce and the last arrival of each flow, the latest at the end. Each nonce has one topic.
+    flows: Vec<(u64, Arrival)>,
     /// The flows that the table may have evicted, each with its newest message until then.
     forgotten: BTreeMap<u64, MessageIndex>,
+    has_gone_back: bool,
     /// The size of the subscriber's table of flows.
     max_flows: usize,
     /// Whether the application has paused, so that its messages may have waited for any time.
@@ -38,6 +39,7 @@ impl Response {
             newest: BTreeMap::new(),
             flows: Vec::new(),
             forgotten: BTreeMap::new(),
+            has_gone_back: false,
             max_flows,
             has_paused: false,
         }
@@ -57,13 +59,13 @@ impl Response {
     ) -> Result<(), String> {
         let message = &truth.messages[index];
         // Beyond a full table, a subscriber can't recognise a message. That is a limit of the promise.
-        let later_flows = self.flows.iter().rev().position(|flow| *flow == message.publisher);
-        if later_flows.is_some_and(|later_flows| later_flows >= self.max_flows) {
+        if self.may_have_evicted(message.publisher, arrival) {
             self.forgotten.insert(message.publisher, self.newest[&message.sender]);
         }
         let has_full_table = self.forgotten.get(&message.publisher).is_some_and(|newest| index <= *newest);
-        self.flows.retain(|flow| *flow != message.publisher);
-        self.flows.push(message.publisher);
+        self.has_gone_back |= has_full_table;
+        self.flows.retain(|(nonce, _)| *nonce != message.publisher);
+        self.flows.push((message.publisher, arrival));
         truth.coverage.beyond_full_table += u64::from(self.forgotten.contains_key(&message.publisher));
 
         if let Some(first) = self.arrivals.insert(index, arrival) {
@@ -78,6 +80,20 @@ impl Response {
             return Err(format!("a message out of order, after {newest}"));
         }
         Ok(())
+    }
+
+    /// Whether a flow has begun again in its middle. The subscriber may then take messages that it has had for lost ones.
+    pub(super) fn has_gone_back(&self) -> bool {
+        self.has_gone_back
+    }
+
+    /// Whether the table, which evicts the flow that was used least recently, may have lost this one.
+    fn may_have_evicted(&self, nonce: u64, arrival: Arrival) -> bool {
+        let Some(index) = self.flows.iter().position(|(flow, _)| *flow == nonce) else { return false };
+        let later_flows = self.flows.len() - index - 1;
+        // Another daemon sends repeats. The application doesn't see them, but they count as uses of their flows.
+        let may_be_reordered = self.flows[index].1.daemon != arrival.daemon && self.flows.len() > self.max_flows;
+        later_flows >= self.max_flows || (later_flows > 0 && may_be_reordered)
     }
 
     /// Whether one daemon has delivered a message again after it had left its history, although it knew the flow.

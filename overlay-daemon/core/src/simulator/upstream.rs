@@ -270,8 +270,7 @@ impl feeds::Feeds for SharedFeeds<'_> {
             return Err(Refused);
         }
         let position = start.position(self.time.unix_ms);
-        let buffer =
-            SharedBuffer::new(&start, doubt, upstream.tables.buffer_bytes, &ByteCounter::default(), self.time.unix_ms);
+        let buffer = SharedBuffer::new(&start, doubt, upstream.tables.buffer_bytes, &ByteCounter::default(), self.time);
         let point = buffer.events.seek_head();
         let number = upstream.open_feed(&topics, start, self.time, self.now);
         let replay_from = (!is_live).then_some(position);

@@ -7,6 +7,7 @@ use super::shell::{Feed, FeedRequest, Feeds};
 use super::topics::Topics;
 use crate::counts::Cause;
 use crate::subscriber::{Doubt, JoinPoint, Position, Start};
+use crate::time::Time;
 
 /// Once a token has so many live feeds, the next one asks for prefixes: more topics are likely to follow.
 const MANY_LIVE: usize = 4;
@@ -29,7 +30,7 @@ pub(super) enum Occasion {
 pub(super) struct Registry<'a, S> {
     pub(super) feeds: &'a mut S,
     pub(super) interest: &'a Interest,
-    pub(super) unix_ms: u64,
+    pub(super) time: Time,
 }
 
 impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
@@ -69,7 +70,7 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
         let sessions = self.feeds.sizes().sessions;
         let is_crowded = feeds.len() >= sessions / 4;
         let are_sessions_short = feeds.len() >= sessions - sessions / 4;
-        let position = start.position(self.unix_ms);
+        let position = start.position(self.time.unix_ms);
         let may_join_by_time =
             are_sessions_short && matches!(occasion, Occasion::Beginning) && position.counts.is_none();
 
@@ -78,7 +79,7 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
             return Ok(place);
         }
         if may_join_by_time {
-            if let Some(place) = self.find(&feeds, &position, |feed| feed.buffer().events.seek_by_time(&position)) {
+            if let Some(place) = self.find(&feeds, &position, |feed| feed.buffer().seek_by_time(&position, self.time)) {
                 return Ok(place);
             }
             // The readers of one feed lose their connections at the same message, and can still share exactly.
@@ -109,12 +110,12 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
     }
 
     fn doubt(&self, cause: Cause) -> Doubt {
-        Doubt { cause, since_unix_ms: self.unix_ms }
+        Doubt { cause, since_unix_ms: self.time.unix_ms }
     }
 
     /// The open feeds that the subscription may join, oldest first.
     fn shared(&self) -> Vec<Arc<F>> {
-        if !self.interest.may_share(self.unix_ms) {
+        if !self.interest.may_share(self.time.unix_ms) {
             return Vec::new();
         }
         let mut feeds = self.feeds.shared();
@@ -123,7 +124,7 @@ impl<F: Feed, S: Feeds<Feed = F>> Registry<'_, S> {
     }
 
     fn open(&mut self, topics: Topics, start: Start, doubt: Doubt) -> Result<Place<F>, F::Error> {
-        let is_shared = self.interest.may_share(self.unix_ms);
+        let is_shared = self.interest.may_share(self.time.unix_ms);
         self.feeds.open(FeedRequest { topics, start, doubt, is_shared })
     }
 }

@@ -9,9 +9,13 @@ use overlay_sync::ByteCounter;
 use super::topics::Topics;
 use crate::counts::Cause;
 use crate::subscriber::{Buffer, Cursor, Doubt, Item, JoinPoint, Position, Read, Reader, Start};
+use crate::time::Time;
 
 /// A buffer keeps so much however short memory is, so that readers can take their turns in a burst.
 pub const MIN_BYTES: usize = 128 << 10;
+
+/// The wall clock may run this far from the monotonic one without having been set.
+const MAX_DRIFT_MS: u64 = 500;
 
 /// Why a reader gets nothing more from a buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +43,7 @@ pub struct SharedBuffer<T, E> {
     /// The events.
     pub events: Buffer<T>,
     max_bytes: usize,
+    opened_at: Time,
     /// From this time on, the feed is not current, whatever its subscription has said. In milliseconds since 1970.
     current_until: u64,
     /// At most one for each reader, by its id.
@@ -51,13 +56,21 @@ pub struct SharedBuffer<T, E> {
 impl<T: Clone, E: Clone> SharedBuffer<T, E> {
     /// The buffer of a feed that begins at `start`.
     #[must_use]
-    pub fn new(start: &Start, doubt: Doubt, max_bytes: usize, counter: &ByteCounter, now: u64) -> Self {
-        let mut events = Buffer::new(start.position(now), doubt, max_bytes).counted_in(counter);
+    pub fn new(start: &Start, doubt: Doubt, max_bytes: usize, counter: &ByteCounter, time: Time) -> Self {
+        let mut events = Buffer::new(start.position(time.unix_ms), doubt, max_bytes).counted_in(counter);
         if *start == Start::Now {
             // A live feed has nothing until a daemon accepts it.
             events.handle_start(u64::MAX);
         }
-        Self { events, max_bytes, current_until: u64::MAX, waiters: BTreeMap::new(), is_superseded: false, end: None }
+        Self {
+            events,
+            max_bytes,
+            opened_at: time,
+            current_until: u64::MAX,
+            waiters: BTreeMap::new(),
+            is_superseded: false,
+            end: None,
+        }
     }
 
     /// Lets the next [`Self::advance`] grow the buffer by at most `spare` bytes, or shrink it if that is negative.
@@ -83,6 +96,15 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
     pub(super) fn seek_start(&mut self, topics: &Topics, now: u64) -> JoinPoint {
         self.expire(now);
         self.events.seek_start(|topic| topics.contains(topic), now).since(now)
+    }
+
+    /// As [`Buffer::seek_by_time`]. If the wall clock was set since the feed was opened, its times say nothing.
+    pub(super) fn seek_by_time(&self, position: &Position, time: Time) -> Option<JoinPoint> {
+        let expected_unix_ms = self.opened_at.unix_ms + time.now.since(self.opened_at.now);
+        if time.unix_ms.abs_diff(expected_unix_ms) > MAX_DRIFT_MS {
+            return None;
+        }
+        self.events.seek_by_time(position)
     }
 
     /// As [`Buffer::advance`], and wakes the readers that this concerns.
@@ -189,10 +211,12 @@ mod tests {
     use super::*;
     use crate::identity::Incarnation;
     use crate::message::{MessageId, PublisherId};
+    use crate::time::Millis;
 
     type Buffer = SharedBuffer<(), ()>;
     type Polled = Poll<Result<Option<Item<()>>, End<()>>>;
 
+    const TIME: Time = Time { now: Millis(7), unix_ms: 100 };
     const DOUBT: Doubt = Doubt { cause: Cause::OlderPeer, since_unix_ms: 100 };
 
     fn after(number: u8) -> Position {
@@ -220,7 +244,7 @@ mod tests {
     }
 
     fn waiting_reader() -> (Buffer, Reader) {
-        let mut buffer = Buffer::new(&Start::After(after(0)), DOUBT, 1_024, &ByteCounter::default(), 100);
+        let mut buffer = Buffer::new(&Start::After(after(0)), DOUBT, 1_024, &ByteCounter::default(), TIME);
         let mut reader = Reader::new(buffer.events.seek_head(), 1, 100);
         assert!(read(&mut buffer, &mut reader).is_pending());
         (buffer, reader)
@@ -240,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_buffer_gives_way_when_memory_is_short_but_keeps_a_minimum() {
-        let mut buffer = Buffer::new(&Start::After(after(0)), DOUBT, 4 * MIN_BYTES, &ByteCounter::default(), 100);
+        let mut buffer = Buffer::new(&Start::After(after(0)), DOUBT, 4 * MIN_BYTES, &ByteCounter::default(), TIME);
         for (spare, expected) in
             [(isize::MAX, 4 * MIN_BYTES), (0, 4 * MIN_BYTES), (isize::MIN, MIN_BYTES), (0, MIN_BYTES)]
         {
@@ -264,6 +288,16 @@ mod tests {
             buffer.advance(None, after(0), None, 100);
             assert!(read(&mut buffer, &mut reader).is_pending());
             assert_eq!(reader.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
+        }
+    }
+
+    #[test]
+    fn a_feed_is_not_joined_by_time_after_the_clock_was_set() {
+        let buffer = Buffer::new(&Start::Since(0), DOUBT, 1_024, &ByteCounter::default(), TIME);
+        let position = Position::uncounted(30_000, None);
+        for (elapsed_ms, may_join) in [(60_000, true), (1_000, false)] {
+            let time = Time { now: TIME.now.after(elapsed_ms), unix_ms: TIME.unix_ms + 60_000 };
+            assert_eq!(buffer.seek_by_time(&position, time).is_some(), may_join);
         }
     }
 

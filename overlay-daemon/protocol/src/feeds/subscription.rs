@@ -57,7 +57,7 @@ impl<F: Feed> Subscription<F> {
     ) -> Result<Self, F::Error> {
         let unix_ms = time.unix_ms;
         let max_flows = feeds.sizes().reader_flows + interest.topics.len();
-        let mut registry = Registry { feeds, interest: &interest, unix_ms };
+        let mut registry = Registry { feeds, interest: &interest, time };
         let (feed, point) = if start == Start::Now {
             let feed = registry.live(None)?;
             let point = feed.buffer().seek_start(&interest.topics, unix_ms);
@@ -159,7 +159,7 @@ impl<F: Feed> Subscription<F> {
     }
 
     fn replay(&mut self, occasion: Occasion, feeds: &mut impl Feeds<Feed = F>, time: Time) -> Result<(), F::Error> {
-        let mut registry = Registry { feeds, interest: &self.interest, unix_ms: time.unix_ms };
+        let mut registry = Registry { feeds, interest: &self.interest, time };
         let (feed, point) = registry.replay(Start::After(self.position()), occasion, self.reader.doubt())?;
         self.reader.resume(point, time.unix_ms);
         self.join(feed);
@@ -188,7 +188,7 @@ impl<F: Feed> Subscription<F> {
         if !self.interest.may_share(time.unix_ms) {
             return;
         }
-        let mut registry = Registry { feeds, interest: &self.interest, unix_ms: time.unix_ms };
+        let mut registry = Registry { feeds, interest: &self.interest, time };
         let Ok(live) = registry.live(self.live.as_ref()) else { return };
         self.live = Some(Arc::clone(&live));
         if Arc::ptr_eq(&live, &self.feed) {

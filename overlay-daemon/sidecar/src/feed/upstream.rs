@@ -178,8 +178,8 @@ impl Feed {
         doubt: Doubt,
     ) -> Result<(Self, JoinPoint), Problem> {
         let is_live = start == Start::Now;
-        let unix_ms = sessions.clock.unix_ms();
-        let position = start.position(unix_ms);
+        let time = sessions.clock.time();
+        let position = start.position(time.unix_ms);
         let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
         if is_live && permit.is_none() {
             let detail = format!(
@@ -191,7 +191,7 @@ impl Feed {
             drop(memory::admit(&sessions.budget, Priority::Brief, SESSION_BYTES)?);
         }
         let max_bytes = if is_live { LIVE_BYTES } else { REPLAY_BYTES };
-        let buffer = Buffer::new(&start, doubt, max_bytes, sessions.budget.counter(), unix_ms);
+        let buffer = Buffer::new(&start, doubt, max_bytes, sessions.budget.counter(), time);
         let point = buffer.events.seek_head();
         let admission = watch::Sender::new(Admission::Unanswered);
         let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });

@@ -213,7 +213,6 @@ impl SubscriptionState {
         stream.is_stale = !stream.freshness.is_fresh(time.now);
         self.last_frame_at = time.now;
         self.start = None;
-        self.renew_deadline();
         self.handle_progress(progress, time);
         Ok(())
     }
@@ -387,9 +386,9 @@ impl SubscriptionState {
         self.stream.as_ref().is_some_and(|stream| stream.is_silent || is_cut_off)
     }
 
-    /// Moves the deadline if the daemon has answered a later question in time.
+    /// Moves the deadline if the daemon has answered a later question in time, and says that the subscription is current.
     fn renew_deadline(&mut self) {
-        let Some(stream) = &self.stream else { return };
+        let Some(stream) = self.stream.as_ref().filter(|stream| stream.is_told_current) else { return };
         let current_until = stream.freshness.asked_at().after(CURRENT_MS);
         if current_until > self.current_until {
             self.current_until = current_until;
@@ -463,6 +462,7 @@ impl SubscriptionState {
             None if stream.is_stale => self.doubt.set(Cause::Behind, 0, time),
             None => self.doubt.clear(),
         }
+        self.renew_deadline();
     }
 
     /// Returns the message, or a gap that must come before it. None if it is a repetition.

@@ -111,6 +111,17 @@ fn numbers_that_their_publisher_has_given_up_are_no_gap() {
 }
 
 #[test]
+fn after_a_pause_only_a_daemon_that_has_sent_its_backlog_renews_the_deadline() {
+    let mut subscription = current();
+    subscription.handle_unpolled(60_000);
+    connect(&mut subscription, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 60_000);
+    assert_eq!(subscription.doubt(), None, "the grace period of a restart has not begun");
+    assert_eq!(subscription.current_until_unix_ms(at(60_000)), EPOCH + 60_000);
+    send(&mut subscription, &[progress(None, reached(&[(1, 0)]))], 60_100);
+    assert_eq!(subscription.current_until_unix_ms(at(60_100)), EPOCH + 70_000);
+}
+
+#[test]
 fn exact_counts_are_sent_without_the_last_message() {
     let mut subscription = current();
     send(&mut subscription, &[numbered(serial(1, 1), &message(1))], 0);

@@ -286,6 +286,7 @@ impl Checker {
             may_be_for_all: gap.topic.is_none() || self.topics.len() == 1,
             at: gap.at,
             since: self.settled_at,
+            follows_gap_for_all: self.gaps.iter().any(|gap| gap.topic.is_none() && gap.at >= self.settled_at),
             lacks_lost_message: lost.iter().any(|index| is_news(&truth.messages[*index])),
             has_had_overtaker: self.overtaking_topics.iter().any(|topic| concerns(topic)),
         })

@@ -16,6 +16,8 @@ pub(super) struct Circumstances<'a> {
     pub(super) at: u64,
     /// When the application was last current in a settled mesh.
     pub(super) since: u64,
+    /// Whether it has had a gap for any topic since then.
+    pub(super) follows_gap_for_all: bool,
     /// Whether it lacks a message that the gap concerns, and that has a [`Loss`](super::excuses::Loss).
     pub(super) lacks_lost_message: bool,
     /// Whether it has had a message that the gap concerns, and that had overtaken another.
@@ -37,6 +39,8 @@ pub(super) enum GapCause {
     Overtaker,
     /// A daemon has ended while another was missing, so nobody can tell what the two have accepted.
     UnheardEnd,
+    /// Its position has lost such daemons with a gap. If a survivor returns, it may report what it has evicted of them.
+    Survivor,
     /// Its positions are cut short.
     TooManyOrigins,
 }
@@ -57,6 +61,7 @@ impl GroundTruth {
             (self.may_have_thawed_with_old_message(gap), GapCause::Thawed),
             (gap.has_had_overtaker, GapCause::Overtaker),
             (gap.may_be_for_all && has_unheard_end, GapCause::UnheardEnd),
+            (gap.follows_gap_for_all && has_unheard_end, GapCause::Survivor),
             (self.has_too_many_origins(), GapCause::TooManyOrigins),
         ];
         causes.into_iter().find(|(applies, _)| *applies).map(|(_, cause)| cause)

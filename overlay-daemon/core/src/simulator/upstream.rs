@@ -213,13 +213,13 @@ impl Upstream {
             let is_last = item.is_none();
             let subscription = &feed.subscription;
             let body_bytes = 0;
-            buffer.set_current_until(subscription.current_until_unix_ms(time));
+            buffer.set_current_until(subscription.current_until_unix_ms(time), time);
             buffer.events.set_daemon(subscription.counting_daemon());
             buffer.advance(
                 item.map(|item| (item, body_bytes)),
                 subscription.position(time),
                 subscription.doubt(),
-                time.unix_ms,
+                time,
             );
             if is_last {
                 break;

@@ -44,6 +44,8 @@ pub struct SharedBuffer<T, E> {
     pub events: Buffer<T>,
     max_bytes: usize,
     opened_at: Time,
+    /// The last reading of the clocks, with a wall time that is never set back. The events have such times.
+    steady: Time,
     /// From this time on, the feed is not current, whatever its subscription has said. In milliseconds since 1970.
     current_until: u64,
     /// At most one for each reader, by its id.
@@ -66,6 +68,7 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
             events,
             max_bytes,
             opened_at: time,
+            steady: time,
             current_until: u64::MAX,
             waiters: BTreeMap::new(),
             is_superseded: false,
@@ -79,23 +82,32 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         self.events.set_max_bytes(allowed.max(MIN_BYTES).min(self.max_bytes));
     }
 
+    /// The steady time. If it could be set back, an old backlog would look new. It does follow a wall clock that jumps
+    /// ahead, since the monotonic one may stand still while the machine is paused.
+    fn now(&mut self, time: Time) -> u64 {
+        let unix_ms = time.unix_ms.max(self.steady.unix_ms + time.now.since(self.steady.now));
+        self.steady = Time { now: time.now.max(self.steady.now), unix_ms };
+        unix_ms
+    }
+
     /// From this time on, the feed is not current unless it says so again.
-    pub fn set_current_until(&mut self, unix_ms: u64) {
-        self.current_until = unix_ms;
+    pub fn set_current_until(&mut self, unix_ms: u64, time: Time) {
+        self.current_until = self.now(time).saturating_add(unix_ms.saturating_sub(time.unix_ms));
     }
 
     /// Notes that the feed is behind if its deadline has passed. In a process that was frozen, a reader may run before
     /// the feed's task does.
-    pub(super) fn expire(&mut self, now: u64) {
-        if now >= self.current_until && self.events.doubt().is_none() {
-            self.advance(None, self.events.position().clone(), None, now);
+    pub(super) fn expire(&mut self, time: Time) {
+        if self.now(time) >= self.current_until && self.events.doubt().is_none() {
+            self.advance(None, self.events.position().clone(), None, time);
         }
     }
 
     /// Where a new subscription to these topics begins.
-    pub(super) fn seek_start(&mut self, topics: &Topics, now: u64) -> JoinPoint {
-        self.expire(now);
-        self.events.seek_start(|topic| topics.contains(topic), now).since(now)
+    pub(super) fn seek_start(&mut self, topics: &Topics, time: Time) -> JoinPoint {
+        self.expire(time);
+        let now = self.now(time);
+        self.events.seek_start(|topic| topics.contains(topic), now).since(time.unix_ms)
     }
 
     /// As [`Buffer::seek_by_time`]. If the wall clock was set since the feed was opened, its times say nothing.
@@ -113,8 +125,9 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         item: Option<(Item<T>, usize)>,
         position: Position,
         doubt: Option<Doubt>,
-        now: u64,
+        time: Time,
     ) -> usize {
+        let now = self.now(time);
         let doubt = if doubt.is_none() && now >= self.current_until {
             self.events.doubt().or(Some(Doubt { cause: Cause::Behind, since_unix_ms: self.current_until }))
         } else {
@@ -167,9 +180,10 @@ impl<T: Clone, E: Clone> SharedBuffer<T, E> {
         reader: &mut Reader,
         topics: &Arc<Topics>,
         waker: &Waker,
-        now: u64,
+        time: Time,
     ) -> Poll<Result<Option<Item<T>>, End<E>>> {
-        self.expire(now);
+        self.expire(time);
+        let now = self.now(time);
         self.stop_waiting(id, reader);
         Poll::Ready(match (reader.read(&self.events, |topic| topics.contains(topic), now), &self.end) {
             (Read::Item(item), _) => Ok(Some(item)),
@@ -235,12 +249,12 @@ mod tests {
             is_repeat: false,
             body: (),
         };
-        buffer.advance(Some((item.clone(), 0)), after(number), Some(DOUBT), 100);
+        buffer.advance(Some((item.clone(), 0)), after(number), Some(DOUBT), TIME);
         Poll::Ready(Ok(Some(item)))
     }
 
     fn read(buffer: &mut Buffer, reader: &mut Reader) -> Polled {
-        buffer.poll_read(1, reader, &Arc::new(["a".parse().unwrap()].into_iter().collect()), Waker::noop(), 100)
+        buffer.poll_read(1, reader, &Arc::new(["a".parse().unwrap()].into_iter().collect()), Waker::noop(), TIME)
     }
 
     fn waiting_reader() -> (Buffer, Reader) {
@@ -280,12 +294,12 @@ mod tests {
     fn a_reader_is_behind_after_the_deadline_even_if_the_feed_says_nothing() {
         let (mut buffer, mut reader) = waiting_reader();
         for _ in 0..2 {
-            buffer.set_current_until(101);
-            buffer.advance(None, after(0), None, 100);
+            buffer.set_current_until(101, TIME);
+            buffer.advance(None, after(0), None, TIME);
             assert_eq!((read(&mut buffer, &mut reader), reader.doubt()), (Poll::Ready(Ok(None)), None));
-            buffer.set_current_until(100);
+            buffer.set_current_until(100, TIME);
             assert_eq!(read(&mut buffer, &mut reader), Poll::Ready(Ok(None)));
-            buffer.advance(None, after(0), None, 100);
+            buffer.advance(None, after(0), None, TIME);
             assert!(read(&mut buffer, &mut reader).is_pending());
             assert_eq!(reader.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
         }
@@ -302,9 +316,23 @@ mod tests {
     }
 
     #[test]
+    fn a_backlog_ages_even_if_the_clock_is_set_back() {
+        let (mut buffer, mut reader) = waiting_reader();
+        buffer.advance(None, after(0), None, TIME);
+        assert_eq!((read(&mut buffer, &mut reader), reader.doubt()), (Poll::Ready(Ok(None)), None));
+        let publisher = PublisherId([1; 16]);
+        let topic = "a".parse().unwrap();
+        let item = Item::Message { publisher, topic, number: 1, skips: 0, serial: None, is_repeat: false, body: () };
+        buffer.advance(Some((item, 0)), after(1), None, TIME);
+        buffer.expire(Time { now: TIME.now.after(20_000), ..TIME });
+        assert_eq!(read(&mut buffer, &mut reader), Poll::Ready(Ok(None)));
+        assert_eq!(reader.doubt().map(|doubt| doubt.cause), Some(Cause::Behind));
+    }
+
+    #[test]
     fn a_change_of_doubt_wakes_a_reader() {
         let (mut buffer, mut reader) = waiting_reader();
-        buffer.advance(None, after(0), None, 100);
+        buffer.advance(None, after(0), None, TIME);
         assert!(!buffer.has_demand());
         assert_eq!((read(&mut buffer, &mut reader), reader.doubt()), (Poll::Ready(Ok(None)), None));
     }

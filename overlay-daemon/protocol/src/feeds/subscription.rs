@@ -55,17 +55,16 @@ impl<F: Feed> Subscription<F> {
         feeds: &mut impl Feeds<Feed = F>,
         time: Time,
     ) -> Result<Self, F::Error> {
-        let unix_ms = time.unix_ms;
         let max_flows = feeds.sizes().reader_flows + interest.topics.len();
         let mut registry = Registry { feeds, interest: &interest, time };
         let (feed, point) = if start == Start::Now {
             let feed = registry.live(None)?;
-            let point = feed.buffer().seek_start(&interest.topics, unix_ms);
+            let point = feed.buffer().seek_start(&interest.topics, time);
             (feed, point)
         } else {
             registry.replay(start, Occasion::Beginning, None)?
         };
-        let reader = Reader::new(point, max_flows, unix_ms);
+        let reader = Reader::new(point, max_flows, time.unix_ms);
         let move_at = Some(time.now.after(MOVE_INTERVAL_MS));
         Ok(Self { id, interest, feed, reader, live: None, move_at, waiting_since: None })
     }
@@ -82,7 +81,7 @@ impl<F: Feed> Subscription<F> {
     /// Brings its first position and doubt up to date.
     pub fn settle(&mut self, time: Time) {
         let mut buffer = self.feed.buffer();
-        buffer.expire(time.unix_ms);
+        buffer.expire(time);
         self.reader.settle(&buffer.events, |topic| self.interest.topics.contains(topic));
     }
 
@@ -125,8 +124,7 @@ impl<F: Feed> Subscription<F> {
     ) -> Poll<Result<Next<F::Body>, F::Error>> {
         self.move_if_due(feeds, time);
         loop {
-            let read =
-                self.feed.buffer().poll_read(self.id, &mut self.reader, &self.interest.topics, waker, time.unix_ms);
+            let read = self.feed.buffer().poll_read(self.id, &mut self.reader, &self.interest.topics, waker, time);
             let Poll::Ready(read) = read else {
                 self.waiting_since.get_or_insert(time.now);
                 self.feed.handle_demand();
@@ -200,7 +198,7 @@ impl<F: Feed> Subscription<F> {
             has_read_all && self.waiting_since.is_some_and(|since| time.now.since(since) >= MOVE_INTERVAL_MS);
         let wants = |topic: &_| self.interest.topics.contains(topic);
         let mut buffer = live.buffer();
-        buffer.expire(time.unix_ms);
+        buffer.expire(time);
         let has_moved = self.reader.move_to(&buffer.events, wants, is_quiet);
         drop(buffer);
         if has_moved {

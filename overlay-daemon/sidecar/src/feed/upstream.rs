@@ -337,7 +337,7 @@ impl Receiver {
                 self.sessions.log_delay(&error);
             }
             let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: self.in_doubt_since });
-            self.state.buffer().advance(None, self.position.clone(), doubt, self.sessions.clock.unix_ms());
+            self.state.buffer().advance(None, self.position.clone(), doubt, self.sessions.clock.time());
             self.state.admission.send_replace(Admission::Delayed);
             sleep(wait.max(backoff.next().unwrap_or(MAX_RETRY_DELAY))).await;
         }
@@ -405,8 +405,9 @@ impl Receiver {
         let mut buffer = self.state.buffer();
         buffer.limit_growth(self.sessions.budget.spare());
         buffer.events.set_daemon(state.daemon);
-        buffer.set_current_until(state.current_until_unix_ms);
-        buffer.advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
+        let time = self.sessions.clock.time();
+        buffer.set_current_until(state.current_until_unix_ms, time);
+        buffer.advance(item, state.position.clone(), state.doubt, time)
     }
 
     fn handle_event(&self, event: Event, subscription: &Subscription, renderer: &mut Renderer) -> Option<Item> {

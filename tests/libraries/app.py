@@ -9,9 +9,10 @@ and each `load` of its cache, which this side answers with the command `loaded`.
 import itertools
 import json
 import os
+import signal
 import sys
 import threading
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import PIPE
@@ -81,7 +82,9 @@ class App:
         return future
 
     def call(self, op, **arguments):
-        return self.start(op, **arguments).result(2 * DEADLINE)
+        call = self.start(op, **arguments)
+        assert wait([call], 2 * DEADLINE).done, f"{op} hangs: {self._abort()}"
+        return call.result()
 
     def failure(self, op, **arguments):
         error = self.start(op, **arguments).exception(2 * DEADLINE)
@@ -134,6 +137,14 @@ class App:
         until(lambda: loads)
         self.stop_holding(key)
         return call, loads[0]
+
+    def _abort(self):
+        """Returns the application's state, its last output and its log, to which Python and Go add their stacks."""
+        state = Path(f"/proc/{self.process.pid}/stat").read_text().split()[2]
+        self.process.send_signal(signal.SIGABRT)
+        self.process.thaw()
+        self.process.wait(DEADLINE)
+        return f"in state {state}, after {self.output[-3:]}\n{self.process.log()[-8000:]}"
 
     def _read(self):
         for line in self.process.stdout:

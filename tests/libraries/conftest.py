@@ -14,7 +14,7 @@ from app import COMMANDS, INSTALLED, App
 from mesh import Mesh, Process, Sidecar
 from relay import Relay
 
-LIBRARY = {"PYTHONPATH": str(INSTALLED / "python")}
+LIBRARY = {"PYTHONPATH": str(INSTALLED / "python"), "PYTHONFAULTHANDLER": "1"}
 
 
 @contextmanager

@@ -165,6 +165,10 @@ impl Application {
         trace!(network, "{} begins at {position:?}", self.checker.name);
         self.first_position = Some(self.save(position, network));
         self.checker.handle_first_position(up_to_date_at, self.since_ms.unwrap_or(0), network.now, truth);
+        if matches!(self.source, Source::Sidecar { .. }) && position.counts.is_none() {
+            // The sidecar read its clock when the request came.
+            self.checker.handle_drift(Drift::of(&self.clock_jumps, self.subscribed_at), network.now, u64::MAX);
+        }
         self.handle_position(position, truth);
     }
 
@@ -186,7 +190,8 @@ impl Application {
     }
 
     /// Begins a subscription, and returns where.
-    pub(super) fn subscribe(&mut self, network: &Network, truth: &mut GroundTruth) -> Start {
+    /// A daemon is asked for it by the time `asked_by`.
+    pub(super) fn subscribe(&mut self, asked_by: u64, network: &Network, truth: &mut GroundTruth) -> Start {
         self.subscribed_at = network.now;
         if self.rewinds {
             self.rewind();
@@ -197,7 +202,7 @@ impl Application {
         truth.coverage.resumptions += 1;
         if !saved.has_counts() {
             let drift = Drift::of(&self.clock_jumps, saved.subscribed_at);
-            self.checker.handle_drift(drift, saved.saved_at, network.now);
+            self.checker.handle_drift(drift, saved.saved_at, asked_by);
         }
         if position.is_exact {
             self.checker.handle_exact_resumption();

@@ -206,10 +206,10 @@ impl Checker {
     }
 
     /// The application resumes at a position that is only a time, which it saved at `saved_at`. That time is wrong by
-    /// the drift of its clock.
-    pub(super) fn handle_drift(&mut self, drift: Drift, saved_at: u64, now: u64) {
+    /// the drift of its clock. It gets what is sent after `asked_by` in any case.
+    pub(super) fn handle_drift(&mut self, drift: Drift, saved_at: u64, asked_by: u64) {
         if drift.back_ms > 0 {
-            let skipped_until = now.min(saved_at + drift.back_ms);
+            let skipped_until = asked_by.min(saved_at + drift.back_ms);
             self.may_skip_until = self.may_skip_until.max(skipped_until);
         }
         if let Some(beginning) = &mut self.beginning {

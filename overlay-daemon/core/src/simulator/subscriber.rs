@@ -171,7 +171,9 @@ impl Subscriber {
     fn subscribe(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
         let now = network.now;
         let topics = self.applications[index].checker.topics;
-        let start = self.applications[index].subscribe(network, truth);
+        // A sidecar works out how much history to ask for when it reaches a daemon.
+        let asked_by = if self.is_sidecar { u64::MAX } else { now };
+        let start = self.applications[index].subscribe(asked_by, network, truth);
         self.applications[index].source = if self.is_sidecar {
             match self.open_subscription(topics, start, now) {
                 Ok(subscription) => Source::Requested { subscription: Box::new(subscription) },

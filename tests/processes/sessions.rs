@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -14,8 +15,8 @@ use overlay_protocol::record::{self, Publish};
 use overlay_protocol::status::ErrorBody;
 use overlay_tests::files::replace;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
-use overlay_tests::oap::{LocalClient, request};
-use overlay_tests::tls_options::TlsOptions;
+use overlay_tests::oap::{self, LocalClient, request};
+use overlay_tests::tls_options::{self, TlsOptions};
 use overlay_tests::trust::forge;
 use overlay_tests::{http, on_both_profiles, programs, wait};
 use rustls::AlertDescription;
@@ -149,4 +150,27 @@ fn close_notify_is_answered(profile: Profile) -> Result<()> {
     client.stream.flush()?;
     ensure!(client.stream.read(&mut [0])? == 0, "the daemon sent more");
     Ok(())
+}
+
+#[test]
+fn a_daemon_says_that_it_refuses_sessions_for_lack_of_memory() -> Result<()> {
+    const REFUSALS: usize = 3;
+    const WARNING: &str = "sessions are refused, because the daemon's memory is used up: raise overlay.memory_bytes";
+    let daemon = overlay_tests::daemon::Daemon::start(Profile::Micronode, |config| {
+        config.overlay.memory_bytes = 8 << 20;
+        config.gossip.store_bytes = 1 << 20;
+        // The daemon evicts no idle client that is younger than this.
+        config.overlay.handshake_timeout_ms = 60_000;
+        config.overlay.idle_timeout_ms = 300_000;
+    })?;
+    let config = Arc::new(daemon.tls_options("spiffe://overlay.test/ns/test/client/app")?.config()?);
+    // The Unix socket gets sessions beyond what other clients may take, and needs no handshakes.
+    let _local = (0..250).map(|_| LocalClient::local(&daemon.socket())).collect::<Result<Vec<_>>>()?;
+    for _ in 0..REFUSALS {
+        let mut session = tls_options::connect(Arc::clone(&config), daemon.address)?;
+        session.send(&oap::hello())?;
+        assert_eq!(session.receive_code()?, 503);
+    }
+    wait::until_true("the metric", || Ok(daemon.metric("overlay_memory_refused_sessions_total")? == REFUSALS as f64))?;
+    wait::until_text(WARNING, || Ok(daemon.process.log()))
 }

@@ -447,6 +447,12 @@ impl Publish {
         Self::Begin { number: 0, headers: Bytes::new(), size, hash }
     }
 
+    /// Whether the payload of a publisher's frame is the beginning or a chunk of a larger message.
+    #[must_use]
+    pub fn is_part_of_upload(payload: &[u8]) -> bool {
+        matches!(payload.first(), Some(&(BEGIN | CHUNK)))
+    }
+
     /// Decodes the payload of a publisher's frame; none if it is malformed. A `size` or payload
     /// past its limit is well-formed: the answer to it is 413, not 400.
     #[must_use]

@@ -55,6 +55,8 @@ pub enum Input {
         received: Instant,
         /// The frame's memory, released when this is dropped.
         memory: CountedBytes,
+        /// Whether the frame may change how many bytes of uploads the node awaits.
+        is_uploading: bool,
     },
     /// A frame was read whose payload could not be decompressed. It has no payload.
     NotDecompressed(SessionId, Frame, Rejection),

@@ -1,5 +1,5 @@
 //! Logs missing peers and doubt. Every start, restart and scaling causes both for a moment, so they are information at
-//! first, and a warning once they have lasted. A loss of values is a warning at once.
+//! first, and a warning once they have lasted. A loss of values or a lack of memory is a warning at once.
 
 use std::collections::BTreeMap;
 
@@ -36,6 +36,9 @@ pub(super) struct Outages {
     peers: BTreeMap<String, Outage<String>>,
     doubt: Option<Outage<Cause>>,
     value_losses: u64,
+    /// The sessions without memory that the log has mentioned, and when it may mention further ones.
+    logged_refusals: u64,
+    log_refusals_at: Millis,
 }
 
 impl Outages {
@@ -78,6 +81,19 @@ impl Outages {
             tracing::warn!(
                 "recent writes of values may have ended with their daemons: sources must fill their prefixes again"
             );
+        }
+    }
+
+    /// Takes how many sessions were refused for lack of memory, and logs new ones at most once a minute.
+    pub(super) fn handle_memory_refusals(&mut self, total: u64, now: Millis) {
+        if total > self.logged_refusals && now >= self.log_refusals_at {
+            tracing::warn!(
+                refused = total - self.logged_refusals,
+                "sessions are refused, because the daemon's memory is used up: raise overlay.memory_bytes \
+                 (spec.limits.memory) and the container's limit, or add daemons"
+            );
+            self.logged_refusals = total;
+            self.log_refusals_at = now.after(WARN_AFTER_MS);
         }
     }
 

@@ -148,11 +148,14 @@ impl HubState {
                     self.remove_session(id);
                 }
             }
-            Input::Frame { id, frame, grant, received, memory } => {
+            Input::Frame { id, frame, grant, received, memory, is_uploading } => {
                 let arrival = Arrival { time: self.time, received_at: received.duration_since(self.clock_origin) };
                 self.node.handle_frame(id, frame, grant, arrival);
                 // The node has taken the frame, so its bytes no longer count as the readers' memory.
                 drop(memory);
+                if is_uploading && let Some(session) = self.sessions.get(&id) {
+                    session.read_control.set_awaited_bytes(self.node.awaited_bytes(id));
+                }
                 // HELLO is a control frame, so other frames can skip this lookup.
                 if is_control_frame {
                     self.set_established_after_hello(id);
@@ -371,7 +374,7 @@ impl HubState {
         self.heartbeat.send_replace(self.last_heartbeat);
     }
 
-    /// Copies the node's statistics into the metrics, and passes its count of value losses to the log of outages.
+    /// Copies the node's statistics into the metrics, and passes its losses and refusals to the log of outages.
     fn export_stats(&mut self, now: Millis) {
         for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
             gauge.set(i64::from(value));
@@ -384,6 +387,9 @@ impl HubState {
         let values = self.node.value_stats();
         self.metrics.values.update(values);
         self.outages.handle_value_losses(values.losses);
+        let refused_sessions = self.node.sessions_without_memory();
+        self.metrics.saturation.set_memory_refusals(refused_sessions);
+        self.outages.handle_memory_refusals(refused_sessions, now);
         self.metrics.saturation.set_memory(self.node.memory_used());
         self.metrics.saturation.set_limits(self.node.limits());
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));

@@ -2,7 +2,7 @@
 
 use overlay_core::config::{Overlay, Readiness};
 use overlay_core::readiness::{Observations, Shedding};
-use prometheus::{Error, Gauge, IntGauge};
+use prometheus::{Error, Gauge, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;
 
@@ -10,6 +10,7 @@ use super::registry::MetricsRegistry;
 pub struct SaturationMetrics {
     memory: IntGauge,
     memory_limit: IntGauge,
+    memory_refusals: IntCounter,
     inflight_limit: IntGauge,
     shedding: IntGauge,
     queue_utilization: Gauge,
@@ -38,6 +39,8 @@ impl SaturationMetrics {
                 "Bytes of the memory budget that sessions, queues, messages, values and objects use.",
             )?,
             memory_limit: registry.gauge("overlay_memory_bytes_limit", "The memory budget.")?,
+            memory_refusals: registry
+                .counter("overlay_memory_refused_sessions_total", "Sessions that were refused for lack of memory.")?,
             inflight_limit: registry.gauge("overlay_inflight_limit", "The daemon's limit on requests in flight.")?,
             shedding: registry.gauge("overlay_shedding", "1 while the daemon is overloaded and refuses writes.")?,
             queue_utilization: utilization.with_label_values(&["queues"]),
@@ -52,6 +55,11 @@ impl SaturationMetrics {
     /// Sets how many bytes of the memory budget are in use.
     pub fn set_memory(&self, bytes: u64) {
         self.memory.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+    }
+
+    /// Sets how many sessions were refused for lack of memory.
+    pub fn set_memory_refusals(&self, total: u64) {
+        self.memory_refusals.inc_by(total.saturating_sub(self.memory_refusals.get()));
     }
 
     /// Sets the limits that are in force.

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use overlay_core::frame::{Flags, Frame, HEADER_LEN};
+use overlay_core::frame::{AppProto, Flags, Frame, HEADER_LEN};
 use overlay_core::grant::{Grant, Principal};
 use overlay_core::node::SessionId;
-use overlay_core::record::MAX_RECORD_BYTES;
+use overlay_core::record::{MAX_RECORD_BYTES, Publish};
 use overlay_core::status::{Reason, Rejection, Status};
 use overlay_core::time::Millis;
 use overlay_core::{codec, compress};
@@ -121,13 +121,13 @@ impl Reader {
             } else {
                 buffer.reserve(SMALL_READ_BYTES);
             }
-            memory.set(buffer.capacity() + self.bytes_in_transport());
+            memory.set(self.memory(&buffer));
             let space = SMALL_READ_BYTES.max(buffer.capacity() - buffer.len());
             match self.read_some(read, &mut buffer, deadline).await {
                 Ok(bytes) => is_busy = bytes == space,
                 Err(end) => return ReadEnd::Task(end),
             }
-            memory.set(buffer.capacity() + self.bytes_in_transport());
+            memory.set(self.memory(&buffer));
         }
     }
 
@@ -135,6 +135,17 @@ impl Reader {
     fn paused_until(&self) -> Option<Millis> {
         let until = Millis(self.read_control.paused_until());
         (until > Millis(0) && until > self.context.clock.now()).then_some(until)
+    }
+
+    /// The memory of the buffer and of the transport, without what uploads have reserved.
+    fn memory(&self, buffer: &BytesMut) -> usize {
+        let in_transport = self.bytes_in_transport();
+        let reserved = self.awaited_bytes().min(buffer.len() + in_transport);
+        buffer.capacity() + in_transport - reserved
+    }
+
+    fn awaited_bytes(&self) -> usize {
+        usize::try_from(self.read_control.awaited_bytes()).unwrap_or(usize::MAX)
     }
 
     /// The memory for what a client has sent, and this reader has not read yet.
@@ -152,7 +163,7 @@ impl Reader {
     /// To stop reading would not help, since the kernel goes on receiving.
     fn has_too_much_unread(&self, buffered_bytes: usize) -> bool {
         let Some(queue) = &self.receive_queue else { return false };
-        let unread_bytes = buffered_bytes + queue.bytes();
+        let unread_bytes = (buffered_bytes + queue.bytes()).saturating_sub(self.awaited_bytes());
         if unread_bytes <= MIN_UNREAD_BYTES {
             return false;
         }
@@ -200,8 +211,10 @@ impl Reader {
         let grant = frame.flags.has(Flags::START).then(|| self.verify_token(&frame));
         frame.cap = Bytes::new();
         let memory = self.context.read_bytes.count(frame.wire_len());
+        let is_uploading =
+            frame.app == AppProto::PUBSUB && Publish::is_part_of_upload(&frame.payload) || self.awaited_bytes() > 0;
         let Some(hub) = self.context.reserve().await else { return false };
-        hub.send(Input::Frame { id: self.id, frame, grant, received, memory });
+        hub.send(Input::Frame { id: self.id, frame, grant, received, memory, is_uploading });
         true
     }
 

@@ -2,17 +2,18 @@
 
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
-/// Tells a session's reader whether HELLO was answered, and until when it has to pause. The reader checks both before
-/// each frame, so they are two atomics and not a channel.
+/// Tells a session's reader whether HELLO was answered, until when it has to pause, and how many bytes the hub awaits. The
+/// reader checks these before each frame, so they are atomics and not a channel.
 #[derive(Debug)]
 pub struct ReadControl {
     established: AtomicBool,
     paused_until: AtomicU64,
+    awaited_bytes: AtomicU64,
 }
 
 impl Default for ReadControl {
     fn default() -> Self {
-        Self { established: AtomicBool::new(false), paused_until: AtomicU64::new(0) }
+        Self { established: AtomicBool::new(false), paused_until: AtomicU64::new(0), awaited_bytes: AtomicU64::new(0) }
     }
 }
 
@@ -37,6 +38,17 @@ impl ReadControl {
     #[must_use]
     pub fn paused_until(&self) -> u64 {
         self.paused_until.load(Ordering::Acquire)
+    }
+
+    /// Sets how many bytes of admitted uploads have yet to arrive.
+    pub fn set_awaited_bytes(&self, bytes: u64) {
+        self.awaited_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// How many bytes of admitted uploads have yet to arrive. Their memory is reserved.
+    #[must_use]
+    pub fn awaited_bytes(&self) -> u64 {
+        self.awaited_bytes.load(Ordering::Relaxed)
     }
 }
 

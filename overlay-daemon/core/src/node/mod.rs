@@ -143,6 +143,8 @@ struct Observed {
     expiry: Option<CredentialExpiry>,
     /// Bytes of the shell's read buffers.
     reader_memory: u64,
+    /// How many sessions were refused for lack of memory.
+    sessions_without_memory: u64,
     /// The cause in the last [`Output::Current`]. None means that the daemon was current.
     cause: Option<Cause>,
 }
@@ -228,7 +230,7 @@ impl Node {
         let shed_at_percent = self.cx.config.readiness.shed_at_percent;
         let nominal_limit = working_memory(budget, object_bytes, self.cx.values.stored_bytes());
         let share = max_history_bytes(nominal_limit, shed_at_percent);
-        let total = held.saturating_add(self.cx.sessions.reserved());
+        let total = held.saturating_add(self.cx.sessions.pressing_bytes());
         let others = OtherUsage { steady: self.cx.sessions.steady_bytes(), total };
         self.cx.gossip.limit_history(HistoryMemory::new(share, limit, shed_at_percent, others));
         self.cx.sessions.set_memory(limit, held.saturating_add(self.cx.gossip.memory()));
@@ -247,6 +249,7 @@ impl Node {
     /// closed at once if this daemon dialed it, or if too many rejected sessions are open already.
     pub fn handle_open(&mut self, id: SessionId, new: NewSession, now: Millis) -> bool {
         let rejection = admit_session(&mut self.cx, &new, now).err();
+        self.observed.sessions_without_memory += u64::from(rejection == Some(OUT_OF_MEMORY));
         if let Some(rejection) = &rejection
             && (new.dialed_peer.is_some() || self.cx.sessions.rejected() >= MAX_REJECTED_SESSIONS)
         {

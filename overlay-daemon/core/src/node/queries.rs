@@ -130,6 +130,19 @@ impl Node {
         self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes + self.cx.values.footprint()
     }
 
+    /// How many sessions were refused for lack of memory.
+    #[must_use]
+    pub fn sessions_without_memory(&self) -> u64 {
+        self.observed.sessions_without_memory
+    }
+
+    /// The bytes of a session's admitted uploads that have not arrived yet. The budget has reserved them already, so the
+    /// shell must not count them again while they wait in the session's socket.
+    #[must_use]
+    pub fn awaited_bytes(&self, id: SessionId) -> u64 {
+        self.cx.sessions.awaited_bytes(id)
+    }
+
     /// Whether messages can be exchanged with a configured peer.
     #[must_use]
     pub fn is_peer_ready(&self, peer: PeerIndex) -> bool {

@@ -25,6 +25,7 @@ use crate::node::model::request::Request;
 use crate::node::state::context::Context;
 use crate::node::state::session_state::StreamKind;
 use crate::readiness::Shedding;
+use crate::record::MAX_RECORD_BYTES;
 use crate::routine::STOPPING;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
@@ -113,7 +114,7 @@ fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
     let bytes = SESSION_BYTES + new.transport_bytes();
     // An administrator's commands use the Unix socket, and must work when other clients have filled the daemon.
     let may_stay = new.principal == Principal::Local || steady_bytes(cx) + bytes <= steady_limits(cx).for_sessions;
-    if !may_stay || !cx.sessions.fits_in_memory(bytes) {
+    if !may_stay || !cx.sessions.has_memory_soon_for(bytes, 100) {
         return Err(OUT_OF_MEMORY);
     }
 
@@ -258,7 +259,11 @@ fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Reject
         return Err(STOPPING);
     }
     // `cx.shedding` changes only when readiness is updated, and memory can fill up between two updates.
-    check_memory(cx, access, bytes)?;
+    // A broadcast keeps out no small write. A large one would take its memory before the subscribers have freed theirs.
+    let is_small_write = access == Access::Write && bytes <= MAX_RECORD_BYTES as u64;
+    if !is_small_write || !cx.sessions.has_memory_soon_for(bytes, cx.config.readiness.shed_at_percent) {
+        check_memory(cx, access, bytes)?;
+    }
     match (access, cx.shedding) {
         (Access::Write | Access::LightWrite, Shedding::ForLoad) => Err(SHEDDING),
         (Access::Write, Shedding::ForMemory) => Err(SHORT_OF_MEMORY),
@@ -291,5 +296,5 @@ pub(in crate::node) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<St
     let bytes = kind.memory();
     let stays_open = matches!(kind, StreamKind::Subscribe(_) | StreamKind::Values { watched: 1.., .. });
     let may_stay = !stays_open || steady_bytes(cx) + bytes <= steady_limits(cx).total;
-    if may_stay && cx.sessions.fits_in_memory(bytes) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
+    if may_stay && cx.sessions.has_memory_soon_for(bytes, 100) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
 }

@@ -115,3 +115,47 @@ fn sessions_evict_no_message_that_peers_have_had_no_time_to_ask_for() {
     sim.run(3_000);
     assert!(logged_messages(&sim) < 20, "{}", logged_messages(&sim));
 }
+
+#[test]
+fn a_broadcast_is_pressure_only_if_its_subscribers_do_not_take_it() {
+    let mut sim = small_daemon();
+    let publisher = sim.publisher(0);
+    let subscribers: Vec<_> = (0..100).map(|_| sim.subscriber(0)).collect();
+    sim.run(10);
+    for subscriber in subscribers {
+        sim.stall(0, subscriber, true);
+    }
+    publish(&mut sim, 0, publisher, 3, &message("x".repeat(64_000)));
+    sim.run(10);
+    assert!(sim.nodes[0].memory_used() > 8 * MIB);
+    let newcomer = sim.publisher(0);
+    publish_small_messages(&mut sim, newcomer, 10);
+
+    sim.run(4_000);
+    assert_eq!(sim.nodes[0].memory_utilization(), 100);
+}
+
+#[test]
+fn only_sessions_that_lack_memory_count_as_refused_for_it() {
+    let mut sim = small_daemon();
+    fill_with_sessions(&mut sim);
+    assert_eq!(sim.nodes[0].sessions_without_memory(), 1);
+    sim.configure(|config| config.overlay.max_sessions = 10);
+    let administrator = sim.client(0);
+    sim.run(2);
+    assert_eq!((last_code(&sim, administrator), sim.nodes[0].sessions_without_memory()), (429, 1));
+}
+
+#[test]
+fn only_the_missing_bytes_of_an_admitted_upload_are_awaited() {
+    const SIZE: usize = 1 << 20;
+    let mut sim = small_daemon();
+    let publishers = [(); 8].map(|()| sim.publisher(0));
+    for publisher in publishers {
+        publish(&mut sim, 0, publisher, 3, &begin(SIZE, [7; 32]));
+    }
+    let chunk = crate::record::Chunk { hash: [7; 32], index: 0, bytes: vec![0; 64 << 10].into() };
+    publish(&mut sim, 0, publishers[0], 3, &Publish::Chunk(chunk));
+    let awaited_kib = publishers.map(|publisher| sim.nodes[0].awaited_bytes(publisher) >> 10);
+    assert_eq!(awaited_kib, [960, 1_024, 1_024, 1_024, 1_024, 1_024, 0, 0]);
+}

@@ -38,6 +38,16 @@ impl SessionTable {
         }
     }
 
+    /// The bytes that a session's uploads have reserved, and that have not arrived yet.
+    pub(in crate::node) fn awaited_bytes(&self, id: SessionId) -> u64 {
+        let Some(entry) = self.entries.get(&id).filter(|entry| entry.usage.uploads > 0) else { return 0 };
+        let received = entry.state.protocol.streams().map(|(_, stream)| match &stream.kind {
+            StreamKind::Publish { upload: Upload::Open(upload), .. } => upload.received_bytes() as u64,
+            _ => 0,
+        });
+        entry.usage.uploads.saturating_sub(received.sum())
+    }
+
     /// Opens the stream that the other end has requested with the frame `start`, and reserves its memory.
     pub(in crate::node) fn add_stream(&mut self, id: SessionId, start: &Frame, kind: StreamKind) {
         if let Some(entry) = self.entries.get_mut(&id) {
@@ -81,6 +91,18 @@ impl SessionTable {
         self.memory.has_room(self.other_memory, bytes, percent)
     }
 
+    /// Like [`Self::has_memory_for`], without the batches that [prompt clients are about to take](super::recent_batches).
+    pub(in crate::node) fn has_memory_soon_for(&self, bytes: u64, percent: u8) -> bool {
+        self.pressure().has_room(self.other_memory, bytes, percent)
+    }
+
+    /// The reservations without the recent batches.
+    fn pressure(&self) -> MemoryBudget {
+        let mut memory = self.memory;
+        memory.release(self.recent_batches.bytes());
+        memory
+    }
+
     /// Whether `bytes` more stay within the whole working memory.
     pub(in crate::node) fn fits_in_memory(&self, bytes: u64) -> bool {
         self.has_memory_for(bytes, 100)
@@ -108,8 +130,14 @@ impl SessionTable {
     }
 
     /// Bytes that the memory budget has reserved for sessions.
+    #[cfg(test)]
     pub(in crate::node) fn reserved(&self) -> u64 {
         self.memory.reserved()
+    }
+
+    /// Bytes that are reserved for sessions, without the recent batches.
+    pub(in crate::node) fn pressing_bytes(&self) -> u64 {
+        self.pressure().reserved()
     }
 
     /// See [`MemoryBudget::spare`].
@@ -122,9 +150,9 @@ impl SessionTable {
         self.memory.limit()
     }
 
-    /// The percentage of the working memory that is in use.
+    /// The percentage of the working memory that is in use, without the recent batches.
     pub(in crate::node) fn memory_utilization(&self) -> u8 {
-        self.memory.utilization(self.other_memory)
+        self.pressure().utilization(self.other_memory)
     }
 
     /// Bytes of sessions that are about to close. The eviction of idle clients counts these bytes as free already, so

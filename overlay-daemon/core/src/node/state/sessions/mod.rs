@@ -19,10 +19,12 @@
 mod sending;
 mod rejections;
 mod requests;
+mod recent_batches;
 mod memory;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::recent_batches::RecentBatches;
 use self::requests::PendingRequest;
 use super::session_state::{PeerSession, SessionState, StreamKind};
 use crate::admission::Scope;
@@ -124,6 +126,8 @@ pub(in crate::node) struct SessionTable {
     memory: MemoryBudget,
     /// The part of the reservations that lasts while the sessions are idle.
     steady_bytes: u64,
+    /// The part of the reservations that is no pressure yet.
+    recent_batches: RecentBatches,
     /// Bytes of the budget that are used outside sessions, as by messages and read buffers.
     other_memory: u64,
     /// What the shell has yet to do, from all parts of the node.
@@ -146,6 +150,7 @@ impl SessionTable {
             max_sessions: config.overlay.max_sessions,
             memory: MemoryBudget::new(config.overlay.memory_bytes),
             steady_bytes: 0,
+            recent_batches: RecentBatches::default(),
             other_memory: 0,
             outputs: VecDeque::new(),
             gossip_frames: GossipFrames::default(),
@@ -220,6 +225,7 @@ impl SessionTable {
         }
         entry.state.protocol.close();
         self.memory.release(entry.usage.reserved);
+        self.recent_batches.remove(entry.batch_at, entry.usage.writing);
         self.steady_bytes -= entry.steady_bytes();
         self.rejected -= usize::from(entry.state.rejection.is_some());
         self.quota.leave(entry.state.share, entry.state.quota.inflight());

@@ -224,6 +224,7 @@ impl SessionTable {
 
     /// The next batch for an idle writer: at most [`BATCH_BYTES`], or a single larger frame.
     pub(in crate::node) fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
+        self.recent_batches.advance(now);
         while let Some(id) = self.sendable.pop_front() {
             let has_memory = self.has_memory_to_send();
             let Some(entry) = self.entries.get_mut(&id) else { continue };
@@ -249,6 +250,7 @@ impl SessionTable {
             }
             entry.start_writing(&batch);
             entry.batch_at = now;
+            self.recent_batches.add(now, entry.usage.writing);
             entry.update_memory_usage(&mut self.memory);
             // A request stops being in flight when the writer gets its response.
             let responses = batch.iter().filter(|frame| counts_as_in_flight(frame)).count();
@@ -264,6 +266,7 @@ impl SessionTable {
     pub(in crate::node) fn handle_sent(&mut self, id: SessionId, now: Millis) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.writer = Writer::Idle;
+        self.recent_batches.remove(entry.batch_at, entry.usage.writing);
         entry.usage.writing = 0;
         if now.since(entry.batch_at) >= SLOW_WRITE_MS && entry.state.peer().is_some() {
             entry.slow_until = now.after(SLOW_HOLD_MS);

@@ -8,16 +8,21 @@
 //! Without the feature `jemalloc`, the daemon uses the system's allocator. That saves a first build a tenth of its time.
 //! The ThreadSanitizer needs it too, since it does not see jemalloc's locks and would report reused memory as a race.
 
-#[cfg(feature = "jemalloc")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+use overlay_service::budget::Allocator;
+
+/// The allocator that `main.rs` chooses, for the sidecar's budget.
+pub(crate) const OF_PROGRAM: Allocator = if cfg!(feature = "jemalloc") {
+    Allocator::Returning { start: || start_background_thread().is_ok() }
+} else {
+    Allocator::Keeping
+};
 
 /// Starts jemalloc's background thread, which returns free memory even while the daemon allocates
 /// nothing. Call this after `confine::apply`: threads that exist before it are not confined.
 ///
 /// # Errors
 /// The system cannot start a thread.
-pub(crate) fn start_background_thread() -> Result<(), String> {
+pub fn start_background_thread() -> Result<(), String> {
     #[cfg(feature = "jemalloc")]
     tikv_jemalloc_ctl::background_thread::write(true).map_err(|error| error.to_string())?;
     Ok(())

@@ -28,6 +28,7 @@
 //!
 //! [`cli`] has the commands that use [`overlay_client`]. So does [`sidecar`], which serves applications over HTTP.
 
+pub mod allocator;
 pub mod confine;
 pub mod config_file;
 pub mod logging;

@@ -1,15 +1,17 @@
 //! The command line of `overlay-daemon`.
 
-mod allocator;
-
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-use overlay_daemon::cli;
 use overlay_daemon::run::{Prepared, RunArgs, run};
 use overlay_daemon::runtime::Runtimes;
+use overlay_daemon::{allocator, cli};
 use overlay_service::{completion, stderr, terminal};
+
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Daemon of an overlay mesh, and client for publishing and subscribing
 #[derive(Debug, Parser)]

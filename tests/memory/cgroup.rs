@@ -98,12 +98,16 @@ impl Cgroup {
         Ok(())
     }
 
-    /// A command that executes its further arguments in this cgroup. As in a container, they see it as the root of the
-    /// hierarchy, and have a session of their own, within which the priorities of their threads apply.
+    /// A command that executes its further arguments in this cgroup. They have a session of their own, within which the
+    /// priorities of their threads apply.
+    pub(crate) fn joiner(&self) -> [&str; 5] {
+        ["setsid", "sh", "-c", JOIN, &self.folder]
+    }
+
+    /// Like [`Self::joiner`]. As in a container, they see the cgroup as the root of the hierarchy.
     pub(crate) fn launcher(&self) -> Vec<&str> {
-        let join = ["setsid", "sh", "-c", JOIN, &self.folder];
         let mount = ["unshare", "--cgroup", "--mount", "sh", "-c", MOUNT, &self.folder, self.version.mount_point()];
-        [&join[..], &mount].concat()
+        [&self.joiner()[..], &mount].concat()
     }
 
     /// Checks that a process is in this cgroup, and finds the limit where a container has it.

@@ -85,12 +85,12 @@ impl<B: Body> Exchange<B> {
         if self.remaining == Some(0) { self.end() } else { Ok(()) }
     }
 
-    /// Under pressure, a request may be refused, but only with 429 or 503 and a cause.
+    /// Under pressure, a request may be refused, but only with 413, 429 or 503 and a cause.
     fn end(&mut self) -> Result<()> {
         self.stream = None;
         let status = self.status.context("the sidecar has closed a connection without an answer")?;
         ensure!(self.remaining.unwrap_or(0) == 0, "the sidecar has cut a response short");
-        let is_refused = matches!(status, 429 | 503) && self.cause().is_some();
+        let is_refused = matches!(status, 413 | 429 | 503) && self.cause().is_some();
         ensure!(self.is_admitted() || is_refused, "a request got {status}: {}", String::from_utf8_lossy(&self.text));
         Ok(())
     }

@@ -16,6 +16,9 @@ mod bystander;
 mod daemon;
 mod many_sidecars;
 mod sidecar;
+mod large_loads;
+mod needless_refusals;
+mod uncounted;
 mod footprints;
 
 const KIB: usize = 1 << 10;

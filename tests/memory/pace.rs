@@ -12,6 +12,7 @@ use crate::{KIB, MIB};
 /// A slow client moves [`SLOW_BYTES`] in each such interval, which is 40 KiB a second.
 pub(crate) const SLOW_INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_BYTES: usize = 4 * KIB;
+const STEADY_BYTES: usize = 100 * KIB;
 const PROMPT_INTERVAL: Duration = Duration::from_millis(5);
 const PROMPT_BYTES: usize = MIB;
 
@@ -26,6 +27,13 @@ pub(crate) fn slow_round(crowd: &mut [impl Client]) -> Result<()> {
     crowd.iter_mut().try_for_each(|client| client.advance(SLOW_BYTES))
 }
 
+/// Runs one round of clients that move 1 MB a second, and waits for the next one.
+pub(crate) fn steady_round(crowd: &mut [impl Client]) -> Result<()> {
+    crowd.iter_mut().try_for_each(|client| client.advance(STEADY_BYTES))?;
+    thread::park_timeout(SLOW_INTERVAL);
+    Ok(())
+}
+
 /// Runs one round of prompt clients.
 pub(crate) fn prompt_round(crowd: &mut [impl Client]) -> Result<()> {
     crowd.iter_mut().try_for_each(|client| client.advance(PROMPT_BYTES))
@@ -33,11 +41,25 @@ pub(crate) fn prompt_round(crowd: &mut [impl Client]) -> Result<()> {
 
 /// Lets each client go on at full speed until it is done.
 pub(crate) fn promptly_until<C: Client>(what: &str, crowd: &mut [C], is_done: impl Fn(&C) -> bool) -> Result<()> {
+    advance_until(what, crowd, PROMPT_BYTES, is_done)
+}
+
+/// Lets each client go on in small steps until it is done, so that it reads little more than it needs.
+pub(crate) fn slowly_until<C: Client>(what: &str, crowd: &mut [C], is_done: impl Fn(&C) -> bool) -> Result<()> {
+    advance_until(what, crowd, SLOW_BYTES, is_done)
+}
+
+fn advance_until<C: Client>(
+    what: &str,
+    crowd: &mut [C],
+    step_bytes: usize,
+    is_done: impl Fn(&C) -> bool,
+) -> Result<()> {
     let began = now();
     let mut pending: Vec<&mut C> = crowd.iter_mut().filter(|client| !is_done(client)).collect();
     loop {
         for client in &mut pending {
-            client.advance(PROMPT_BYTES)?;
+            client.advance(step_bytes)?;
         }
         pending.retain(|client| !is_done(client));
         if pending.is_empty() {

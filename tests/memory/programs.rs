@@ -83,6 +83,17 @@ fn remove_time_from_limits(config: &mut DaemonConfig) {
     config.gossip.dedupe_window_ms = 3_600_000;
 }
 
+/// Waits until the log of a server says where it listens.
+pub(crate) fn listening_address(server: &mut Process) -> Result<SocketAddr> {
+    let address = wait::until("the server to listen", || {
+        server.check()?;
+        let log = server.log();
+        let address = log.lines().find_map(|line| line.strip_prefix("listening on http://"));
+        Ok(address.map_or_else(|| Poll::Pending(log.clone()), |address| Poll::Ready(address.parse())))
+    })?;
+    Ok(address?)
+}
+
 /// A sidecar that reaches its daemon over TLS, as in a pod.
 pub(crate) struct Sidecar {
     // Fields drop in this order: the process ends before its files are removed.
@@ -103,7 +114,7 @@ impl Sidecar {
         Self::start(&[], daemon)
     }
 
-    fn start(launcher: &[&str], daemon: &Daemon) -> Result<Self> {
+    pub(crate) fn start(launcher: &[&str], daemon: &Daemon) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let (certificate, key) = daemon.authority.leaf_pem(CLIENT)?;
         fs::write(folder.path().join("tls.crt"), certificate)?;
@@ -115,12 +126,7 @@ impl Sidecar {
             command.args(["sidecar", "--listen", "127.0.0.1:0", "--connect", &daemon.address.to_string()]);
             command.args(["--identity", NODE, "--certificate", "tls.crt", "--key", "tls.key", "--ca", "ca.crt"]);
         })?;
-        let address = wait::until("the sidecar to listen", || {
-            process.check()?;
-            let log = process.log();
-            let address = log.lines().find_map(|line| line.strip_prefix("listening on http://"));
-            Ok(address.map_or_else(|| Poll::Pending(log.clone()), |address| Poll::Ready(address.parse())))
-        })??;
+        let address = listening_address(&mut process)?;
         let token = String::from_utf8(daemon.token(CLIENT)?.to_vec())?;
         Ok(Self { process, _folder: folder, address, token })
     }

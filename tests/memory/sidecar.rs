@@ -15,19 +15,19 @@ use crate::stored::{KEYS_IN_A_BATCH, batch_of_values, content};
 use crate::{KIB, MIB, bystander, pace};
 
 /// The limit that the operator gives a sidecar by default.
-const DEFAULT_LIMIT: usize = 128 * MIB;
+pub(crate) const DEFAULT_LIMIT: usize = 128 * MIB;
 /// The requests for objects that a sidecar serves at a time.
 const OBJECT_REQUESTS: usize = 16;
 
 /// What the load of a case works with.
-struct Pod<'a> {
-    container: &'a Container,
-    sidecar: &'a Sidecar,
-    daemon: &'a Daemon,
+pub(crate) struct Pod<'a> {
+    pub(crate) container: &'a Container,
+    pub(crate) sidecar: &'a Sidecar,
+    pub(crate) daemon: &'a Daemon,
     publisher: Publisher,
 }
 
-fn run(limit: usize, load: impl FnOnce(Pod) -> Result<()>) -> Result<()> {
+pub(crate) fn run(limit: usize, load: impl FnOnce(Pod) -> Result<()>) -> Result<()> {
     Container::run(limit, |container| {
         let daemon = large_daemon()?;
         let sidecar = Sidecar::confined(container, &daemon)?;
@@ -166,6 +166,18 @@ fn uploads_that_wait_are_served_or_refused() -> Result<()> {
         // On a slow machine, all of them have timed out by now. A retry must then succeed.
         ensure_admitted("waiting uploads", &waiting, 0)?;
         pod.sidecar.insist(UPLOAD, &object).map(drop)
+    })
+}
+
+/// As under systemd, the sidecar sees the whole hierarchy of cgroups.
+#[test]
+fn a_sidecar_outside_a_container_finds_its_limit() -> Result<()> {
+    Container::run(48 * MIB, |container| {
+        let daemon = large_daemon()?;
+        let sidecar = Sidecar::start(&container.cgroup.joiner(), &daemon)?;
+        bystander::at_sidecar(&sidecar, &Dialer::new(&daemon)?, || {
+            ensure_admitted("subscribers", &subscribe(&sidecar, "news", 3_000)?, 1_000)
+        })
     })
 }
 

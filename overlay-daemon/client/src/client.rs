@@ -288,6 +288,18 @@ impl Client {
         Driver::open(connector, self.tenant, self.token.clone(), topics, start).await.map(Subscription::new)
     }
 
+    /// Like [`Self::follow`]. The kernel holds at most `receive_buffer` bytes that the subscription has not read.
+    #[doc(hidden)]
+    pub async fn follow_with_buffer(
+        &self,
+        topics: Vec<TopicFilter>,
+        start: Start,
+        receive_buffer: Option<usize>,
+    ) -> Result<Subscription, SubscribeError> {
+        let connector = Arc::new(self.shared.connector.with_receive_buffer(receive_buffer));
+        Driver::open(connector, self.tenant, self.token.clone(), topics, start).await.map(Subscription::new)
+    }
+
     /// Puts, gets and removes objects, with this client's token and tenant.
     #[must_use]
     pub fn objects(&self) -> Objects {

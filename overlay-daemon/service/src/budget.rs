@@ -1,31 +1,44 @@
 //! One budget for everything in a process that grows with its clients or their data.
 //!
-//! Whoever holds memory counts it, for as long as it does. Nobody reserves a maximum. As the sum rises, the process gives
-//! up one thing after another:
+//! Whoever holds memory counts it, for as long as it does. The count reacts at once, but will always miss something. So the
+//! budget also measures the process, and adds what it finds beyond the count. As that sum rises, the process gives up one
+//! thing after another:
 //!
 //! | Sum | What happens |
 //! | --- | --- |
-//! | above 3/4 of the limit | Buffers that only make it faster stop growing: see [`Budget::spare`] and [`Budget::is_congested`]. |
-//! | near the limit | Caches are evicted. Then new work is refused, in the order of its [`Priority`]. |
-//! | above the limit | Work that was admitted has grown. Connections whose clients don't read are closed. |
+//! | above 3/4 of the limit | Buffers that only make it faster stop growing: see [`Budget::buffer_allowance`] and [`Budget::is_congested`]. |
+//! | near the limit | Caches are evicted if that makes new work fit. Otherwise it is refused, in the order of its [`Priority`]. |
+//! | above the limit | Admitted work has grown, or the limit was lowered. Connections whose clients don't read are closed. |
 
+mod cgroup;
+mod gauge;
 mod stalls;
+mod tally;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use overlay_sync::{ByteCounter, CountedBytes};
+use tokio::time::Instant;
 
+pub use gauge::Allocator;
+use gauge::{Gauge, Measurement, budget_in};
 pub(crate) use stalls::Stall;
 use stalls::Stalls;
+use tally::Tally;
+
+use crate::stderr::print_line;
 
 /// So many connections whose clients don't read may always have full buffers.
 const FEW_STALLS: usize = 16;
 /// What closing a stalled connection is expected to free.
 const STALL_BYTES: u64 = 64 << 10;
+/// Stands for no limit in an atomic.
+const NO_LIMIT: u64 = u64::MAX;
 
 /// Which new work is refused first. What lasts leaves room for what soon ends, so that a process which is full of
-/// subscribers still takes their messages.
+/// subscribers still takes their messages. All new work leaves room for open responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
     /// Work that holds its memory for as long as its client likes.
@@ -38,43 +51,147 @@ pub enum Priority {
 
 impl Priority {
     /// Up to which sum such work is admitted.
-    fn threshold(self, limit: u64) -> u64 {
+    #[must_use]
+    pub fn threshold(self, limit: u64) -> u64 {
         match self {
             Self::Lasting => limit - limit / 16,
             Self::Upload => limit - limit / 32,
-            Self::Brief => limit,
+            Self::Brief => limit - limit / 64,
         }
     }
+}
+
+/// What a process keeps although no open work needs it. A budget calls these methods from its own, so a cache must not use
+/// the budget while it is locked.
+pub trait Caches: Send + Sync {
+    /// How many of the `wanted` bytes [`Self::evict`] could free.
+    fn evictable_bytes(&self, wanted: u64) -> u64;
+
+    /// Frees about `bytes`, as far as it can.
+    fn evict(&self, bytes: u64);
+
+    /// Frees what has become useless.
+    fn evict_expired(&self) {}
+
+    /// Adapts the caches to new limits.
+    fn handle_limits(&self, _limits: Option<Limits>) {}
+}
+
+/// A process without caches.
+impl Caches for () {
+    fn evictable_bytes(&self, _wanted: u64) -> u64 {
+        0
+    }
+
+    fn evict(&self, _bytes: u64) {}
+}
+
+/// How many bytes a process may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// For the whole process.
+    pub process: u64,
+    /// For what the budget counts.
+    pub budget: u64,
 }
 
 /// The bytes that a process holds, and their limit.
 pub struct Budget {
     counter: ByteCounter,
-    limit: Option<u64>,
-    evict_caches: Box<dyn Fn(u64) + Send + Sync>,
+    /// The part of the counter that belongs to no admitted work.
+    unadmitted: ByteCounter,
+    limit: AtomicU64,
+    process_limit: AtomicU64,
+    /// None if the limit is fixed, and nothing is measured.
+    measuring: Option<Mutex<Measuring>>,
+    /// The two parts of the last [`Measurement`].
+    uncounted: AtomicU64,
+    settled: AtomicI64,
+    caches: Box<dyn Caches>,
     stalls: Stalls,
-    refusals: AtomicU64,
-    disconnects: AtomicU64,
+    refusals: Tally,
+    disconnects: Tally,
+}
+
+struct Measuring {
+    gauge: Gauge,
+    /// Adds what is uncounted to the counter, so that all its users see that.
+    uncounted: CountedBytes,
 }
 
 /// A budget without a limit.
 impl Default for Budget {
     fn default() -> Self {
-        Self::new(ByteCounter::default(), None, |_| {})
+        Self::fixed(ByteCounter::default(), NO_LIMIT, ())
     }
 }
 
 impl Budget {
-    /// A budget for what `counter` counts. `evict_caches` frees so many bytes if it can. It runs within
-    /// [`Self::has_room`], [`Self::admit`] and [`Self::overdraft`], so a cache must not call those while it is locked.
-    pub fn new(counter: ByteCounter, limit: Option<u64>, evict_caches: impl Fn(u64) + Send + Sync + 'static) -> Self {
+    /// A budget of `limit` bytes for what `counter` counts. It measures nothing.
+    pub fn fixed(counter: ByteCounter, limit: u64, caches: impl Caches + 'static) -> Self {
         Self {
             counter,
-            limit,
-            evict_caches: Box::new(evict_caches),
+            unadmitted: ByteCounter::default(),
+            limit: AtomicU64::new(limit),
+            process_limit: AtomicU64::new(NO_LIMIT),
+            measuring: None,
+            uncounted: AtomicU64::new(0),
+            settled: AtomicI64::new(i64::MIN),
+            caches: Box::new(caches),
             stalls: Stalls::default(),
-            refusals: AtomicU64::new(0),
-            disconnects: AtomicU64::new(0),
+            refusals: Tally::default(),
+            disconnects: Tally::default(),
+        }
+    }
+
+    /// The budget of this process. It follows the limit of its cgroup, or `max_limit` if that is lower.
+    pub fn of_process(
+        counter: ByteCounter,
+        max_limit: Option<u64>,
+        allocator: Allocator,
+        caches: impl Caches + 'static,
+    ) -> Self {
+        let measuring =
+            Measuring { gauge: Gauge::new(max_limit, allocator, Instant::now()), uncounted: counter.count(0) };
+        let budget = Self { measuring: Some(Mutex::new(measuring)), ..Self::fixed(counter, NO_LIMIT, caches) };
+        budget.refresh();
+        budget
+    }
+
+    /// Reads the limit and measures the process, as far as that is due. Each decision about new work does that first.
+    pub fn refresh(&self) {
+        let Some(measuring) = &self.measuring else { return };
+        let mut measuring = measuring.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        let process_limit = measuring.gauge.limit(now);
+        if process_limit != self.process_limit() {
+            self.handle_process_limit(process_limit);
+        }
+        let measurement = match self.limit() {
+            Some(limit) => measuring.gauge.measure(self.counted(), limit, now),
+            None => Some(Measurement { uncounted: 0, settled: 0 }),
+        };
+        if let Some(Measurement { uncounted, settled }) = measurement {
+            measuring.uncounted.set(usize::try_from(uncounted).unwrap_or(usize::MAX));
+            self.uncounted.store(uncounted, Ordering::Relaxed);
+            self.settled.store(settled, Ordering::Relaxed);
+        }
+    }
+
+    fn handle_process_limit(&self, process_limit: Option<u64>) {
+        let limits = process_limit.map(|process| Limits { process, budget: budget_in(process) });
+        self.process_limit.store(process_limit.unwrap_or(NO_LIMIT), Ordering::Relaxed);
+        self.limit.store(limits.map_or(NO_LIMIT, |limits| limits.budget), Ordering::Relaxed);
+        self.caches.handle_limits(limits);
+        match limits {
+            Some(Limits { process, budget }) => {
+                print_line(format_args!(
+                    "the memory budget is {} MiB, for a limit of {} MiB",
+                    budget >> 20,
+                    process >> 20
+                ));
+            }
+            None => print_line("memory has no limit any more, and so no budget"),
         }
     }
 
@@ -84,10 +201,26 @@ impl Budget {
         &self.counter
     }
 
-    /// The limit in bytes.
+    /// The part of the sum that only a measurement has found.
+    #[must_use]
+    pub fn uncounted(&self) -> u64 {
+        self.uncounted.load(Ordering::Relaxed)
+    }
+
+    fn counted(&self) -> u64 {
+        self.counter.total().saturating_sub(self.uncounted())
+    }
+
+    /// The limit of the sum, in bytes.
     #[must_use]
     pub fn limit(&self) -> Option<u64> {
-        self.limit
+        Some(self.limit.load(Ordering::Relaxed)).filter(|limit| *limit != NO_LIMIT)
+    }
+
+    /// The memory limit of the whole process, in bytes.
+    #[must_use]
+    pub fn process_limit(&self) -> Option<u64> {
+        Some(self.process_limit.load(Ordering::Relaxed)).filter(|limit| *limit != NO_LIMIT)
     }
 
     /// Counts memory that is in use already, whether it fits or not.
@@ -96,52 +229,84 @@ impl Budget {
         self.counter.count(bytes)
     }
 
-    /// Whether `bytes` more fit, if need be after evicting caches.
+    /// Notes that some counted bytes belong to no admitted work, such as those of a refused upload. They keep new work out,
+    /// but are no reason to end an open response.
     #[must_use]
-    pub fn has_room(&self, priority: Priority, bytes: usize) -> bool {
+    pub fn mark_unadmitted(&self, bytes: usize) -> CountedBytes {
+        self.unadmitted.count(bytes)
+    }
+
+    /// Whether `bytes` more fit, or would after [`Self::evict_to_fit`].
+    #[must_use]
+    pub fn could_fit(&self, priority: Priority, bytes: usize) -> bool {
+        self.refresh();
+        let missing = self.shortfall(priority, bytes);
+        missing == 0 || self.caches.evictable_bytes(missing) >= missing
+    }
+
+    /// Whether `bytes` more fit. It evicts caches if that makes them fit, and otherwise leaves them alone.
+    #[must_use]
+    pub fn evict_to_fit(&self, priority: Priority, bytes: usize) -> bool {
+        self.refresh();
+        if self.shortfall(priority, bytes) == 0 {
+            return true;
+        }
+        self.caches.evict_expired();
+        let missing = self.shortfall(priority, bytes);
+        if missing > 0 && self.caches.evictable_bytes(missing) >= missing {
+            self.caches.evict(missing);
+        }
         self.shortfall(priority, bytes) == 0
     }
 
-    /// Counts the memory of new work if it fits, and otherwise counts a refusal.
+    /// Counts the memory of new work if [`Self::evict_to_fit`] succeeds, and otherwise counts a refusal.
     #[must_use]
-    pub fn admit(&self, priority: Priority, bytes: usize) -> Option<CountedBytes> {
-        if self.has_room(priority, bytes) {
+    pub fn evict_and_admit(&self, priority: Priority, bytes: usize) -> Option<CountedBytes> {
+        if self.evict_to_fit(priority, bytes) {
             return Some(self.count(bytes));
         }
         self.count_refusal();
         None
     }
 
-    /// By how many bytes the sum exceeds the limit, after evicting caches.
-    #[must_use]
-    pub fn overdraft(&self) -> u64 {
-        self.shortfall(Priority::Brief, 0)
+    fn shortfall(&self, priority: Priority, bytes: usize) -> u64 {
+        let Some(limit) = self.limit() else { return 0 };
+        (self.counter.total() + bytes as u64).saturating_sub(priority.threshold(limit))
     }
 
-    fn shortfall(&self, priority: Priority, bytes: usize) -> u64 {
-        let Some(limit) = self.limit else { return 0 };
-        let missing = || (self.counter.total() + bytes as u64).saturating_sub(priority.threshold(limit));
-        match missing() {
+    /// By how many bytes admitted work exceeds the limit, beyond what the caches could free.
+    #[must_use]
+    pub fn overdraft(&self) -> u64 {
+        match self.excess() {
             0 => 0,
-            bytes => {
-                (self.evict_caches)(bytes);
-                missing()
-            }
+            excess => excess.saturating_sub(self.caches.evictable_bytes(excess)),
         }
+    }
+
+    /// By how many bytes admitted work and the caches exceed the limit.
+    fn excess(&self) -> u64 {
+        let Some(limit) = self.limit() else { return 0 };
+        let counted = self.counted();
+        let unadmitted = self.unadmitted.total();
+        let by_count = counted.saturating_sub(unadmitted);
+        // The kernel doesn't care who was admitted. So what it confirms may use only half of the margin above the budget.
+        let measured = counted.saturating_add_signed(self.settled.load(Ordering::Relaxed));
+        let by_measurement = measured.saturating_sub(unadmitted.min(limit / 32));
+        by_count.max(by_measurement).saturating_sub(limit)
     }
 
     /// By how many bytes the buffers that only make the process faster may grow. If it is negative, they should shrink.
     #[must_use]
-    pub fn spare(&self) -> isize {
+    pub fn buffer_allowance(&self) -> isize {
         let signed = |bytes| isize::try_from(bytes).unwrap_or(isize::MAX);
-        self.limit.map_or(isize::MAX, |limit| signed(limit / 4 * 3) - signed(self.counter.total()))
+        self.limit().map_or(isize::MAX, |limit| signed(limit / 4 * 3) - signed(self.counter.total()))
     }
 
-    /// Whether responses should be made and written in small parts, one at a time: nothing is spare, and many clients
+    /// Whether responses should be made and written in small parts, one at a time: buffers may not grow, and many clients
     /// don't read. While clients do read, a large part is gone as soon as it is written.
     #[must_use]
     pub fn is_congested(&self) -> bool {
-        self.stalls.len() >= FEW_STALLS && self.spare() <= 0
+        self.stalls.len() >= FEW_STALLS && self.buffer_allowance() <= 0
     }
 
     /// Notes that a client doesn't take what was written for it, until the result is dropped.
@@ -149,40 +314,57 @@ impl Budget {
         self.stalls.begin()
     }
 
-    /// Closes as many stalled connections as the overdraft needs, beginning with the one that has stalled for longest.
-    pub(crate) fn disconnect_stalled(&self) {
-        let wanted = self.overdraft().div_ceil(STALL_BYTES);
-        if wanted > 0 {
-            self.count_disconnects(self.stalls.evict(wanted));
+    /// Gets back within the limit. It evicts caches, and then the connections that have stalled for longest.
+    pub(crate) fn evict_excess(&self) {
+        // The heartbeats of an idle process cause no measurement.
+        if self.stalls.len() > 0 {
+            self.refresh();
         }
+        if self.excess() == 0 {
+            return;
+        }
+        self.caches.evict_expired();
+        self.caches.evict(self.excess());
+        self.count_disconnects(self.stalls.evict(self.excess().div_ceil(STALL_BYTES)));
     }
 
     /// Counts new work that was refused for lack of memory.
     pub fn count_refusal(&self) {
-        self.refusals.fetch_add(1, Ordering::Relaxed);
+        if let Some(total) = self.refusals.add(1, Instant::now()) {
+            self.warn("is used up, so new work is refused", total);
+        }
     }
 
     /// Counts responses that were ended to free memory.
     pub fn count_disconnects(&self, count: u64) {
-        self.disconnects.fetch_add(count, Ordering::Relaxed);
+        if let Some(total) = self.disconnects.add(count, Instant::now()) {
+            self.warn("is exceeded, so open responses are ended", total);
+        }
+    }
+
+    fn warn(&self, event: &str, total: u64) {
+        let mib = self.limit().unwrap_or_default() >> 20;
+        print_line(format_args!(
+            "warning: the memory budget of {mib} MiB {event} ({total} so far): raise the memory limit"
+        ));
     }
 
     /// How often new work was refused.
     #[must_use]
     pub fn refusals(&self) -> u64 {
-        self.refusals.load(Ordering::Relaxed)
+        self.refusals.total()
     }
 
     /// How many responses were ended.
     #[must_use]
     pub fn disconnects(&self) -> u64 {
-        self.disconnects.load(Ordering::Relaxed)
+        self.disconnects.total()
     }
 }
 
 impl fmt::Debug for Budget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Budget").field("used", &self.counter.total()).field("limit", &self.limit).finish()
+        f.debug_struct("Budget").field("used", &self.counter.total()).field("limit", &self.limit()).finish()
     }
 }
 

@@ -61,11 +61,13 @@ pub(super) async fn read(budget: &Budget, request: Request, too_large: &str) -> 
     if max_bytes <= SMALL_BODY_BYTES {
         return collect(request, too_large).await;
     }
-    let mut counted = memory::admit(budget, Priority::Brief, max_bytes)?;
-    let body = collect(request, too_large).await?;
-    counted.set(body.len());
+    memory::check_capacity(budget, max_bytes)?;
+    let counted = memory::admit(budget, Priority::Upload, max_bytes)?;
+    // Collecting the parts would hold the body twice.
+    let mut body = Vec::with_capacity(max_bytes);
+    append(request, &mut body, max_bytes, too_large, |_| Ok(())).await?;
     // A message can outlast its request.
-    Ok(memory::guarded(body, counted))
+    Ok(memory::guarded(body.into(), counted))
 }
 
 async fn collect(request: Request, too_large: &str) -> Result<Bytes, Problem> {
@@ -77,7 +79,7 @@ async fn collect(request: Request, too_large: &str) -> Result<Bytes, Problem> {
     })
 }
 
-/// Reads a body of at most `max_bytes` into one buffer. [`read`] would hold it twice, in parts and as a whole.
+/// Reads a body of at most `max_bytes`, which counts only as far as it has arrived.
 pub(super) async fn read_large(
     budget: &Budget,
     request: Request,
@@ -97,22 +99,40 @@ async fn read_parts(
     too_large: &str,
 ) -> Result<(Vec<u8>, CountedBytes), Problem> {
     let mut counted = budget.count(0);
+    let mut counted_bytes = 0;
+    let admit_part = |bytes| {
+        counted_bytes += bytes;
+        if counted_bytes > SMALL_BODY_BYTES {
+            memory::check_capacity(budget, counted_bytes)?;
+            drop(memory::admit(budget, Priority::Upload, bytes)?);
+        }
+        counted.set(counted_bytes);
+        Ok(())
+    };
+    append(request, &mut body, max_bytes, too_large, admit_part).await?;
+    Ok((body, counted))
+}
+
+/// Appends the parts of a request's body to `body`. `admit_part` gets the size of each, and may refuse it.
+async fn append(
+    request: Request,
+    body: &mut Vec<u8>,
+    max_bytes: usize,
+    too_large: &str,
+    mut admit_part: impl FnMut(usize) -> Result<(), Problem>,
+) -> Result<(), Problem> {
     let mut parts = request.into_body().into_data_stream();
     let reading = async {
         while let Some(part) = parts.try_next().await.map_err(|error| Problem::bad_request(error.to_string()))? {
             if body.len() + part.len() > max_bytes {
                 return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large));
             }
-            if body.len() + part.len() > SMALL_BODY_BYTES {
-                drop(memory::admit(budget, Priority::Upload, part.len())?);
-            }
+            admit_part(part.len())?;
             body.extend_from_slice(&part);
-            counted.set(body.len());
         }
         Ok(())
     };
-    timeout(BODY_TIMEOUT, reading).await.map_err(|_| late())??;
-    Ok((body, counted))
+    timeout(BODY_TIMEOUT, reading).await.map_err(|_| late())?
 }
 
 fn late() -> Problem {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -80,7 +81,9 @@ fn prefix<const N: usize>(hash: blake3::Hash) -> [u8; N] {
 /// `max_keys` keys that are younger than [`RETENTION`], a new one gets 429, and none is evicted.
 #[derive(Debug)]
 pub(super) struct Idempotency {
-    max_keys: usize,
+    /// The maximum that an administrator has chosen.
+    chosen_max_keys: Option<NonZeroUsize>,
+    default_max_keys: AtomicUsize,
     keys: Mutex<Keys>,
 }
 
@@ -102,15 +105,19 @@ struct Ended {
 }
 
 impl Idempotency {
-    pub(super) fn new(max_keys: NonZeroUsize, counter: &ByteCounter) -> Self {
+    pub(super) fn new(chosen_max_keys: Option<NonZeroUsize>, counter: &ByteCounter) -> Self {
         let keys = Keys { attempts: HashMap::new(), ended: LruCache::unbounded(), memory: counter.count(0) };
-        Self { max_keys: max_keys.get(), keys: Mutex::new(keys) }
+        Self { chosen_max_keys, default_max_keys: AtomicUsize::new(MAX_DEFAULT_KEYS), keys: Mutex::new(keys) }
     }
 
-    /// The default number of keys for a container with this memory limit. They take at most a quarter of it.
-    pub(super) fn capacity_in(memory_limit: Option<usize>) -> NonZeroUsize {
-        let keys = memory_limit.map_or(MAX_DEFAULT_KEYS, |bytes| bytes / 4 / KEY_BYTES);
-        NonZeroUsize::new(keys.clamp(MIN_KEYS, MAX_DEFAULT_KEYS)).unwrap_or(NonZeroUsize::MIN)
+    /// By default, keys take at most a quarter of the sidecar's memory limit. Those beyond a lowered limit stay.
+    pub(super) fn handle_memory_limit(&self, memory_limit: Option<u64>) {
+        let bytes = memory_limit.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+        self.default_max_keys.store((bytes / 4 / KEY_BYTES).clamp(MIN_KEYS, MAX_DEFAULT_KEYS), Ordering::Relaxed);
+    }
+
+    fn max_keys(&self) -> usize {
+        self.chosen_max_keys.map_or_else(|| self.default_max_keys.load(Ordering::Relaxed), NonZeroUsize::get)
     }
 
     /// Whether a request with this key probably repeats a message that is accepted or under way.
@@ -122,7 +129,7 @@ impl Idempotency {
 
     /// Whether the budget decides about a new key. The first keys always fit, and one beyond the maximum gets its 429.
     pub(super) fn needs_admission(&self) -> bool {
-        (MIN_KEYS..self.max_keys).contains(&self.keys.lock().unwrap_or_else(PoisonError::into_inner).len())
+        (MIN_KEYS..self.max_keys()).contains(&self.keys.lock().unwrap_or_else(PoisonError::into_inner).len())
     }
 
     /// Frees the keys whose time is over, as the next attempt would.
@@ -134,11 +141,12 @@ impl Idempotency {
     pub(super) fn attempt(&self, request: KeyedRequest, now: Instant) -> Result<Arc<Attempt>, Problem> {
         let KeyedRequest { key, fingerprint, .. } = request;
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_crowded = keys.attempts.len() >= MAX_ATTEMPTS || keys.len() >= self.max_keys;
+        let max_keys = self.max_keys();
+        let is_crowded = keys.attempts.len() >= MAX_ATTEMPTS || keys.len() >= max_keys;
         if is_crowded || keys.attempts.contains_key(&key) {
             keys.collect_ended(now);
         }
-        keys.forget_old(MIN_KEYS.min(self.max_keys - 1), Some(&key), now);
+        keys.forget_old(MIN_KEYS.min(max_keys - 1), Some(&key), now);
         if let Some(attempt) = keys.attempts.get(&key) {
             return attempt.fingerprint.check(fingerprint).map(|()| Arc::clone(attempt));
         }
@@ -149,12 +157,11 @@ impl Idempotency {
                 return Ok(Arc::new(Attempt { fingerprint: ended.fingerprint, receipt: None }));
             }
             keys.ended.pop(&key);
-        } else if keys.len() >= self.max_keys {
+        } else if keys.len() >= max_keys {
             let oldest = keys.ended.peek_lru().map_or(now, |(_, ended)| ended.used_at);
             let detail = format!(
-                "the sidecar remembers {} Idempotency-Keys, each for 5 minutes: raise its memory limit \
-                 (spec.sidecar.resources.limits.memory), or --max-idempotency-keys",
-                self.max_keys
+                "the sidecar remembers {max_keys} Idempotency-Keys, each for 5 minutes: raise its memory limit \
+                 (spec.sidecar.resources.limits.memory), or --max-idempotency-keys"
             );
             return Err(Problem::throttled(detail, (oldest + RETENTION).saturating_duration_since(now)));
         }

@@ -19,21 +19,21 @@
 //! | `GET /metrics`, on another port | `metrics` |
 
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::{OptionFuture, join};
 use overlay_client::Client;
-use overlay_service::budget::Budget;
+use overlay_service::budget::{Allocator, Budget};
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
 use overlay_sync::ByteCounter;
 use overlay_transport::DescriptorLimit;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub mod format;
@@ -45,7 +45,6 @@ mod authorization;
 mod bodies;
 mod digest;
 mod event;
-mod memory_limit;
 mod idempotency;
 mod feed;
 mod parameters;
@@ -59,6 +58,7 @@ mod subscribe;
 mod object_turns;
 mod objects;
 mod values;
+mod caches;
 mod session_health;
 mod session;
 mod credentials;
@@ -67,6 +67,7 @@ mod readiness;
 mod routes;
 mod connection_log;
 
+use caches::Caches;
 pub use credentials::CredentialFiles;
 pub use event::OctetStream;
 use feed::Feeds;
@@ -106,6 +107,10 @@ pub struct Options {
     pub octet_stream: OctetStream,
     /// Idempotency keys that are remembered at once. The default depends on the memory limit.
     pub max_idempotency_keys: Option<NonZeroUsize>,
+    /// The bytes that the sidecar may take, if that is less than the limit of its cgroup.
+    pub memory_limit: Option<NonZeroU64>,
+    /// The allocator of this process.
+    pub allocator: Allocator,
     /// The files whose expiry the metrics show. None on a Unix socket.
     pub credentials: Option<CredentialFiles>,
 }
@@ -129,30 +134,8 @@ struct Sidecar {
     object_turns: Arc<object_turns::Turns>,
     /// The turns of those that pass a session through.
     sessions: Arc<Semaphore>,
-    /// The bytes that its container may take.
-    memory_limit: Option<usize>,
     metrics: Arc<Metrics>,
     readiness: Arc<Readiness>,
-}
-
-/// The budget in a container with `memory_limit`. When it is used up, it evicts what is cheapest to lose first.
-fn budget(
-    counter: ByteCounter,
-    memory_limit: Option<usize>,
-    client: &Client,
-    contents: Arc<values::ContentCache>,
-    idempotency: Arc<Idempotency>,
-) -> Budget {
-    let limit = memory_limit.map(memory_limit::budget_in);
-    let values = client.values();
-    values.count_in(&counter, limit.map_or(u64::MAX, |limit| limit + memory::TOLERATED_OVERDRAFT));
-    Budget::new(counter.clone(), limit, move |bytes| {
-        let target = counter.total().saturating_sub(bytes);
-        let excess = || counter.total().saturating_sub(target);
-        idempotency.forget_expired(Instant::now());
-        contents.evict(excess());
-        values.evict_reads(excess());
-    })
 }
 
 /// Serves applications and Prometheus until SIGTERM or SIGINT, and then answers the requests that have begun.
@@ -160,7 +143,8 @@ fn budget(
 /// # Errors
 /// An address cannot be used, or signals cannot be caught.
 pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
-    let Options { listen, metrics_listen, octet_stream, max_idempotency_keys, credentials } = options;
+    let Options { listen, metrics_listen, octet_stream, max_idempotency_keys, memory_limit, allocator, credentials } =
+        options;
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
     // Raises the limit on open files, which is often 1,024.
     let _ = DescriptorLimit::from_system();
@@ -174,12 +158,11 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
     let cancel = CancellationToken::new();
     let drained = CancellationToken::new();
     let metrics = Arc::new(Metrics::new()?);
-    let memory_limit = memory_limit::read();
     let counter = ByteCounter::default();
     let content_cache = Arc::new(values::ContentCache::new(&counter));
-    let max_keys = max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit));
-    let idempotency = Arc::new(Idempotency::new(max_keys, &counter));
-    let budget = Arc::new(budget(counter, memory_limit, &client, Arc::clone(&content_cache), Arc::clone(&idempotency)));
+    let idempotency = Arc::new(Idempotency::new(max_idempotency_keys, &counter));
+    let caches = Caches::new(&counter, client.values(), Arc::clone(&content_cache), Arc::clone(&idempotency));
+    let budget = Arc::new(Budget::of_process(counter, memory_limit.map(NonZeroU64::get), allocator, caches));
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,
@@ -193,7 +176,6 @@ pub async fn run(options: Options, client: Client) -> anyhow::Result<()> {
         subscriptions: Subscriptions::new(Arc::clone(&budget), cancel.clone()),
         object_turns: object_turns::Turns::new(Arc::clone(&budget)),
         sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
-        memory_limit,
         readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),
         metrics,
         budget,

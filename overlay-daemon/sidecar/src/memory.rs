@@ -7,18 +7,20 @@
 //! | bodies that have been read | `bodies`, `values::bulk` |
 //! | parts of responses that wait to be written | `outbox` |
 //! | subscriptions and their flows, watches, long polls | `subscriptions`, `feed::reader` |
-//! | feeds, their messages and their flows | `feed::upstream` |
+//! | feeds, their messages and their flows | `feed::upstream`, `feed::replay_memory` |
 //! | copies of values, contents of large values, lists | the client, `values::content_cache`, `values::pages` |
 //! | transfers of objects, sessions of `GET /session` | `object_turns`, `session` |
 //! | idempotency keys | `idempotency` |
+//! | whatever these miss | the budget, which measures the process |
 
 use std::sync::Arc;
 
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
+use axum::http::StatusCode;
 use overlay_service::budget::{Budget, Priority};
 use overlay_service::http::RECEIVE_BUFFER_BYTES;
-use overlay_sync::CountedBytes;
+use overlay_sync::{ByteCounter, CountedBytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::problem::Problem;
@@ -36,9 +38,26 @@ pub(super) const SMALL_BODY_BYTES: usize = 16 << 10;
 /// Stalled connections are closed as soon as the budget is overdrawn. Only if the overdraft exceeds this do others give way.
 pub(super) const TOLERATED_OVERDRAFT: u64 = 1 << 20;
 
-/// Counts the memory of new work, or refuses it with 503.
+/// The setting that gives a sidecar more memory.
+const SETTING: &str = "its memory limit (spec.sidecar.resources.limits.memory)";
+
+/// Counts the memory of new work, for which it may evict caches, or refuses it with 503.
 pub(super) fn admit(budget: &Budget, priority: Priority, bytes: usize) -> Result<CountedBytes, Problem> {
-    budget.admit(priority, bytes).ok_or_else(|| used_up(budget))
+    budget.evict_and_admit(priority, bytes).ok_or_else(|| used_up(budget))
+}
+
+/// Refuses an upload with 413 if it needs more `bytes` than even an empty budget has.
+pub(super) fn check_capacity(budget: &Budget, bytes: usize) -> Result<(), Problem> {
+    let Some(limit) = budget.limit().filter(|limit| bytes as u64 > Priority::Upload.threshold(*limit)) else {
+        return Ok(());
+    };
+    budget.count_refusal();
+    let detail = format!(
+        "this request needs {} MiB, and the sidecar's memory budget is {} MiB: send less at a time, or raise {SETTING}",
+        bytes.div_ceil(1 << 20),
+        limit >> 20
+    );
+    Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
 }
 
 /// Admits requests. A few small ones always pass, or work that has outgrown its admission would stop all publishing.
@@ -46,18 +65,22 @@ pub(super) fn admit(budget: &Budget, priority: Priority, bytes: usize) -> Result
 pub(super) struct Requests {
     budget: Arc<Budget>,
     reserved: Semaphore,
+    /// What the admitted uploads take without their bodies.
+    uploads: ByteCounter,
 }
 
 /// Counts a request until it has its answer.
 #[derive(Debug)]
 pub(super) struct AdmittedRequest<'a> {
     _memory: CountedBytes,
-    _reserved: Option<SemaphorePermit<'a>>,
+    _upload: Option<CountedBytes>,
+    /// A request beyond the budget has a permit, and counts as unadmitted.
+    _reserved: Option<(SemaphorePermit<'a>, CountedBytes)>,
 }
 
 impl Requests {
     pub(super) fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, reserved: Semaphore::new(RESERVED_REQUESTS) }
+        Self { budget, reserved: Semaphore::new(RESERVED_REQUESTS), uploads: ByteCounter::default() }
     }
 
     /// The body of a request may have to wait, and meanwhile fills the socket's receive buffer.
@@ -66,25 +89,31 @@ impl Requests {
         let body_bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
         // The kernel may exceed the buffer by a packet, and can't reuse the memory that the process has freed.
         let upload_bytes = REQUEST_BYTES + body_bytes.unwrap_or(usize::MAX).min(RECEIVE_BUFFER_BYTES) / 2 * 3;
-        let (priority, bytes) = match body_bytes {
-            Some(small @ ..=SMALL_BODY_BYTES) => (Priority::Brief, REQUEST_BYTES + small),
-            Some(_) => {
-                let counted = admit(budget, Priority::Upload, upload_bytes)?;
-                return Ok(AdmittedRequest { _memory: counted, _reserved: None });
-            }
-            // Some HTTP clients give no length even for a tiny message, so such a request may be a reserved one too.
-            None => (Priority::Upload, upload_bytes),
+        let is_small = body_bytes.is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
+        let bytes = if is_small { REQUEST_BYTES + body_bytes.unwrap_or(0) } else { upload_bytes };
+        let fits = if is_small {
+            budget.evict_to_fit(Priority::Brief, bytes)
+        } else {
+            // Uploads that wait leave room for the bodies of those whose turn has come, and for open responses.
+            let headroom = usize::try_from(self.uploads.total() / 2).unwrap_or(0);
+            budget.evict_to_fit(Priority::Upload, bytes + headroom)
         };
         let mut reserved = None;
-        if !budget.has_room(priority, bytes) {
-            let permits = if priority == Priority::Brief { 1 } else { PERMITS_WITHOUT_LENGTH };
-            let Ok(permit) = self.reserved.try_acquire_many(permits) else {
+        if !fits {
+            let permit = match body_bytes {
+                Some(..=SMALL_BODY_BYTES) => self.reserved.try_acquire().ok(),
+                // Some HTTP clients give no length even for a tiny message, so such a request may be a reserved one too.
+                None => self.reserved.try_acquire_many(PERMITS_WITHOUT_LENGTH).ok(),
+                Some(_) => None,
+            };
+            let Some(permit) = permit else {
                 budget.count_refusal();
                 return Err(used_up(budget));
             };
-            reserved = Some(permit);
+            reserved = Some((permit, budget.mark_unadmitted(bytes)));
         }
-        Ok(AdmittedRequest { _memory: budget.count(bytes), _reserved: reserved })
+        let upload = (!is_small).then(|| self.uploads.count(bytes));
+        Ok(AdmittedRequest { _memory: budget.count(bytes), _upload: upload, _reserved: reserved })
     }
 }
 
@@ -96,8 +125,7 @@ pub(super) fn is_exhausted(budget: &Budget) -> bool {
 /// The answer to work for which there is no memory.
 pub(super) fn used_up(budget: &Budget) -> Problem {
     Problem::unavailable(format!(
-        "the sidecar's memory budget of {} MiB is used up: try again, or raise its memory limit \
-         (spec.sidecar.resources.limits.memory)",
+        "the sidecar's memory budget of {} MiB is used up: try again, or raise {SETTING}",
         budget.limit().unwrap_or_default() >> 20
     ))
 }
@@ -120,13 +148,20 @@ impl<G> AsRef<[u8]> for Guarded<G> {
 
 #[cfg(test)]
 mod tests {
-    use overlay_sync::ByteCounter;
-
     use super::*;
 
     #[test]
+    fn waiting_uploads_leave_a_third_of_the_budget_to_their_bodies_and_to_responses() {
+        let budget = Arc::new(Budget::fixed(ByteCounter::default(), 32 << 20, ()));
+        let requests = Requests::new(Arc::clone(&budget));
+        let upload = || requests.admit(&Request::new(vec![0_u8; 200_000].into())).ok();
+        let _waiting: Vec<_> = std::iter::from_fn(upload).collect();
+        assert_eq!(budget.counter().total() >> 20, 20);
+    }
+
+    #[test]
     fn an_overdrawn_budget_takes_a_few_small_requests_and_no_upload() {
-        let budget = Arc::new(Budget::new(ByteCounter::default(), Some(1 << 20), |_| {}));
+        let budget = Arc::new(Budget::fixed(ByteCounter::default(), 1 << 20, ()));
         let _overdraft = budget.count(2 << 20);
         let requests = Requests::new(Arc::clone(&budget));
         let admit = |bytes| requests.admit(&Request::new(vec![0_u8; bytes].into()));

@@ -69,9 +69,15 @@ fn value_metrics(client: &Client) -> Result<Registry, Error> {
 
 /// The budget counts these itself.
 fn memory_metrics(budget: &Budget) -> Result<Registry, Error> {
+    budget.refresh();
     let registry = Registry::new();
     for (name, help, value) in [
         ("overlay_sidecar_memory_bytes", "Bytes that count against the memory budget.", budget.counter().total()),
+        (
+            "overlay_sidecar_memory_uncounted_bytes",
+            "The part of those bytes that the sidecar has measured beyond its own count.",
+            budget.uncounted(),
+        ),
         (
             "overlay_sidecar_memory_budget_bytes",
             "The memory budget. 0 if the container has no limit.",
@@ -81,7 +87,7 @@ fn memory_metrics(budget: &Budget) -> Result<Registry, Error> {
         register(&registry, IntGauge::new(name, help)?)?.set(value.try_into().unwrap_or(i64::MAX));
     }
     for (name, help, value) in [
-        ("overlay_sidecar_memory_refusals_total", "Requests that got 503 for lack of memory.", budget.refusals()),
+        ("overlay_sidecar_memory_refusals_total", "Requests that were refused for lack of memory.", budget.refusals()),
         ("overlay_sidecar_memory_disconnects_total", "Responses that were ended to free memory.", budget.disconnects()),
     ] {
         register(&registry, IntCounter::new(name, help)?)?.inc_by(value);

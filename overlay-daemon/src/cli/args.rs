@@ -1,7 +1,7 @@
 //! Arguments of `pub`, `sub` and `status`, with their help texts.
 
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -192,6 +192,10 @@ pub struct SidecarArgs {
     /// 429 [default: what fits into a quarter of its container's memory limit, at most 10000000]
     #[arg(long, value_name = "N", env = "OVERLAY_MAX_IDEMPOTENCY_KEYS")]
     pub max_idempotency_keys: Option<NonZeroUsize>,
+    /// The memory that the sidecar may take, for one that shares a limit with other programs [default: the lowest limit of
+    /// its cgroups]
+    #[arg(long, value_name = "BYTES", env = "OVERLAY_MEMORY_LIMIT")]
+    pub memory_limit: Option<NonZeroU64>,
     /// Only check that a sidecar answers at --listen: exit with 0 if it does, with 1 if not
     #[arg(long, group = "target")]
     pub probe: bool,

@@ -17,7 +17,7 @@ use super::connect::mesh;
 use super::error::CliError;
 use super::expiry_log;
 use super::locate::read_token;
-use crate::{sidecar, stderr};
+use crate::{allocator, sidecar, stderr};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the files are looked at that the sidecar needs to connect.
@@ -39,8 +39,16 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     let keys = client.key_reader();
     let credentials = args.remote.expiring_files(client.key_reader(), args.remote.token_file());
     let expiry_log = expiry_log::run(credentials.clone());
-    let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, .. } = args;
-    let options = sidecar::Options { listen, metrics_listen, octet_stream, max_idempotency_keys, credentials };
+    let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, memory_limit, .. } = args;
+    let options = sidecar::Options {
+        listen,
+        metrics_listen,
+        octet_stream,
+        max_idempotency_keys,
+        memory_limit,
+        allocator: allocator::OF_PROGRAM,
+        credentials,
+    };
     tokio::select! {
         biased;
         result = sidecar::run(options, client) => {

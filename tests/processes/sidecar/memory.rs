@@ -29,6 +29,11 @@ fn start(file: &str, mib: u64) -> Result<Target> {
     Ok(Target { sidecar: Sidecar::of(process)?, mesh, daemon })
 }
 
+/// Changes a file of the sidecar's cgroup.
+fn write_cgroup(target: &Target, file: &str, text: &str) -> Result<()> {
+    overlay_tests::files::replace(&target.mesh.folder().join("cgroup").join(file), text)
+}
+
 fn metric(target: &Target, name: &str) -> Result<f64> {
     let text = http::get(target.sidecar.metrics_address()?, "/metrics")?.body;
     http::metric_sum(&text, &format!("overlay_sidecar_{name}")).with_context(|| format!("no metric {name}"))
@@ -158,7 +163,43 @@ fn subscribers_that_hold_more_than_the_budget_are_disconnected_and_one_that_read
         assert_eq!(publisher.send("POST", &path, &"x".repeat(1_000_000), &headers)?.status(), 200);
     }
     wait::until_true("a disconnect", || Ok(metric(&target, "memory_disconnects_total")? > 0.0))?;
+    wait::until_text("is exceeded, so open responses are ended", || Ok(target.sidecar.process.log()))?;
     assert_eq!(publisher.send("POST", "/topics/news", "hello", &headers)?.status(), 200);
     ensure!(bystander.any(|line| line.is_ok_and(|line| line.contains(r#""data":"hello""#))));
     Ok(())
+}
+
+#[test]
+#[ignore = "needs the right to create namespaces: tests/run processes"]
+fn the_budget_follows_the_limit_in_both_directions() -> Result<()> {
+    let target = start(VERSION_2, 128)?;
+    for (limit, budget_mib) in [("16777216", 11), ("67108864", 56), ("max", 0)] {
+        write_cgroup(&target, VERSION_2, limit)?;
+        wait::until_true("the new budget", || {
+            Ok(metric(&target, "memory_budget_bytes")? == f64::from(budget_mib << 20))
+        })?;
+    }
+    wait::until_text("the memory budget is 56 MiB, for a limit of 64 MiB", || Ok(target.sidecar.process.log()))
+}
+
+#[test]
+#[ignore = "needs the right to create namespaces: tests/run processes"]
+fn sockets_beyond_the_count_use_up_the_budget_unless_the_cgroup_has_other_programs() -> Result<()> {
+    const SOCKETS: f64 = (200 << 20) as f64;
+    let target = start(VERSION_2, 128)?;
+    let status = || Ok::<_, anyhow::Error>(begin(&target, "GET /messages?topic=news", "")?.0);
+    write_cgroup(&target, "cgroup.procs", "1\n2\n")?;
+    write_cgroup(&target, "memory.stat", &format!("file 999999999\nsock {SOCKETS}\n"))?;
+    // The sidecar measures at least as often as it reads its limit.
+    write_cgroup(&target, VERSION_2, "67108864")?;
+    wait::until_true("the new budget", || Ok(metric(&target, "memory_budget_bytes")? < 1e8))?;
+    assert_eq!(status()?, 200);
+
+    write_cgroup(&target, "cgroup.procs", "1\n")?;
+    wait::until_true("a refusal", || Ok(status()? == 503))?;
+    let uncounted = metric(&target, "memory_uncounted_bytes")?;
+    ensure!((SOCKETS - 8e6..SOCKETS + 2e7).contains(&uncounted), "{uncounted} bytes are uncounted");
+
+    write_cgroup(&target, "memory.stat", "file 999999999\nsock 0\n")?;
+    wait::until_true("a subscription to be admitted", || Ok(status()? == 200))
 }

@@ -137,22 +137,24 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 pub type AnySession = Session<Box<dyn ByteStream>>;
 
 /// How a client reaches its daemons.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Route {
     Direct(Endpoint),
     Sidecar(Tunnel),
 }
 
 /// Establishes sessions. It prefers the daemon that it used last.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Connector {
     route: Route,
     pub(crate) clock: Clock,
     pub(crate) keys: Arc<ClientKeyReader>,
-    quic: QuicEndpoints,
-    last: Mutex<Option<LastUsed>>,
+    quic: Arc<QuicEndpoints>,
+    last: Arc<Mutex<Option<LastUsed>>>,
     /// How the last attempt ended.
     failure: watch::Sender<Option<FailedAttempt>>,
+    /// The most that the kernel may hold of what a daemon has sent over TCP. None leaves that to the kernel.
+    receive_buffer: Option<usize>,
 }
 
 /// One of the addresses of a name in [`MeshEndpoint::addresses`].
@@ -191,7 +193,12 @@ impl Connector {
             // The first connection may come while the files are being replaced. It reports any error.
             let _ = keys.read(&mesh.tls, clock.unix_ms());
         }
-        Self { route, clock, keys, quic: QuicEndpoints::default(), last: Mutex::default(), failure }
+        Self { route, clock, keys, quic: Arc::default(), last: Arc::default(), failure, receive_buffer: None }
+    }
+
+    /// A connector whose sessions have this receive buffer. It shares everything else.
+    pub(crate) fn with_receive_buffer(&self, receive_buffer: Option<usize>) -> Self {
+        Self { receive_buffer, ..self.clone() }
     }
 
     pub(crate) fn attempts(&self) -> Attempts {
@@ -329,6 +336,9 @@ impl Connector {
             let actual = connection.peer;
             let expected = mesh.identity.clone();
             return Err(ConnectError::Identity { address, actual, expected });
+        }
+        if let Some(bytes) = self.receive_buffer {
+            connection.stream.limit_receive_buffer(bytes);
         }
         Ok(Box::new(connection.stream))
     }

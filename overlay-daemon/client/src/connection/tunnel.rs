@@ -17,7 +17,7 @@ pub const TUNNEL_PROTOCOL: &str = "oap/1";
 /// The most bytes of the sidecar's answer that are read.
 const MAX_ANSWER_BYTES: u64 = 4_096;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Tunnel {
     pub(crate) url: String,
     pub(crate) token: Token,

@@ -226,7 +226,9 @@ impl Cache {
     }
 
     pub(super) fn count_in(&self, memory: SharedMemory) {
-        self.lock().memory = Some(memory);
+        let mut state = self.lock();
+        state.memory = Some(memory);
+        state.count_memory();
     }
 
     /// Evicts about `bytes` of what no watch needs.
@@ -332,6 +334,7 @@ impl Cache {
     pub(super) fn handle_update(&self, id: FeedId, update: Update, max_bytes: u64) -> Result<(), StaleSession> {
         let mut state = self.lock();
         let time = state.clock.time();
+        let max_bytes = state.memory.as_ref().and_then(|memory| memory.max_watched_bytes).unwrap_or(max_bytes);
         let before = state.view(id.tenant).mirrored_bytes();
         let after = state.with_view(id.tenant, |view| {
             view.handle_update(id.mirror, update, time)?;

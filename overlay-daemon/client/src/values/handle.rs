@@ -127,10 +127,24 @@ impl Values {
     }
 
     /// Counts what all clones of this client hold in `counter`, and lets copies and watches grow only while that is below
-    /// `limit`. This is for the sidecar, and any version may change it.
+    /// `limit`. `max_watched_bytes` also applies to open watches. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
-    pub fn count_in(&self, counter: &ByteCounter, limit: u64) {
-        self.cache.count_in(SharedMemory::new(counter, limit));
+    pub fn count_in(&self, counter: &ByteCounter, limit: u64, max_watched_bytes: Option<u64>) {
+        self.cache.count_in(SharedMemory::new(counter, limit, max_watched_bytes));
+    }
+
+    /// Whether a daemon would send evicted values again. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_reload(&self) -> bool {
+        self.cache.with_view(self.tenant, |view, time| view.can_reload(time.now))
+    }
+
+    /// How many of the `wanted` bytes [`Self::evict_reads`] could free. Any version may change this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn evictable_bytes(&self, wanted: u64) -> u64 {
+        self.cache.with_view(self.tenant, |view, _| view.evictable_bytes(wanted))
     }
 
     /// Evicts about `bytes` of the copied values that no watch needs. This is for the sidecar, and any version may change it.

@@ -15,6 +15,13 @@ use crate::objects::ObjectInfo;
 pub struct ValueSet(Drafts);
 
 impl ValueSet {
+    /// An empty set with capacity for `bytes`. This is for the sidecar, and any version may change it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self(Drafts::with_capacity(bytes))
+    }
+
     /// Adds a value of at most 64 KiB. [`Values::add`] also takes larger ones. The content type may be empty.
     ///
     /// # Errors

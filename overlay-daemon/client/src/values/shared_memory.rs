@@ -12,12 +12,14 @@ const MIN_BYTES: u64 = 1 << 20;
 pub(super) struct SharedMemory {
     counter: ByteCounter,
     limit: u64,
+    /// Takes the place of the limit with which a feed has begun.
+    pub(super) max_watched_bytes: Option<u64>,
     own: CountedBytes,
 }
 
 impl SharedMemory {
-    pub(super) fn new(counter: &ByteCounter, limit: u64) -> Self {
-        Self { counter: counter.clone(), limit, own: counter.count(0) }
+    pub(super) fn new(counter: &ByteCounter, limit: u64, max_watched_bytes: Option<u64>) -> Self {
+        Self { counter: counter.clone(), limit, max_watched_bytes, own: counter.count(0) }
     }
 
     pub(super) fn update(&mut self, view_bytes: u64, feeds: usize) {
@@ -45,7 +47,7 @@ mod tests {
         {
             let counter = ByteCounter::default();
             let _others = counter.count(others << 20);
-            let mut memory = SharedMemory::new(&counter, 10 * MIB);
+            let mut memory = SharedMemory::new(&counter, 10 * MIB, None);
             memory.update(after * MIB, 0);
             assert_eq!(memory.max_mirrored(before * MIB, after * MIB), expected.map(|mib| mib * MIB));
         }

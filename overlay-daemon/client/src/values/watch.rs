@@ -16,8 +16,8 @@ use super::feed::FeedStatus;
 use super::types::{Change, Value, ValueState};
 use crate::error::Rejection;
 
-/// How many changes a watch takes from its mirror at a time.
-const MAX_BATCH: usize = 256;
+/// How many bytes of changes a watch takes from its mirror at a time. It keeps them even if they are replaced meanwhile.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// All values of some keys, and then their changes. It reconnects by itself, and then delivers what has changed meanwhile.
 ///
@@ -80,8 +80,14 @@ impl Watch {
     /// Waits for one or more changes. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     pub async fn next_batch(&mut self) -> Result<Vec<values::Change>, ValueError> {
+        self.next_batch_of(BATCH_BYTES).await
+    }
+
+    /// Like [`Self::next_batch`], for a batch that ends with the entry that reaches `max_bytes`.
+    #[doc(hidden)]
+    pub async fn next_batch_of(&mut self, max_bytes: usize) -> Result<Vec<values::Change>, ValueError> {
         loop {
-            let changes = self.take_changes()?;
+            let changes = self.take_changes(max_bytes)?;
             if !changes.is_empty() {
                 return Ok(changes);
             }
@@ -93,11 +99,11 @@ impl Watch {
     /// change it.
     #[doc(hidden)]
     pub async fn skip_changes(&mut self) -> Result<(), ValueError> {
-        let skipped = self.take_changes()?;
+        let skipped = self.take_changes(BATCH_BYTES)?;
         if skipped.is_empty() {
             // Any wakeup counts. An answer can differ without a change for the watch, as when the mesh loses a key.
             self.changed().await?;
-            self.take_changes()?;
+            self.take_changes(BATCH_BYTES)?;
         }
         Ok(())
     }
@@ -157,8 +163,8 @@ impl Watch {
         result.map_err(|error| self.explain(error))
     }
 
-    fn take_changes(&mut self) -> Result<Vec<values::Change>, ValueError> {
-        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, _| mirror.read(&mut self.reader, MAX_BATCH));
+    fn take_changes(&mut self, max_bytes: usize) -> Result<Vec<values::Change>, ValueError> {
+        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, _| mirror.read(&mut self.reader, max_bytes));
         let result = result.ok_or_else(ValueError::watch_ended)?;
         result.map_err(|error| self.explain(error))
     }

@@ -6,7 +6,22 @@ use super::*;
 const MIB: usize = 1 << 20;
 
 fn budget() -> Budget {
-    Budget::new(ByteCounter::default(), Some(32 << 20), |_| {})
+    Budget::fixed(ByteCounter::default(), 32 << 20, ())
+}
+
+/// Entries of 1 MiB.
+struct Cache(Mutex<Vec<CountedBytes>>);
+
+impl Caches for Cache {
+    fn evictable_bytes(&self, _wanted: u64) -> u64 {
+        (self.0.lock().unwrap().len() * MIB) as u64
+    }
+
+    fn evict(&self, bytes: u64) {
+        let mut entries = self.0.lock().unwrap();
+        let kept = entries.len().saturating_sub(usize::try_from(bytes).unwrap().div_ceil(MIB));
+        entries.truncate(kept);
+    }
 }
 
 #[test]
@@ -15,24 +30,22 @@ fn lasting_work_is_refused_first_and_brief_work_last() {
         let budget = budget();
         let _used = budget.count(used * MIB);
         let priorities = [Priority::Lasting, Priority::Upload, Priority::Brief];
-        assert_eq!(priorities.map(|priority| budget.admit(priority, MIB).is_some()), expected);
+        assert_eq!(priorities.map(|priority| budget.evict_and_admit(priority, MIB / 4).is_some()), expected);
         assert_eq!(budget.refusals(), expected.iter().map(|is_admitted| u64::from(!is_admitted)).sum::<u64>());
     }
 }
 
 #[test]
-fn caches_are_evicted_before_work_is_refused_and_no_further() {
+fn caches_are_evicted_only_as_far_as_that_makes_work_fit() {
     let counter = ByteCounter::default();
-    let cache = Mutex::new((0..10).map(|_| counter.count(MIB)).collect::<Vec<_>>());
-    let budget = Budget::new(counter.clone(), Some(32 << 20), move |bytes| {
-        let mut cache = cache.lock().unwrap();
-        let kept = cache.len().saturating_sub(usize::try_from(bytes).unwrap().div_ceil(MIB));
-        cache.truncate(kept);
-    });
-    let _work = budget.admit(Priority::Brief, 25 * MIB).unwrap();
-    assert_eq!(counter.total(), 32 << 20);
-    assert!(budget.admit(Priority::Brief, 8 * MIB).is_none());
-    assert_eq!(counter.total(), 25 << 20);
+    let cache = Cache(Mutex::new((0..10).map(|_| counter.count(MIB)).collect()));
+    let budget = Budget::fixed(counter.clone(), 32 << 20, cache);
+    assert!(budget.could_fit(Priority::Upload, 25 * MIB));
+    assert_eq!(counter.total(), 10 << 20);
+    let _work = budget.evict_and_admit(Priority::Upload, 25 * MIB).unwrap();
+    assert_eq!(counter.total(), 31 << 20);
+    assert!(budget.evict_and_admit(Priority::Upload, 7 * MIB).is_none());
+    assert_eq!(counter.total(), 31 << 20);
 }
 
 #[test]
@@ -40,8 +53,8 @@ fn without_a_limit_nothing_is_refused_or_slowed() {
     let budget = Budget::default();
     let _used = budget.count(4_000 * MIB);
     let _stalls: Vec<_> = (0..100).map(|_| budget.begin_stall()).collect();
-    budget.disconnect_stalled();
-    assert!(budget.has_room(Priority::Lasting, MIB) && !budget.is_congested() && budget.disconnects() == 0);
+    budget.evict_excess();
+    assert!(budget.evict_to_fit(Priority::Lasting, MIB) && !budget.is_congested() && budget.disconnects() == 0);
 }
 
 #[test]
@@ -59,7 +72,7 @@ fn only_an_overdraft_closes_connections_and_the_longest_stalled_go_first() {
     let budget = budget();
     let stalls = [(); 4].map(|()| budget.begin_stall());
     let evicted = || {
-        budget.disconnect_stalled();
+        budget.evict_excess();
         stalls.each_ref().map(|stall| stall.is_evicted(Waker::noop()))
     };
     let mut used = budget.count(32 * MIB);
@@ -68,4 +81,17 @@ fn only_an_overdraft_closes_connections_and_the_longest_stalled_go_first() {
     assert_eq!(evicted(), [true, true, false, false]);
     assert_eq!(evicted(), [true, true, false, false], "those two have yet to free their memory");
     assert_eq!(budget.disconnects(), 2);
+}
+
+#[test]
+fn unadmitted_work_closes_no_connection_until_the_kernel_confirms_that_it_exceeds_the_margin() {
+    let budget = budget();
+    let _stall = budget.begin_stall();
+    let _used = budget.count(40 * MIB);
+    let _refused_uploads = budget.mark_unadmitted(20 * MIB);
+    for (measured_mib, disconnects) in [(20, 0), (33, 0), (34, 1)] {
+        budget.settled.store((measured_mib - 40) << 20, Ordering::Relaxed);
+        budget.evict_excess();
+        assert_eq!(budget.disconnects(), disconnects);
+    }
 }

@@ -55,7 +55,7 @@ impl Meter {
 
     /// Whether further connections should wait. Each brings a full receive buffer even if its upload is refused.
     pub(super) fn is_flooded(&self) -> bool {
-        self.unadmitted.total() > MAX_UNADMITTED_BYTES && !self.budget.has_room(Priority::Upload, 0)
+        self.unadmitted.total() > MAX_UNADMITTED_BYTES && !self.budget.could_fit(Priority::Upload, 0)
     }
 
     /// How much a socket may write before it has to look whether the kernel has sent it. None without a limit.
@@ -74,7 +74,11 @@ pub(super) struct MeteredStream {
     inbound: usize,
     /// The connection's part of [`Meter::unadmitted`].
     unadmitted: CountedBytes,
+    /// All of `memory` while the connection has no admitted request, and otherwise nothing.
+    marked_unadmitted: CountedBytes,
     is_served: bool,
+    /// Whether it has had its last answer, and only discards what the client sends.
+    is_lingering: bool,
     /// What was written since the socket was last seen to be writable.
     unsent: usize,
     stall: Option<Stall>,
@@ -85,6 +89,7 @@ impl MeteredStream {
     pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
         // The parts of a streamed response must not wait for each other.
         let _ = stream.set_nodelay(true);
+        meter.budget.refresh();
         let is_limited = meter.budget.limit().is_some();
         let mut inbound = 0;
         // Sandboxes such as gVisor may lack an option, and connections work without.
@@ -101,7 +106,20 @@ impl MeteredStream {
         meter.sockets.fetch_add(1, Ordering::Relaxed);
         let memory = meter.budget.count(CONNECTION_BYTES + inbound);
         let unadmitted = meter.unadmitted.count(inbound);
-        Self { stream, meter, memory, inbound, unadmitted, is_served: false, unsent: 0, stall: None, is_evicted: false }
+        let marked_unadmitted = meter.budget.mark_unadmitted(CONNECTION_BYTES + inbound);
+        Self {
+            stream,
+            meter,
+            memory,
+            inbound,
+            unadmitted,
+            marked_unadmitted,
+            is_served: false,
+            is_lingering: false,
+            unsent: 0,
+            stall: None,
+            is_evicted: false,
+        }
     }
 
     pub(super) fn get_ref(&self) -> &TcpStream {
@@ -124,6 +142,12 @@ impl MeteredStream {
         self.count();
     }
 
+    /// Notes that the connection has had its last answer.
+    pub(super) fn handle_lingering(&mut self) {
+        self.is_lingering = true;
+        self.count();
+    }
+
     /// Notes that the client goes on sending a large body, which is discarded.
     pub(super) fn handle_refused_upload(&mut self) {
         self.inbound = RECEIVE_BUFFER_BYTES;
@@ -138,12 +162,14 @@ impl MeteredStream {
 
     fn count(&mut self) {
         let serving = if self.is_served { SERVING_BYTES } else { 0 };
-        self.memory.set(CONNECTION_BYTES + serving + self.inbound + self.unsent.min(PACKET_BYTES + LOW_WATER_BYTES));
+        let bytes = CONNECTION_BYTES + serving + self.inbound + self.unsent.min(PACKET_BYTES + LOW_WATER_BYTES);
+        self.memory.set(bytes);
+        self.marked_unadmitted.set(if self.is_served && !self.is_lingering { 0 } else { bytes });
     }
 
     /// Waits until less than the `allowance` may be unsent.
     fn poll_allowance(&mut self, cx: &mut Context<'_>, allowance: usize) -> Poll<io::Result<()>> {
-        self.meter.budget.disconnect_stalled();
+        self.meter.budget.evict_excess();
         self.check_eviction(cx)?;
         while self.unsent >= allowance || self.stall.is_some() {
             if self.stream.poll_write_ready(cx)?.is_pending() {

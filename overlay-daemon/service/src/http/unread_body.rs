@@ -40,6 +40,7 @@ impl Reading {
 /// Discards what the client still sends. Closing a socket with unread bytes resets the connection, and the client would
 /// see that instead of its answer.
 pub(super) async fn linger(stream: &mut MeteredStream) {
+    stream.handle_lingering();
     let _ = stream.shutdown().await;
     let mut discarded = vec![0; 16 * 1_024];
     while let Ok(Ok(length @ 1..)) = timeout(SILENCE, stream.read(&mut discarded)).await {

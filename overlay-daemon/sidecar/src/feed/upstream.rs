@@ -18,10 +18,11 @@ use overlay_service::budget::{Budget, Priority};
 use overlay_service::restart::{self, Panicked, catch_panic};
 use overlay_sync::CountedBytes;
 use overlay_transport::clock::Clock;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
+use super::replay_memory::{AdmittedReplay, ReplayMemory};
 use crate::event::{OctetStream, Renderer};
 use crate::memory::{self, SESSION_BYTES};
 use crate::problem::Problem;
@@ -36,10 +37,6 @@ const BURST_BYTES: usize = 64 << 10;
 const UNREAD_INTERVAL: Duration = Duration::from_secs(1);
 /// What a feed and its task take, even while it waits for a session.
 const FEED_BYTES: usize = 8 << 10;
-/// So many replays run however short memory is, so that readers which are behind go on.
-const RESERVED_REPLAYS: usize = 2;
-/// What a replay takes with its session. The daemon fills the socket's receive buffer while the readers pause.
-const REPLAY_SESSION_BYTES: usize = SESSION_BYTES + (256 << 10);
 /// How often a replay that waits for memory looks whether there is some.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 /// A feed whose flows take more than this has grown far beyond what it was admitted with.
@@ -60,7 +57,7 @@ pub(super) struct Sessions {
     octet_stream: OctetStream,
     live: Arc<Semaphore>,
     replays: Arc<Semaphore>,
-    reserved_replays: Semaphore,
+    replay_memory: ReplayMemory,
     /// The replays that wait for a session, or for its memory.
     waiting_replays: AtomicUsize,
     /// When the log last said that the mesh is away.
@@ -74,11 +71,11 @@ impl Sessions {
         let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             clock: Clock::start(),
+            replay_memory: ReplayMemory::new(Arc::clone(&budget)),
             budget,
             octet_stream,
             live,
             replays,
-            reserved_replays: Semaphore::new(RESERVED_REPLAYS),
             waiting_replays: AtomicUsize::new(0),
             logged_at: AtomicU64::new(0),
             restart_at: AtomicU64::new(0),
@@ -96,16 +93,12 @@ impl Sessions {
         }
     }
 
-    fn has_memory_for_replay(&self) -> bool {
-        self.budget.has_room(Priority::Upload, REPLAY_SESSION_BYTES + feeds::MIN_BYTES)
-    }
-
     /// Whether a replay must give up its session: another one waits for it, or its stalled readers hold scarce memory.
     fn ends_turn(&self, turn: &ReplayTurn) -> bool {
         let now = self.clock.now();
         let has_come = |at: Option<Millis>| at.is_some_and(|at| at <= now);
         let is_wanted = self.waiting_replays.load(Ordering::Relaxed) > 0;
-        (is_wanted && has_come(turn.ends_at())) || (has_come(turn.stalls_at()) && !self.has_memory_for_replay())
+        (is_wanted && has_come(turn.ends_at())) || (has_come(turn.stalls_at()) && self.replay_memory.is_short())
     }
 
     fn log_delay(&self, error: &dyn std::fmt::Display) {
@@ -272,15 +265,18 @@ impl Receiver {
             let _waiting = Waiting::new(&self.sessions.waiting_replays);
             permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
         }
-        let _session_memory = self.wait_for_memory().await;
-        let end = match self.subscribe(&client, topics).await {
+        let is_live = self.start == Start::Now;
+        let _live_memory = is_live.then(|| self.sessions.budget.count(SESSION_BYTES));
+        let replay = if is_live { None } else { Some(self.wait_for_memory().await) };
+        let receive_buffer = replay.as_ref().and_then(AdmittedReplay::receive_buffer);
+        let end = match self.subscribe(&client, topics, receive_buffer).await {
             Ok(subscription) => {
                 if self.start == Start::Now {
                     self.state.buffer().events.handle_start(self.sessions.clock.unix_ms());
                 }
                 self.advance(None, &subscription);
                 self.state.admission.send_replace(Admission::Accepted);
-                self.receive(subscription).await
+                self.receive(subscription, replay).await
             }
             Err(problem) => {
                 self.state.admission.send_replace(Admission::Refused(problem.clone()));
@@ -291,17 +287,11 @@ impl Receiver {
         end
     }
 
-    /// Counts the feed's session. A replay waits until that fits: its readers were admitted, and are only behind.
-    async fn wait_for_memory(&self) -> (CountedBytes, Option<SemaphorePermit<'_>>) {
-        if self.start == Start::Now {
-            return (self.sessions.budget.count(SESSION_BYTES), None);
-        }
+    /// Admits a replay to the budget. It waits until it fits: its readers were admitted, and are only behind.
+    async fn wait_for_memory(&self) -> AdmittedReplay<'_> {
         loop {
-            if self.sessions.has_memory_for_replay() {
-                return (self.sessions.budget.count(REPLAY_SESSION_BYTES), None);
-            }
-            if let Ok(reserved) = self.sessions.reserved_replays.try_acquire() {
-                return (self.sessions.budget.count(REPLAY_SESSION_BYTES), Some(reserved));
+            if let Some(replay) = self.sessions.replay_memory.admit() {
+                return replay;
             }
             self.sessions.log_delay(&"the sidecar's memory has no room for another session that reads the log");
             self.state.admission.send_replace(Admission::Delayed);
@@ -311,7 +301,12 @@ impl Receiver {
     }
 
     /// Tries until a daemon accepts the subscription, or rejects it for good.
-    async fn subscribe(&self, client: &Client, topics: Vec<TopicFilter>) -> Result<Subscription, Problem> {
+    async fn subscribe(
+        &self,
+        client: &Client,
+        topics: Vec<TopicFilter>,
+        receive_buffer: Option<usize>,
+    ) -> Result<Subscription, Problem> {
         let backoff = ExponentialBuilder::new().with_jitter().with_min_delay(Duration::from_millis(50));
         let mut backoff = backoff.with_max_delay(MAX_RETRY_DELAY).without_max_times().build();
         loop {
@@ -322,7 +317,7 @@ impl Receiver {
                 }
                 _ => self.start.clone(),
             };
-            let error = match client.follow(topics.clone(), start).await {
+            let error = match client.follow_with_buffer(topics.clone(), start, receive_buffer).await {
                 Ok(subscription) => return Ok(subscription),
                 Err(error) => error,
             };
@@ -343,7 +338,7 @@ impl Receiver {
         }
     }
 
-    async fn receive(&self, mut subscription: Subscription) -> End {
+    async fn receive(&self, mut subscription: Subscription, mut replay: Option<AdmittedReplay<'_>>) -> End {
         let mut renderer = Renderer::new(self.sessions.octet_stream);
         let mut turn = ReplayTurn::default();
         let mut burst_bytes = 0;
@@ -352,7 +347,20 @@ impl Receiver {
             if self.start != Start::Now && self.wait_for_demand(&mut turn).await.is_break() {
                 return End::Evicted;
             }
-            let item = match subscription.next_state().await {
+            if let Some(replay) = &mut replay
+                && !replay.reserve_message()
+            {
+                return End::Evicted;
+            }
+            let update = subscription.next_state().await;
+            if let Some(replay) = &mut replay {
+                match &update {
+                    Some(Ok(Update::Event(Event::Message(message)))) => replay.handle_message(message.payload.len()),
+                    _ if subscription.state().doubt.is_none() => replay.handle_current(),
+                    _ => {}
+                }
+            }
+            let item = match update {
                 Some(Ok(Update::Event(event))) => self.handle_event(event, &subscription, &mut renderer),
                 Some(Ok(_)) => {
                     let repeat = subscription.state().repeat.as_ref();
@@ -403,7 +411,7 @@ impl Receiver {
         let body_bytes = if let Some(Item::Message { body, .. }) = &item { body.len() } else { 0 };
         let item = item.map(|item| (item, body_bytes));
         let mut buffer = self.state.buffer();
-        buffer.limit_growth(self.sessions.budget.spare());
+        buffer.limit_growth(self.sessions.budget.buffer_allowance());
         buffer.events.set_daemon(state.daemon);
         let time = self.sessions.clock.time();
         buffer.set_current_until(state.current_until_unix_ms, time);

@@ -10,7 +10,7 @@ fn request(key: usize, payload: &str) -> KeyedRequest {
 
 /// Remembers the keys from 0 to `count` as accepted at `now`.
 fn accepted(count: usize, max_keys: usize, now: Instant) -> Idempotency {
-    let idempotency = Idempotency::new(max_keys.try_into().unwrap(), &ByteCounter::default());
+    let idempotency = Idempotency::new(NonZeroUsize::new(max_keys), &ByteCounter::default());
     for KeyedRequest { key, fingerprint, .. } in (0..count).map(|key| request(key, "a")) {
         idempotency.keys.lock().unwrap().ended.put(key, Ended { fingerprint, is_accepted: true, used_at: now });
     }
@@ -21,7 +21,7 @@ fn accepted(count: usize, max_keys: usize, now: Instant) -> Idempotency {
 async fn a_key_belongs_to_its_message_unless_that_has_failed() {
     let client = Client::local("/nonexistent").with_token(Token::Fixed(FixedToken::parse(b"a.b.c").unwrap()));
     let send = || client.send(OutgoingMessage::new("news".parse().unwrap(), "hello"));
-    let idempotency = Idempotency::new(NonZeroUsize::MAX, &ByteCounter::default());
+    let idempotency = Idempotency::new(None, &ByteCounter::default());
     let attempt = |payload| idempotency.attempt(request(1, payload), Instant::now());
     let first = attempt("a").unwrap();
     assert!(timeout(Duration::from_secs(1), first.answer(send())).await.is_err());
@@ -56,16 +56,20 @@ fn without_room_a_new_key_is_refused_and_none_is_forgotten() {
 
 #[test]
 fn requests_that_published_nothing_take_no_room() {
-    let idempotency = Idempotency::new(NonZeroUsize::MAX, &ByteCounter::default());
+    let idempotency = Idempotency::new(None, &ByteCounter::default());
     (0..10_000).for_each(|key| drop(idempotency.attempt(request(key, "a"), Instant::now()).unwrap()));
     assert!(idempotency.keys.lock().unwrap().len() <= MAX_ATTEMPTS);
 }
 
 #[test]
 fn keys_take_a_quarter_of_the_memory_limit() {
-    let capacity =
-        [Some(0), Some(128 << 20), Some(usize::MAX), None].map(|limit| Idempotency::capacity_in(limit).get());
-    assert_eq!(capacity, [4_096, 262_144, 10_000_000, 10_000_000]);
+    let idempotency = Idempotency::new(None, &ByteCounter::default());
+    for (limit, max_keys) in
+        [(Some(0), 4_096), (Some(128 << 20), 262_144), (Some(u64::MAX), 10_000_000), (None, 10_000_000)]
+    {
+        idempotency.handle_memory_limit(limit);
+        assert_eq!(idempotency.max_keys(), max_keys);
+    }
 }
 
 #[test]

@@ -61,6 +61,9 @@ impl Body {
         if size > MAX_BYTES {
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE));
         }
+        // The values take at least about as much as their text.
+        let announced = usize::try_from(request.body().size_hint().lower()).unwrap_or(MAX_BYTES);
+        memory::check_capacity(&sidecar.budget, 2 * announced)?;
         let headers = request.headers();
         let content_type = headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
         let layout = if JSON_LINES.contains(&&*essence(content_type)) { Layout::Lines } else { Layout::Object };
@@ -69,8 +72,8 @@ impl Body {
         let permit = sidecar.value_sets.reserve(size.max(MIN_RESERVED_BYTES)).await?;
         let (bytes, mut counted) =
             bodies::read_large(&sidecar.budget, digest::verified(request), size, TOO_LARGE).await?;
-        // The values take about as much as their text, and the hashes of their keys up to half as much.
-        let loaded_bytes = bytes.len() / 2 * 3;
+        let loaded_bytes = Input::bytes_to_load(&bytes);
+        memory::check_capacity(&sidecar.budget, bytes.len() + loaded_bytes)?;
         drop(memory::admit(&sidecar.budget, Priority::Upload, loaded_bytes)?);
         counted.set(bytes.len() + loaded_bytes);
         let input = match Input::decode(bytes, layout) {

@@ -68,6 +68,13 @@ impl ContentCache {
         }
     }
 
+    /// How many of the `wanted` bytes [`Self::evict`] could free.
+    pub(crate) fn evictable_bytes(&self, wanted: u64) -> u64 {
+        let contents = self.contents();
+        let unused = contents.iter().filter(|(_, content)| Arc::strong_count(content) == 1);
+        unused.map(|(_, content)| content.bytes.capacity() as u64).sum::<u64>().min(wanted)
+    }
+
     /// Evicts the least recently used contents until `bytes` are free, or the others are in use.
     pub(crate) fn evict(&self, mut bytes: u64) {
         let mut contents = self.contents();

@@ -43,10 +43,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn values(sidecar: &Sidecar, token: &BearerToken) -> Values {
     let values = sidecar.client.with_token(token.token()).values().with_copy();
-    match sidecar.memory_limit {
-        Some(limit) => values.with_max_watched_bytes(limit as u64 / 2),
+    match sidecar.budget.process_limit() {
+        Some(limit) => values.with_max_watched_bytes(max_watched_bytes(limit)),
         None => values,
     }
+}
+
+/// What all copies may take in a sidecar with this memory limit.
+pub(super) fn max_watched_bytes(memory_limit: u64) -> u64 {
+    memory_limit / 2
 }
 
 /// The entity tag depends on the content alone, so that a source which sets it again causes no download.

@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_list_that_does_not_fit_is_refused_and_keeps_nothing() {
-        let budget = Budget::new(ByteCounter::default(), Some(100_000), |_| {});
+        let budget = Budget::fixed(ByteCounter::default(), 100_000, ());
         let entries: Vec<_> = (0..5_000).map(|key| entry(key, "a")).collect();
         assert_eq!(Pages::default().share(entries.iter(), &budget).unwrap_err().status(), 503);
         assert_eq!((budget.counter().total(), budget.refusals()), (0, 1));

@@ -162,9 +162,8 @@ impl Events {
         self.outbox.ready().await;
         let mut part = Vec::with_capacity(512);
         if self.changes.as_slice().is_empty() {
-            self.set_changes(Vec::new());
-            match self.heartbeat.wait(self.watch.next_batch()).await {
-                Waited::Ready(Ok(changes)) => self.set_changes(changes),
+            match self.heartbeat.wait(self.watch.next_batch_of(self.outbox.part_bytes())).await {
+                Waited::Ready(Ok(changes)) => self.changes = changes.into_iter(),
                 Waited::Ready(Err(error)) => self.fail(&error.into(), &mut part),
                 Waited::Stopping => self.fail(&Problem::unavailable("the sidecar is stopping: watch again"), &mut part),
                 Waited::Quiet if self.has_heartbeat_events => {
@@ -189,12 +188,21 @@ impl Events {
                 }
             }
         }
+        self.count_unsent_changes();
         Some((Ok(self.outbox.push(part)), self))
     }
 
-    fn set_changes(&mut self, changes: Vec<Change>) {
-        self.changes_memory.set(changes.capacity() * size_of::<Change>());
-        self.changes = changes.into_iter();
+    /// The copy may replace these entries while the client doesn't read, and then only this watch holds them.
+    fn count_unsent_changes(&mut self) {
+        let unsent: Vec<Change> = std::mem::take(&mut self.changes).collect();
+        let bytes_of = |change: &Change| match change {
+            Change::Entry(entry) => usize::try_from(entry.memory()).unwrap_or(usize::MAX),
+            Change::State(_) => 0,
+        };
+        // An idle watch keeps no buffer.
+        let unsent = if unsent.is_empty() { Vec::new() } else { unsent };
+        self.changes_memory.set(unsent.capacity() * size_of::<Change>() + unsent.iter().map(bytes_of).sum::<usize>());
+        self.changes = unsent.into_iter();
     }
 
     fn fail(&mut self, problem: &Problem, part: &mut Vec<u8>) {

@@ -45,6 +45,14 @@ impl Stream {
         }
     }
 
+    /// Lets the kernel hold at most `bytes` that are not read yet, which limits the speed of a long link. QUIC's windows
+    /// bound what it holds.
+    pub fn limit_receive_buffer(&self, bytes: usize) {
+        if let Self::Tls(stream) = self {
+            stream.limit_receive_buffer(bytes);
+        }
+    }
+
     /// Registers a TCP socket with the calling task's runtime. Otherwise the runtime that accepted it
     /// would go on waking its tasks. QUIC sockets belong to their endpoint and stay where they are.
     ///

@@ -61,6 +61,11 @@ impl TcpTlsStream {
         self.meter.as_ref().map(ReceiveQueueMeter::queue)
     }
 
+    pub(super) fn limit_receive_buffer(&self, bytes: usize) {
+        // The kernel doubles the size, for its own bookkeeping (socket(7)).
+        let _unsupported = socket2::SockRef::from(self.tls.get_ref().0).set_recv_buffer_size(bytes / 2);
+    }
+
     pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let (socket, _) = self.tls.get_mut();
         *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;

@@ -31,6 +31,12 @@ pub struct Drafts {
 }
 
 impl Drafts {
+    /// No drafts, with capacity for `bytes` of packed ones.
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(bytes), ..Self::default() }
+    }
+
     /// Adds an entry at the end.
     pub fn push(&mut self, draft: &Entry) {
         if draft.content_type() == self.last_type {

@@ -133,6 +133,25 @@ impl View {
         }
     }
 
+    /// Whether evicted values could be loaded again: a daemon answers some mirror, or there is none.
+    #[must_use]
+    pub fn can_reload(&self, now: Millis) -> bool {
+        self.mirrors.is_empty() || self.mirrors.values().any(|mirror| mirror.can_reload(now))
+    }
+
+    /// About how many of the `wanted` bytes [`Self::evict_reads`] could free.
+    #[must_use]
+    pub fn evictable_bytes(&self, wanted: u64) -> u64 {
+        let mut bytes = 0;
+        for entry in self.mirrors.values().flat_map(Mirror::unwatched_entries) {
+            if bytes >= wanted {
+                break;
+            }
+            bytes += entry.memory();
+        }
+        bytes
+    }
+
     /// Evicts unwatched interests until the mirrors take at most `max_bytes`, or none is left.
     pub fn evict_reads(&mut self, max_bytes: u64, now: Millis) {
         while let Some(excess) = self.bytes_above(max_bytes) {

@@ -10,7 +10,7 @@ use super::*;
 const LIMIT: usize = 1 << 20;
 
 fn limited() -> Arc<Meter> {
-    Meter::new(Arc::new(Budget::new(ByteCounter::default(), Some(LIMIT as u64), |_| {})))
+    Meter::new(Arc::new(Budget::fixed(ByteCounter::default(), LIMIT as u64, ())))
 }
 
 async fn connect(meter: &Arc<Meter>) -> (MeteredStream, TcpStream) {
@@ -70,7 +70,7 @@ async fn an_overdraft_closes_a_stalled_connection_and_not_one_that_is_read() {
         while stalled.write_all(&[0; 20_000]).await.is_ok() {}
         stalled.is_evicted()
     });
-    let _overdraft = meter.budget.count(LIMIT);
+    let _overdraft = meter.budget.count(LIMIT + 1);
     let mut exchanges = pin!(async {
         loop {
             bystander.write_all(b"a").await.unwrap();
@@ -84,6 +84,24 @@ async fn an_overdraft_closes_a_stalled_connection_and_not_one_that_is_read() {
     assert_eq!(meter.budget.disconnects(), 1);
 }
 
+#[tokio::test]
+async fn refused_uploads_close_no_stalled_connection() {
+    let meter = limited();
+    let (mut download, _slow_client) = connect(&meter).await;
+    fill(&mut download).await;
+    let mut uploads = Vec::new();
+    while used(&meter) < 2 * LIMIT {
+        let (mut stream, mut client) = connect(&meter).await;
+        client.write_all(b"a").await.unwrap();
+        stream.read_u8().await.unwrap();
+        stream.handle_lingering();
+        stream.handle_refused_upload();
+        uploads.push((stream, client));
+    }
+    fill(&mut download).await;
+    assert_eq!(meter.budget.disconnects(), 0);
+}
+
 #[test]
 fn a_truncated_write_keeps_the_order_of_its_parts() {
     let parts = [b"ab", b"cd", b"ef"].map(|part| IoSlice::new(part));
@@ -93,7 +111,7 @@ fn a_truncated_write_keeps_the_order_of_its_parts() {
 
 #[tokio::test]
 async fn refused_uploads_hold_up_new_connections_only_while_memory_is_short() {
-    let meter = Meter::new(Arc::new(Budget::new(ByteCounter::default(), Some(32 << 20), |_| {})));
+    let meter = Meter::new(Arc::new(Budget::fixed(ByteCounter::default(), 32 << 20, ())));
     let mut uploads = Vec::new();
     for _ in 0..9 {
         let (mut stream, client) = connect(&meter).await;

@@ -11,7 +11,7 @@ use overlay_client::{Topic, TopicFilter, ValueError, ValueSet, Values};
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
 use tokio::task::yield_now;
 
-use member::{Content, Member};
+use member::{Content, JSON, Member};
 
 /// After so many members, other tasks get their turn.
 const MEMBERS_PER_TURN: usize = 1_024;
@@ -56,6 +56,11 @@ impl Input {
         }
     }
 
+    /// The most memory that [`Self::load`] takes beside this text.
+    pub(crate) fn bytes_to_load(text: &[u8]) -> usize {
+        max_set_bytes(text) + max_members(text) * size_of::<u64>()
+    }
+
     /// Takes lines for one object unless the first has a `key`. Version 0.3 reads an object under any content type.
     pub(crate) fn or_object(self) -> Self {
         let is_lines = self.layout == Layout::Lines && lines::has_key(&self.text);
@@ -77,10 +82,11 @@ impl Input {
     /// # Errors
     /// A value is not valid or not within `prefix`, or an upload fails.
     pub async fn load(self, values: &Values, prefix: Option<&TopicFilter>) -> Result<Loaded, ValueError> {
-        let mut set = ValueSet::default();
+        // A buffer that grows is copied, and the allocator keeps the old one for a while. Unused capacity takes no memory.
+        let mut set = ValueSet::with_capacity(max_set_bytes(self.text.as_bytes()));
         // A hash takes less memory than its key.
         let hasher = RandomState::new();
-        let mut hashes = Vec::new();
+        let mut hashes = Vec::with_capacity(max_members(self.text.as_bytes()));
         let mut skipped_targets = 0_usize;
         for member in self.members() {
             let Member { key, content_type, content } = member.map_err(ValueError::Invalid)?;
@@ -129,6 +135,17 @@ impl Input {
             None => self.layout == Layout::Lines,
         }
     }
+}
+
+/// Each member has a name, which a quotation mark and a colon end, and takes at least as much as `"a":1,`.
+fn max_members(text: &[u8]) -> usize {
+    let is_after_name = |colon: &usize| text[..*colon].trim_ascii_end().ends_with(b"\"");
+    memchr::memchr_iter(b':', text).filter(is_after_name).count().min(text.len() / 6 + 1)
+}
+
+/// In a set, a value takes at most one byte more than its text. The first one also has the content type.
+fn max_set_bytes(text: &[u8]) -> usize {
+    text.len() + max_members(text) + JSON.len()
 }
 
 fn check_within(key: &Topic, prefix: Option<&TopicFilter>) -> Result<(), ValueError> {

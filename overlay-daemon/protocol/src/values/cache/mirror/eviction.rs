@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use super::Mirror;
+use crate::freshness::FRESH_MS;
 use crate::identity::TopicFilter;
 use crate::time::Millis;
 use crate::values::cache::interests::{IDLE_MS, Interest, LoadState, ReadError};
@@ -35,6 +36,20 @@ impl Mirror {
 
     pub(crate) fn has_unwatched(&self) -> bool {
         self.interests.has_unwatched()
+    }
+
+    /// Whether a daemon answers the mirror, and so would send evicted values again.
+    pub(crate) fn can_reload(&self, now: Millis) -> bool {
+        let session = &self.session;
+        session.standing.is_some() && !session.has_ended && now.since(session.heard_at) < FRESH_MS
+    }
+
+    /// The entries that no watch needs. One that several interests have comes once for each.
+    pub(crate) fn unwatched_entries(&self) -> impl Iterator<Item = &Entry> {
+        let is_under_watch = |filter| self.interests.all().covering(filter).any(|(_, cover)| cover.is_watched());
+        let filters = self.interests.unwatched().filter(move |(filter, _)| !is_under_watch(filter));
+        let entries = filters.flat_map(|(filter, _)| self.store().matching(filter));
+        entries.filter(|entry| !self.interests.is_watched(entry.key()))
     }
 
     /// Whether a read may add its key. In a fixed session, each new key would need a new session, and so a new download

@@ -167,12 +167,12 @@ impl Mirror {
         self.interests.error(reader.id, &reader.keys, position)
     }
 
-    /// The next changes for a reader, with about `max` entries at most. Once the reader has all entries, its state
-    /// follows, if that has changed.
+    /// The next changes for a reader, which end with the entry that reaches `max_bytes`. Once the reader has all entries,
+    /// its state follows, if that has changed.
     ///
     /// # Errors
     /// The reader can't go on.
-    pub fn read(&self, reader: &mut Reader, max: usize) -> Result<Vec<Change>, ReadError> {
+    pub fn read(&self, reader: &mut Reader, max_bytes: usize) -> Result<Vec<Change>, ReadError> {
         if let Some(error) = self.error(reader) {
             return Err(error);
         }
@@ -181,9 +181,10 @@ impl Mirror {
         }
         let mut changes = self.take_revived(reader);
         let mut has_read_all = true;
+        let mut bytes = 0;
         if let Some(cursor) = &mut reader.cursor {
             has_read_all = cursor.read(self.store(), |entry| {
-                if changes.len() >= max {
+                if bytes >= max_bytes as u64 {
                     return false;
                 }
                 // A hidden value is put aside in case it is revived. A `Forgotten` tombstone is not passed on: the
@@ -191,6 +192,7 @@ impl Mirror {
                 if self.entries.is_hidden(entry) {
                     reader.skipped.push(entry.clone());
                 } else if entry.kind() != Kind::Forgotten {
+                    bytes += entry.memory();
                     changes.push(Change::Entry(entry.clone()));
                 }
                 true

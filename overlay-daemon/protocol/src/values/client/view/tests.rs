@@ -331,3 +331,29 @@ fn a_first_read_waits_only_while_single_keys_arrive() {
         assert_eq!(view.mirror(id).unwrap().is_receiving_keys(500, Millis(silent_ms)), waits);
     }
 }
+
+#[test]
+fn a_watch_takes_its_changes_in_batches_of_bounded_bytes() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let entries = ["k/a", "k/b", "k/c"].map(|key| value(key, 2_000));
+    let mut reader = watch(&mut view, id, &["k/*"], &entries);
+    let more_than_one = usize::try_from(entries[0].memory()).unwrap() + 1;
+    let mut read = || view.mirror(id).unwrap().read(&mut reader, more_than_one).unwrap();
+    assert!(matches!(read()[..], [Change::Entry(_), Change::Entry(_)]));
+    assert!(matches!(read()[..], [Change::Entry(_), Change::State(_)]));
+}
+
+#[test]
+fn only_unwatched_values_are_evictable_and_only_an_answering_daemon_reloads_them() {
+    let mut view = View::default();
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let read = value("k/read", 2_000);
+    load(&mut view, id, &["k/*"], &[read.clone(), value("k/watched", 2_000)]);
+    let _reader = view.open(id, filters(&["k/watched"]), TIME.now).unwrap();
+    assert_eq!(view.evictable_bytes(u64::MAX), read.memory());
+
+    assert!(view.can_reload(TIME.now) && !view.can_reload(TIME.now.after(SILENCE_MS)));
+    view.mirror(id).unwrap().handle_disconnected(TIME);
+    assert!(!view.can_reload(TIME.now));
+}

@@ -1,0 +1,63 @@
+//! What the sidecar keeps although no open work needs it, and what it gives up when its budget is short.
+
+use std::sync::Arc;
+
+use overlay_client::Values;
+use overlay_service::budget::{self, Limits};
+use overlay_sync::ByteCounter;
+use tokio::time::Instant;
+
+use super::idempotency::Idempotency;
+use super::memory::TOLERATED_OVERDRAFT;
+use super::values::{ContentCache, max_watched_bytes};
+
+/// Evicts the contents of large values first, and then the copied values that nobody watches. While the mesh is unreachable
+/// it evicts neither, since reads depend on them. An idempotency key always stays for its whole time.
+pub(super) struct Caches {
+    counter: ByteCounter,
+    values: Values,
+    contents: Arc<ContentCache>,
+    idempotency: Arc<Idempotency>,
+}
+
+impl Caches {
+    pub(super) fn new(
+        counter: &ByteCounter,
+        values: Values,
+        contents: Arc<ContentCache>,
+        idempotency: Arc<Idempotency>,
+    ) -> Self {
+        values.count_in(counter, u64::MAX, None);
+        Self { counter: counter.clone(), values, contents, idempotency }
+    }
+}
+
+impl budget::Caches for Caches {
+    fn evictable_bytes(&self, wanted: u64) -> u64 {
+        if !self.values.can_reload() {
+            return 0;
+        }
+        let of_contents = self.contents.evictable_bytes(wanted);
+        of_contents + self.values.evictable_bytes(wanted.saturating_sub(of_contents))
+    }
+
+    fn evict(&self, bytes: u64) {
+        if !self.values.can_reload() {
+            return;
+        }
+        let target = self.counter.total().saturating_sub(bytes);
+        self.contents.evict(bytes);
+        self.values.evict_reads(self.counter.total().saturating_sub(target));
+    }
+
+    fn evict_expired(&self) {
+        self.idempotency.forget_expired(Instant::now());
+    }
+
+    fn handle_limits(&self, limits: Option<Limits>) {
+        let process_limit = limits.map(|limits| limits.process);
+        let max_total = limits.map_or(u64::MAX, |limits| limits.budget + TOLERATED_OVERDRAFT);
+        self.values.count_in(&self.counter, max_total, process_limit.map(max_watched_bytes));
+        self.idempotency.handle_memory_limit(process_limit);
+    }
+}

@@ -4769,7 +4769,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   resources:
-                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
+                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level resources it shares these instead, and keeps within this memory limit by itself. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
                     properties:
                       limits:
                         additionalProperties:

@@ -145,6 +145,24 @@ spec:
         variables.asked.transformList(i, own, variables.limits[i].transformMap(r, limit,
           variables.isNeutral ? (variables.containers.all(c, c.?resources.?requests[?r].hasValue()) ? '0' : '')
           : variables.isGuaranteed ? limit : string(own.?resources.?requests[?r].orValue(''))))
+    # In bytes. To the kubelet, 0 is no limit.
+    - name: podMemory
+      expression: int(quantity(object.spec.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat())
+    # What the limits of the running containers and the follower's request leave of it.
+    - name: freeMemory
+      expression: >-
+        variables.podMemory -
+        (object.spec.containers + object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue('') == 'Always'))
+          .map(c, int(quantity(c.?resources.?limits[?'memory'].orValue('0')).asApproximateFloat()))
+          .map(limit, limit > 0 ? limit : variables.podMemory).sum() -
+        (size(variables.files) == 0 ? 0 :
+          int(quantity(variables.files[0].container.?resources.?requests[?'memory'].orValue('0')).asApproximateFloat()))
+    - name: chosenMemory
+      expression: int(quantity(string(params.spec.?sidecar.?resources.?limits[?'memory'].orValue('0'))).asApproximateFloat())
+    # The sidecar's share of a pod-level limit. operator/src/commands/inject/memory_share.rs says why.
+    - name: memoryShare
+      expression: >-
+        variables.chosenMemory > 0 ? variables.chosenMemory : [variables.freeMemory, variables.podMemory / 8].max()
   # An ApplyConfiguration could neither put variables first, nor change atomic lists.
   mutations:
     - patchType: JSONPatch
@@ -179,6 +197,12 @@ spec:
           {{- include "overlay-operator.equipFollower" . | nindent 10 }} +
           variables.applications.filter(a, has(a.sidecar)).map(a,
             JSONPatch{op: 'add', path: '/spec/initContainers/0/env', value: a.sidecar.env}) +
+          (variables.podMemory == 0 ? [] :
+            (has(variables.sidecar.container.env) || variables.applications.exists(a, has(a.sidecar)) ? [] : [
+              JSONPatch{op: 'add', path: '/spec/initContainers/0/env', value: []}
+            ]) + [JSONPatch{op: 'add', path: '/spec/initContainers/0/env/-', value: {
+              'name': 'OVERLAY_MEMORY_LIMIT', 'value': string(variables.memoryShare)
+            }}]) +
           variables.injected.transformList(i, own, ['requests', 'limits'].map(kind,
             [JSONPatch{
               op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind,

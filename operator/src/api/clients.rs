@@ -47,8 +47,8 @@ pub struct Sidecar {
     /// Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing
     /// in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a
     /// Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level
-    /// resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods,
-    /// and does not restart others.
+    /// resources it shares these instead, and keeps within this memory limit by itself. Values outside a LimitRange are
+    /// moved into it. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "resources")]
     pub resources: Option<Resources>,

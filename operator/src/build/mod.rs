@@ -46,4 +46,4 @@ pub use sidecar::{
     APPLICATION_VARIABLES, SIDECAR_VOLUMES, sidecar, sidecar_arguments, sidecar_variables, sidecar_with_users_of,
 };
 pub use stateful_set::tls_source_of;
-pub use warnings::{memory_advice, warnings};
+pub use warnings::{memory_advice, too_little_memory, warnings};

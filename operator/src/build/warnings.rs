@@ -223,6 +223,12 @@ fn memory(node: &OverlayNode) -> Option<String> {
     ))
 }
 
+/// Says that the `limit` of a daemon's pod is too low.
+#[must_use]
+pub fn too_little_memory(pod: &str, limit: &str) -> String {
+    format!("{pod} has a memory limit of {limit}, so the kernel kills it under load before it rejects publishing")
+}
+
 /// What to do if a container's memory `limit` is too low for a daemon with a `budget` in bytes.
 #[must_use]
 pub fn memory_advice(limit: &str, budget: u64) -> Option<String> {

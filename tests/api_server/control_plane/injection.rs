@@ -104,6 +104,38 @@ pub(crate) fn pods_stay_in_their_class(world: &World) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn a_sidecar_gets_its_share_of_a_pod_level_limit(world: &World) -> Result<()> {
+    let namespace = "shares";
+    world.apply_node(namespace, "mesh", SPEC)?;
+    let chosen = "{replicas: 0, sidecar: {publish: [a], metricsPort: 9581, resources: {limits: {memory: 48Mi}}}}";
+    world.apply_node(namespace, "chosen", chosen)?;
+    let files = "{serviceAccount: default, files: [{key: conf, mountPath: /conf}], followerResources: {requests: {memory: 24Mi}}}";
+    world.apply_node(namespace, "files", &format!("{{replicas: 0, sidecar: {{applications: [{files}]}}}}"))?;
+    let share = |pod: &Value| {
+        let variables = pod["spec"]["initContainers"][0]["env"].as_array()?;
+        let variable = variables.iter().find(|variable| variable["name"] == "OVERLAY_MEMORY_LIMIT")?;
+        variable["value"].as_str()?.parse::<u64>().ok().map(|bytes| bytes >> 20)
+    };
+    // The pod has two containers, and an init container that ends before they start.
+    for (mesh, of_pod, of_containers, expected_mib) in [
+        ("mesh", "{limits: {memory: 1Gi}}", "{limits: {memory: 400Mi}}", Some(224)),
+        ("mesh", "{limits: {memory: 1Gi}}", "{limits: {memory: 512Mi}}", Some(128)),
+        ("mesh", "{limits: {memory: 1Gi}}", "{}", Some(128)),
+        ("files", "{limits: {memory: 1Gi}}", "{limits: {memory: 400Mi}}", Some(200)),
+        ("chosen", "{limits: {memory: 1Gi}}", "{}", Some(48)),
+        ("chosen", "{limits: {cpu: 1}}", "{}", None),
+    ] {
+        let mut pod = pod_with(mesh, of_containers)?;
+        pod["spec"]["resources"] = yaml(of_pod)?;
+        assert_eq!(share(&agreed(world, namespace, &pod)?), expected_mib, "{pod}");
+
+        let (mut injected, _) = by_command(world, namespace, &pod)?;
+        injected["spec"]["resources"] = Value::Null;
+        assert_eq!(share(&by_command(world, namespace, &injected)?.0), None, "without the limit: {pod}");
+    }
+    Ok(())
+}
+
 pub(crate) fn pods_stay_within_limit_ranges_and_quotas(world: &World) -> Result<()> {
     let create = |namespace: &str, kind: &str, spec: &str| {
         world.namespace(namespace)?;

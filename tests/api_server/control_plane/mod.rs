@@ -85,6 +85,7 @@ const CASES: &[Case<World>] = &[
     ("sidecars_pods_with_the_label_get_one", sidecars::pods_with_the_label_get_one),
     ("sidecars_inject_adds_the_same", sidecars::inject_adds_the_same),
     ("sidecars_pods_stay_in_their_class", injection::pods_stay_in_their_class),
+    ("sidecars_get_their_share_of_a_pod_level_limit", injection::a_sidecar_gets_its_share_of_a_pod_level_limit),
     ("sidecars_pods_stay_within_limit_ranges_and_quotas", injection::pods_stay_within_limit_ranges_and_quotas),
     ("sidecars_pods_may_have_what_the_sidecar_brings", injection::pods_may_have_what_the_sidecar_brings),
     ("sidecars_pods_get_the_chosen_form_of_octet_streams", injection::pods_get_the_chosen_form_of_octet_streams),

@@ -15,6 +15,7 @@ mod values;
 mod files;
 mod file_health;
 mod volumes;
+mod memory;
 mod prometheus;
 mod tutorial;
 mod named_applications;
@@ -74,6 +75,12 @@ const CASES: &[Case<World>] = &[
     ("volumes_private_files_are_those_of_the_kubelet", volumes::private_files_are_those_of_the_kubelet),
     ("volumes_items_and_modes_are_those_of_the_kubelet", volumes::items_and_modes_are_those_of_the_kubelet),
     ("volumes_many_entries_fit_or_the_status_names_the_field", volumes::many_entries_fit_or_the_status_names_the_field),
+    ("memory_a_sidecar_follows_a_resize_in_both_directions", memory::a_sidecar_follows_a_resize_in_both_directions),
+    (
+        "memory_a_sidecar_leaves_the_application_its_part_of_a_pod_limit",
+        memory::a_sidecar_leaves_the_application_its_part_of_a_pod_limit,
+    ),
+    ("memory_the_status_names_a_daemon_that_was_shrunk", memory::the_status_names_a_daemon_that_was_shrunk),
     ("a_release_and_its_rollback_need_no_help", |world| {
         reloader::load_image(world)?;
         release::a_release_and_its_rollback_need_no_help(world)

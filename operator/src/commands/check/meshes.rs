@@ -10,7 +10,7 @@ use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
 use super::status_warning::StatusWarning;
 use crate::api::{OverlayNode, OverlayNodeStatus, equal_quantities};
-use crate::build::{memory_advice, names};
+use crate::build::{memory_advice, names, too_little_memory};
 use crate::controllers::problem::Reason;
 use crate::daemon_admin::values::{self, ValueReport};
 
@@ -170,12 +170,18 @@ fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], re
         Some((pod.id(), limit.clone(), memory_advice(limit, budget?)?))
     };
     let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(|pod| pod.id()).collect();
+    // The operator names such a pod too, unless it is older, or the limit is that of the whole pod.
+    let is_in_status = |pod: &&PodFacts| {
+        let problem = pod.memory_limit.as_ref().map(|limit| too_little_memory(&pod.name, limit));
+        problem.is_some_and(|problem| status.warnings.iter().any(|warning| warning.starts_with(&problem)))
+    };
+    if pods.iter().any(is_in_status) {
+        return;
+    }
     // A limit that is too low also explains any killed daemons, so only one of the two is reported.
     if let Some((pod, limit, advice)) = pods.iter().find_map(too_low) {
         report.warning(
-            format!(
-                "{pod} has a memory limit of {limit}, so the kernel kills it under load before it rejects publishing"
-            ),
+            too_little_memory(&pod, &limit),
             format!("see whether the namespace has a LimitRange; in spec.resources.limits.memory, {advice}"),
         );
     } else if !killed.is_empty() {

@@ -15,8 +15,8 @@ use super::lookup::{Lookup, Offer};
 use super::resources::{self, Injected, Load};
 use super::takeover::{self, TakeoverPlan};
 use super::workload::{self, Owner, Pod};
-use super::{files, pod, undo};
-use crate::api::{ApplicationFiles, SidecarStatus};
+use super::{files, memory_share, pod, undo};
+use crate::api::{ApplicationFiles, SidecarStatus, quantity_units};
 use crate::build::{labels, names};
 use crate::k8s::pod_json::{containers, list};
 
@@ -106,6 +106,11 @@ impl<'a> Injection<'a> {
         }
 
         // All pods of an application get the same offer, so adapt it to this pod.
+        let share = memory_share::share(
+            &pod["spec"],
+            offer.memory_limit,
+            files.as_ref().and_then(follower_request).unwrap_or(0),
+        );
         let injected = injected_resources(&offer, &mut sidecar, files.as_mut(), &plans);
         resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
         warnings.extend(previous.resource_warning(&sidecar)?);
@@ -121,6 +126,7 @@ impl<'a> Injection<'a> {
         if previous.hash == sidecar.hash {
             previous.restore_edits(pod);
         }
+        memory_share::set(pod, share);
         if let Some(files) = &files {
             takeover::apply(pod, files, &plans)?;
             warnings.extend(files::warnings(pod, files, &offer.rollouts));
@@ -178,6 +184,11 @@ impl PreviousInjection {
             }
         }
     }
+}
+
+/// The bytes of memory that the follower asks for.
+fn follower_request(files: &ApplicationFiles) -> Option<u64> {
+    quantity_units(&files.container.resources.as_ref()?.requests.as_ref()?.get("memory")?.0)
 }
 
 /// Collects the input of [`resources::fit`].

@@ -13,7 +13,7 @@ use kube::{Api, Client};
 use overlay_protocol::identity::TopicFilter;
 use overlay_service::stderr::print_line;
 
-use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus};
+use crate::api::{ApplicationFiles, OverlayNode, Resources, SidecarStatus, quantity_units};
 use crate::build::{config_maps, labels};
 use crate::k8s::client_error::{ConnectError, describe};
 use crate::k8s::cluster::ClusterArgs;
@@ -48,6 +48,8 @@ pub(super) struct Offer {
     /// Whether `spec.sidecar.resources` has cpu or memory. Such amounts apply even in a BestEffort pod, where the
     /// default amounts are left out.
     pub(super) has_configured_resources: bool,
+    /// The memory limit in `spec.sidecar.resources`, in bytes.
+    pub(super) memory_limit: Option<u64>,
     /// The keys of the ConfigMaps that have a rollout. `inject` needs them only for its warnings about a pod.
     pub(super) rollouts: Vec<TopicFilter>,
 }
@@ -133,6 +135,8 @@ impl Lookup {
                     return Ok(Offer {
                         sidecar,
                         has_configured_resources: configured.as_ref().is_some_and(Resources::has_cpu_or_memory),
+                        memory_limit: configured
+                            .and_then(|resources| quantity_units(&resources.limits.get("memory")?.0)),
                         rollouts,
                     });
                 }

@@ -28,6 +28,7 @@
 //! | `daemons`, `poll` | ask the daemons about their state, on demand and regularly |
 //! | `values`, `links` | judge the key-value store, and the links between daemons, by the answers |
 //! | `zones` | lets a mesh survive the loss of a zone, or says why it would not |
+//! | `memory_limits` | warns of daemons whose containers are smaller than the spec says |
 //! | `rolling` | restarts, scales and upgrades a mesh without losing its data |
 //! | `trust` | issues, renews and distributes certificates and tokens |
 //! | `diagnose` | finds out why daemons are not ready |
@@ -54,6 +55,7 @@ mod poll;
 mod values;
 mod links;
 mod zones;
+mod memory_limits;
 mod rolling;
 mod trust;
 mod diagnose;

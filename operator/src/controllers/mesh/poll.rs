@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::daemons::{self, Report};
 use super::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
+use super::memory_limits::MemoryLimits;
 use super::zones::{NodeZones, ZoneReport, ZoneSurvey};
 use crate::api::OverlayNode;
 use crate::build::names;
@@ -43,6 +44,8 @@ pub(crate) struct Answers {
     pub links: Verdicts,
     /// Where the daemons run.
     pub zones: ZoneSurvey,
+    /// How much memory their containers have.
+    pub memory_limits: MemoryLimits,
     /// The delay before the next poll, by which the mesh must be reconciled again. None if no daemon has started,
     /// and none is awaited.
     pub next: Option<Duration>,
@@ -200,5 +203,14 @@ async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mu
     let links = history.record(&snapshot, Instant::now());
     let next = (!asked.is_empty() || history.awaits_daemon()).then_some(interval);
     let zones = ZoneSurvey::new(pods, &zone_reports, snapshot.has_partition());
-    Answers { are_pods_known: true, reports, has_silent_daemon: snapshot.has_silent_daemon, links, zones, next }
+    let memory_limits = MemoryLimits::of(pods);
+    Answers {
+        are_pods_known: true,
+        reports,
+        has_silent_daemon: snapshot.has_silent_daemon,
+        links,
+        zones,
+        memory_limits,
+        next,
+    }
 }

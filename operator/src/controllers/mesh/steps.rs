@@ -69,6 +69,7 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 
     // Report.
     partial.pods.warnings.extend(zones::warning(node, &partial.answers.zones));
+    partial.pods.warnings.extend(partial.answers.memory_limits.warning(node));
     let now = Timestamp::now();
     let mut warnings = report::warnings(stored, partial.pods.warnings);
     warnings.general.extend(report::rotation_warnings(node, &trust));

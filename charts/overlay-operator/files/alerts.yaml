@@ -136,7 +136,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} rejects writes.
-          description: If it is overloaded, write less or raise spec.limits. More replicas do not help. Otherwise, look for a daemon without a peer.
+          description: If it is overloaded, write less or raise spec.limits. More replicas help only if OverlaySessionsRefused fires too. Otherwise, look for a daemon without a peer.
+      - alert: OverlaySessionsRefused
+        expr: sum by (namespace, overlay_rustyonions_io_name) (rate(overlay_memory_refused_sessions_total[2m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have no memory for further sessions.
+          description: New sidecars may find no daemon. Raise spec.limits.memory and spec.resources, or add replicas.
       # Clients retry after a 429, so bursts are normal. These two alerts need throttling for over half of the time.
       # Daemons before version 0.8 only count rejections. For them, a pause of two minutes resets the alert.
       - alert: OverlayRequestsThrottled
@@ -333,6 +340,16 @@ groups:
         annotations:
           summary: The sidecar of pod {{ $labels.namespace }}/{{ $labels.pod }} keeps answering with 5xx or 429.
           description: Requests of the application fail. The labels route and result of overlay_sidecar_requests_total say which.
+      - alert: OverlaySidecarMemoryFull
+        expr: |
+          sum by (namespace, pod) (
+            rate(overlay_sidecar_memory_refusals_total[2m]) + rate(overlay_sidecar_memory_disconnects_total[2m])
+          ) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The sidecar of pod {{ $labels.namespace }}/{{ $labels.pod }} keeps refusing or ending work for lack of memory.
+          description: Raise spec.sidecar.resources.limits.memory, or let the application open less at a time.
       - alert: OverlaySidecarsMissing
         expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_sidecars_missing[2m])) > 0
         for: 15m

@@ -178,6 +178,20 @@ tests:
       - { expr: *TokenExpiring, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *TokenExpiring, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *TokenExpiring, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlaySessionsRefused
+    interval: 1m
+    input_series:
+      - series: overlay_memory_refused_sessions_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_memory_refused_sessions_total{namespace="shop",overlay_rustyonions_io_name="burst"}
+        values: 0+0x4 90+0x55
+    promql_expr_test:
+      - expr: &SessionsRefused count(ALERTS{alertname="OverlaySessionsRefused",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *SessionsRefused, eval_time: 25m, exp_samples: [] } # not for long enough
+      - { expr: *SessionsRefused, eval_time: 30m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *SessionsRefused, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayWritesShed
     interval: 1m
     input_series:
@@ -555,6 +569,24 @@ tests:
       - { expr: *SidecarErrors, eval_time: 30m, exp_samples: [] } # not for long enough
       - { expr: *SidecarErrors, eval_time: 40m, exp_samples: [{ value: 2 }] } # wrong
       - { expr: *SidecarErrors, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlaySidecarMemoryFull
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_memory_refusals_total{namespace="shop",pod="refuses"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_sidecar_memory_disconnects_total{namespace="shop",pod="refuses"}
+        values: 0+0x41 stale
+      - series: overlay_sidecar_memory_refusals_total{namespace="shop",pod="ends"}
+        values: 0+0x41 stale
+      - series: overlay_sidecar_memory_disconnects_total{namespace="shop",pod="ends"}
+        values: 0+0x20 0+1x20 stale
+    promql_expr_test:
+      - expr: &SidecarMemoryFull count(ALERTS{alertname="OverlaySidecarMemoryFull",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *SidecarMemoryFull, eval_time: 25m, exp_samples: [] } # not for long enough
+      - { expr: *SidecarMemoryFull, eval_time: 30m, exp_samples: [{ value: 2 }] } # wrong
+      - { expr: *SidecarMemoryFull, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlaySidecarsMissing
     interval: 1m
     input_series:

@@ -56,7 +56,13 @@ impl ReplayMemory {
 
     /// Whether a further replay would have to wait.
     pub(super) fn is_short(&self) -> bool {
-        !self.budget.could_fit(Priority::Lasting, START_BYTES)
+        !self.budget.could_fit(Priority::Lasting, START_BYTES + self.headroom())
+    }
+
+    /// Replays can wait, and large messages leave much memory that the allocator has not returned yet. So they stop a
+    /// sixteenth of the budget earlier than other work.
+    fn headroom(&self) -> usize {
+        usize::try_from(self.budget.limit().unwrap_or(0) / 16).unwrap_or(0)
     }
 
     /// Admits a replay, unless it has to wait.
@@ -64,7 +70,7 @@ impl ReplayMemory {
         let budget = &self.budget;
         // The first replays are the reserved ones. Later, those would come on top of a full budget.
         let reserved = self.reserved.try_acquire().ok();
-        if reserved.is_none() && !budget.evict_to_fit(Priority::Lasting, START_BYTES) {
+        if reserved.is_none() && !budget.evict_to_fit(Priority::Lasting, START_BYTES + self.headroom()) {
             return None;
         }
         let with_large_socket = budget.counter().total() + LARGE_SOCKET_BYTES as u64;
@@ -78,7 +84,8 @@ impl ReplayMemory {
             next_message: budget.count(0),
             _session: budget.count(SESSION_BYTES + receive_buffer.unwrap_or(LARGE_SOCKET_BYTES)),
         };
-        replay.reserve_message().then_some(replay)
+        replay.try_reserve(MAX_MESSAGE_BYTES);
+        Some(replay)
     }
 }
 
@@ -90,16 +97,24 @@ impl AdmittedReplay<'_> {
 
     /// Reserves the next message. False if the replay has to end.
     pub(super) fn reserve_message(&mut self) -> bool {
-        self.next_message.set(0);
-        let bytes = bytes_to_read(self.largest_payload.unwrap_or(MAX_MESSAGE_BYTES));
-        if self.replays.budget.evict_to_fit(Priority::Upload, bytes) {
-            self.next_message.set(bytes);
+        // The first message was reserved at the admission. A replay that ended before it would make no progress.
+        if self.largest_payload.is_none_or(|bytes| self.try_reserve(bytes)) {
             return true;
         }
         if self.reserved.is_none() {
             self.reserved = self.replays.reserved.try_acquire().ok();
         }
         self.reserved.is_some()
+    }
+
+    fn try_reserve(&mut self, payload_bytes: usize) -> bool {
+        self.next_message.set(0);
+        let bytes = bytes_to_read(payload_bytes);
+        let fits = self.replays.budget.evict_to_fit(Priority::Upload, bytes + self.replays.headroom());
+        if fits {
+            self.next_message.set(bytes);
+        }
+        fits
     }
 
     /// Notes that a message has come, which counts itself from now on.
@@ -129,7 +144,7 @@ mod tests {
         let replays = replays(116 << 20);
         let mut admitted: Vec<_> = std::iter::from_fn(|| replays.admit()).collect();
         let large = admitted.iter().filter(|replay| replay.receive_buffer().is_none()).count();
-        assert_eq!((admitted.len(), large), (30, 3));
+        assert_eq!((admitted.len(), large), (27, 3));
         for replay in &mut admitted {
             replay.handle_message(100);
             assert!(replay.reserve_message());
@@ -143,6 +158,9 @@ mod tests {
         let mut admitted: Vec<_> = (0..4).filter_map(|_| replays.admit()).collect();
         let _others = replays.budget.count(116 << 20);
         assert!(replays.admit().is_none());
+        for replay in &mut admitted {
+            replay.handle_message(100);
+        }
         let go_on: Vec<_> = admitted.iter_mut().map(AdmittedReplay::reserve_message).collect();
         assert_eq!(go_on, [true, true, false, false]);
     }

@@ -195,6 +195,21 @@ def test_a_caller_shares_no_load_from_before_an_invalidation(cache, sidecar, nam
     assert cache.call("cached", key="hot") == "second"
 
 
+def test_a_caller_shares_no_load_that_is_older_than_the_lifetime(app, name):
+    ttl = 0.1
+    app.call("open_cache", topic=name, ttl=ttl)
+    app.until_current("cache")
+    app.database["hot"] = "first"
+    early_call, early_load = app.begin_load("hot")
+    app.database["hot"] = "second"
+    expired_at = time.monotonic() + ttl
+    until(lambda: time.monotonic() > expired_at)
+    late_call = start_misses(app, 1)
+    early_load.end()
+    assert early_call.result(DEADLINE) == "first"
+    assert late_call.result(DEADLINE) == ["second"]
+
+
 def test_an_invalidation_of_another_key_does_not_discard_a_load(cache, sidecar, name):
     call, load = cache.begin_load("hot")
     sidecar.publish(name, ["a"])

@@ -103,7 +103,7 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 		return entry.value, nil
 	}
 	c.stats.Misses++
-	flight := c.store.flightFor(key)
+	flight := c.store.flightFor(key, began)
 	turn := flight.join()
 	c.store.mu.Unlock()
 	return flight.await(ctx, turn)

@@ -28,13 +28,15 @@ func (e *entries[V]) get(key string, at instant) *loaded[V] {
 		return nil
 	}
 	entry := element.Value.(*loaded[V])
-	if e.ttl != 0 && at-entry.began >= e.ttl {
+	if e.hasExpired(entry.began, at) {
 		e.remove(key)
 		return nil
 	}
 	e.order.MoveToBack(element)
 	return entry
 }
+
+func (e *entries[V]) hasExpired(began, at instant) bool { return e.ttl != 0 && at-began >= e.ttl }
 
 func (e *entries[V]) add(entry *loaded[V]) {
 	e.remove(entry.key)

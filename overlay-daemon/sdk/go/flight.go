@@ -13,6 +13,7 @@ const slowLoad = time.Second
 type flight[V any] struct {
 	store *store[V]
 	key   string
+	began instant
 
 	// Its elements are of the type *turn, and the oldest comes first.
 	waiters list.List

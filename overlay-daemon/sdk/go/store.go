@@ -16,10 +16,10 @@ type store[V any] struct {
 	flights map[string]*flight[V]
 }
 
-// flightFor is called under the lock.
-func (s *store[V]) flightFor(key string) *flight[V] {
-	if s.flights[key] == nil {
-		s.flights[key] = &flight[V]{store: s, key: key}
+// flightFor is called under the lock. It replaces a flight that is older than the ttl, whose result may have expired already.
+func (s *store[V]) flightFor(key string, at instant) *flight[V] {
+	if f := s.flights[key]; f == nil || s.entries.hasExpired(f.began, at) {
+		s.flights[key] = &flight[V]{store: s, key: key, began: at}
 	}
 	return s.flights[key]
 }

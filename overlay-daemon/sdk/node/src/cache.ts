@@ -92,7 +92,7 @@ export class Cache<V> {
       return cached;
     }
     this.#stats.misses++;
-    return (this.#flights.get(key) ?? this.#newFlight(key)).join();
+    return this.#flightFor(key, now).join();
   }
 
   /**
@@ -129,6 +129,12 @@ export class Cache<V> {
     const value = await this.#load(key);
     this.#drop([key]);
     return value;
+  }
+
+  /** A flight that is older than the `ttl` is replaced, since its result may have expired already. */
+  #flightFor(key: string, now: number): Flight<V> {
+    const flight = this.#flights.get(key);
+    return flight && now < flight.began + this.#ttl ? flight : this.#newFlight(key);
   }
 
   #newFlight(key: string): Flight<V> {

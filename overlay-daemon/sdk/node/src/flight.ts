@@ -15,6 +15,7 @@ export interface Slot<V> {
 
 /** The callers that have missed one key. They share the first success, and never an error. */
 export class Flight<V> {
+  readonly began = performance.now();
   readonly #slot: Slot<V>;
   /** Each is called once: after the first success, or when it must load for itself. */
   readonly #waiters: (() => void)[] = [];

@@ -25,12 +25,14 @@ class Exchange:
 BUSY = "busy"
 # The same, but the connection stays open for another request.
 BUSY_KEEPING_ALIVE = "busy, keeping alive"
+UNAUTHORIZED = "unauthorized"
 REFUSED = "refused"
 INVALID = "invalid"
 TOO_LARGE = "too large"
 _ANSWERS = {
     BUSY: (503, "Retry-After: 1\r\nConnection: close", "the sidecar is short of memory"),
     BUSY_KEEPING_ALIVE: (503, "Retry-After: 1", "the sidecar is short of memory"),
+    UNAUTHORIZED: (401, "Connection: close", "the token is not valid yet"),
     REFUSED: (403, "Connection: close", "the token lacks the permission"),
     INVALID: (400, "Connection: close", "the topic is not valid"),
     TOO_LARGE: (413, "Connection: close", "the message is too large"),

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from mesh import DEADLINE, until
-from relay import BUSY, INVALID, REFUSED
+from relay import BUSY, INVALID, REFUSED, UNAUTHORIZED
 
 CLEAR = {"clear": True}
 MAX_MESSAGE_BYTES = 256 << 10
@@ -52,6 +52,14 @@ def test_an_invalidation_outlasts_an_expired_token(world, language, sidecar, wit
     app.call("open_cache", topic=name)
     app.failure("invalidate", keys=["a"], timeout=2)
     file.write_text(sidecar.token_file.read_text())
+    until_all_arrived(witness, ["a"])
+
+
+def test_an_invalidation_outlasts_the_refusal_of_a_fixed_token(relayed, relay, witness, name):
+    relayed.call("connect", token=relay.token_file.read_text())
+    relayed.fill(name)
+    relay.faults.append(UNAUTHORIZED)
+    assert relayed.failure("invalidate", keys=["a"]).status == 401
     until_all_arrived(witness, ["a"])
 
 

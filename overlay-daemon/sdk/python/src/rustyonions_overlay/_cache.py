@@ -113,7 +113,7 @@ class Cache(_BaseCache[V]):
     def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
         """Drops the keys here at once, and publishes them for all other replicas. Change the database first.
 
-        If it raises OverlayError, the cache goes on sending the keys, unless the sidecar has refused them for good.
+        If it raises OverlayError, the cache goes on sending the keys, unless the status is 400 or 403.
         """
         block(lambda wake: self._invalidate(keys, wake, timeout))
 
@@ -154,8 +154,7 @@ class AsyncCache(_BaseCache[V]):
     async def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
         """Drops the keys here at once, and publishes them for all other replicas. Change the database first.
 
-        If it raises OverlayError or is cancelled, the cache goes on sending the keys, unless the sidecar has refused
-        them for good.
+        If it raises OverlayError or is cancelled, the cache goes on sending the keys, unless the status is 400 or 403.
         """
         await suspend(lambda wake: self._invalidate(keys, wake, timeout))
 

@@ -217,7 +217,7 @@ class Outbox:
 
     def _handle_failure(self, message: _Message, error: OverlayError) -> None:
         is_too_large = error.status == 413 and not message.is_clear
-        is_final = error.status in (400, 403) or (error.status == 401 and not self._sidecar.is_token_renewable)
+        is_final = error.status in (400, 403)
         with self._lock:
             if self._closed.is_set():
                 return

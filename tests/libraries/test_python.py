@@ -50,6 +50,10 @@ def test_a_hit_in_one_of_many_threads_blocks_no_invalidation(world, sidecar, nam
     run(world, sidecar, "stopped_hit.py", name)
 
 
+def test_a_miss_that_an_isolation_interrupts_keeps_nothing(world, sidecar):
+    run(world, sidecar, "stopped_miss.py")
+
+
 def test_asyncio_may_cancel_a_call_at_any_step(world, sidecar, name):
     run(world, sidecar, "cancelling.py", name)
 

@@ -183,6 +183,9 @@ class Entries(Follower, Generic[V]):
                 flight = self._flights.get(key)
                 if flight is None:
                     flight = self._flights[key] = _Flight()
+                    # The follower takes no lock, so it may have emptied the cache for a doubt since the check above.
+                    if not self.current:
+                        break
                 if not flight.loads and not flight.waiters:
                     return self._begin(key, flight)
                 flight.waiters[waiter] = None

@@ -243,6 +243,11 @@ def test_a_cache_that_is_not_in_use_shares_nothing(cache, sidecar, state):
 
 def test_closing_the_cache_leaves_no_waiter_hanging(cache):
     cache.begin_load("hot")
+    # On a slow machine, a waiter takes over before all have come. Its load must not fill the cache.
+    loads = cache.hold("hot")
     waiters = start_misses(cache, 20)
     cache.call("close", what="cache")
+    cache.stop_holding("hot")
+    for load in loads:
+        load.end()
     assert waiters.result(DEADLINE) == ["first"] * 20

@@ -40,6 +40,14 @@ def test_a_forked_process_inherits_no_held_lock_and_revives_nothing(world, sidec
     run(world, sidecar, "process.py", case, name)
 
 
+def test_closing_a_client_that_is_connecting_logs_nothing(world, sidecar, name):
+    run(world, sidecar, "process.py", "closes_while_connecting", name)
+
+
+def test_an_asynchronous_cache_says_which_loader_it_needs(world, sidecar, name):
+    run(world, sidecar, "process.py", "awaits_a_plain_loader", name)
+
+
 def test_invalidate_works_at_exit_where_no_threads_can_start(world, sidecar, name):
     witness = sidecar.witness(name)
     run(world, sidecar, "process.py", "invalidates_at_exit", name)

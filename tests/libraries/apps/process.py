@@ -1,12 +1,14 @@
 """What a process does beside the library's threads. The arguments are a function of this file, and a topic or key."""
 
+import asyncio
 import atexit
 import logging
 import os
+import socket
 import sys
 import threading
 
-from rustyonions_overlay import Client, OverlayError
+from rustyonions_overlay import AsyncClient, Client, OverlayError
 
 
 def exit_code(child):
@@ -65,6 +67,31 @@ def invalidates_at_exit(name):
     cache = Client().cache(name, str)
     atexit.register(cache.invalidate, "a")
     atexit.register(setattr, threading.Thread, "start", refuse)
+
+
+def closes_while_connecting(name):
+    """The request fails because of the closing, which is no reason for a warning."""
+    warnings = []
+    logging.getLogger("rustyonions_overlay").addFilter(warnings.append)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        with Client(f"http://127.0.0.1:{server.getsockname()[1]}", token="any") as client:
+            client.cache(name, str).get("a")
+            connection, _ = server.accept()
+            connection.recv(1)
+        connection.close()
+    for thread in threading.enumerate():
+        if thread is not threading.current_thread():
+            thread.join()
+    assert not warnings, warnings
+
+
+def awaits_a_plain_loader(name):
+    try:
+        asyncio.run(AsyncClient.in_memory().cache(name, str).get("a"))
+    except TypeError as error:
+        assert "async def" in str(error)
+    else:
+        sys.exit("the loader is accepted")
 
 
 globals()[sys.argv[1]](sys.argv[2])

@@ -149,7 +149,10 @@ class AsyncCache(_BaseCache[V]):
         if isinstance(outcome, Entry):
             return outcome.value
         with entries.loading(outcome):
-            return entries.succeed(outcome, await self._load(key))
+            loading = self._load(key)
+            if not inspect.isawaitable(loading):
+                raise TypeError("the cache of an AsyncClient needs an asynchronous loader: define it with async def")
+            return entries.succeed(outcome, await loading)
 
     async def invalidate(self, *keys: str, timeout: float = TIMEOUT) -> None:
         """Drops the keys here at once, and publishes them for all other replicas. Change the database first.

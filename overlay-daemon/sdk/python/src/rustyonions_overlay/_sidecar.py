@@ -242,8 +242,7 @@ class _Attempts:
     def begin(self) -> httpx.Request:
         request = self.request
         self.last_began = time.monotonic()
-        if self._sidecar.is_closed or (request.closed and request.closed.is_set()):
-            raise OverlayError("the client is closed", None, self._maybe_accepted)
+        self._check_open()
         self._token = self._sidecar.read_token()
         headers = request.headers | {"Authorization": f"Bearer {self._token}"}
         if self._idempotency_key:
@@ -289,7 +288,14 @@ class _Attempts:
                 self._detail = f"no answer from the sidecar at {self._sidecar.url}: {self._detail}"
         return self._pause(RETRY_PAUSE)
 
+    def _check_open(self) -> None:
+        closed = self.request.closed
+        if self._sidecar.is_closed or (closed and closed.is_set()):
+            raise OverlayError("the client is closed", None, self._maybe_accepted) from None
+
     def _pause(self, seconds: float) -> float:
+        # Closing the client breaks its connections, which is no failure of the sidecar.
+        self._check_open()
         if time.monotonic() + seconds >= self._deadline:
             raise self._error() from None
         self._sidecar.warn(f"trying again: {self._detail}")

@@ -25,7 +25,7 @@ func WithMaxEntries(count int) CacheOption {
 	return func(o *cacheOptions) { o.maxEntries = max(count, 0) }
 }
 
-// WithTTL sets the lifetime of an entry. By default, it has no end.
+// WithTTL sets the lifetime of an entry. By default, and with 0, it has no end.
 func WithTTL(ttl time.Duration) CacheOption { return func(o *cacheOptions) { o.ttl = ttl } }
 
 // CacheStats says how the calls of [Cache.Get] were served. Each call counts once.

@@ -18,7 +18,7 @@ use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::oap::{self, LocalClient, request};
 use overlay_tests::tls_options::{self, TlsOptions};
 use overlay_tests::trust::forge;
-use overlay_tests::{http, on_both_profiles, programs, wait};
+use overlay_tests::{http, on_both_profiles, profile, programs, wait};
 use rustls::AlertDescription;
 use rustls::crypto::aws_lc_rs::kx_group;
 
@@ -156,7 +156,7 @@ fn close_notify_is_answered(profile: Profile) -> Result<()> {
 fn a_daemon_says_that_it_refuses_sessions_for_lack_of_memory() -> Result<()> {
     const REFUSALS: usize = 3;
     const WARNING: &str = "sessions are refused, because the daemon's memory is used up: raise overlay.memory_bytes";
-    let daemon = overlay_tests::daemon::Daemon::start(Profile::Micronode, |config| {
+    let daemon = overlay_tests::daemon::Daemon::start(profile::primary(), |config| {
         config.overlay.memory_bytes = 8 << 20;
         config.gossip.store_bytes = 1 << 20;
         // The daemon evicts no idle client that is younger than this.

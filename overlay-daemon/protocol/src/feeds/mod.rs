@@ -23,7 +23,7 @@ mod subscription;
 
 pub use interest::Interest;
 pub use shared_buffer::{End, MIN_BYTES, SharedBuffer};
-pub use shell::{Feed, FeedRequest, Feeds};
+pub use shell::{Feed, FeedRequest, Feeds, Place};
 pub use subscription::{Next, Subscription};
 pub use topics::Topics;
 pub use turn::ReplayTurn;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::interest::Interest;
-use super::shell::{Feed, FeedRequest, Feeds};
+use super::shell::{Feed, FeedRequest, Feeds, Place};
 use super::topics::Topics;
 use crate::counts::Cause;
 use crate::subscriber::{Doubt, JoinPoint, Position, Start};
@@ -13,9 +13,6 @@ use crate::time::Time;
 const MANY_LIVE: usize = 4;
 /// How much earlier than a subscription's position a replay may begin that it shares.
 const MAX_EARLIER_MS: u64 = 15_000;
-
-/// A feed, and the place at which a subscription joins it.
-pub(super) type Place<F> = (Arc<F>, JoinPoint);
 
 /// Why a subscription needs a replay.
 #[derive(Clone, Copy, Debug)]

@@ -32,6 +32,9 @@ pub trait Feed {
     }
 }
 
+/// A feed, and the place at which a subscription joins it.
+pub type Place<F> = (Arc<F>, JoinPoint);
+
 /// The feed that is to be opened.
 #[derive(Debug)]
 pub struct FeedRequest {
@@ -60,5 +63,5 @@ pub trait Feeds {
     ///
     /// # Errors
     /// A live feed gets no session. A replay waits for one instead.
-    fn open(&mut self, request: FeedRequest) -> Result<(Arc<Self::Feed>, JoinPoint), <Self::Feed as Feed>::Error>;
+    fn open(&mut self, request: FeedRequest) -> Result<Place<Self::Feed>, <Self::Feed as Feed>::Error>;
 }

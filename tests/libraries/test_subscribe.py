@@ -76,6 +76,27 @@ def test_it_is_current_while_it_is_quiet_but_not_while_its_sidecar_is_frozen(app
     assert reading.result(DEADLINE)[0]["data"] == "missed"
 
 
+def test_it_says_why_it_is_not_current(world, language, name):
+    mesh = world.mesh(replicas=3, readiness={"minPeers": 1})
+    sidecar = world.sidecar(mesh)
+    app = world.app(language, sidecar)
+    app.call("subscribe", topics=[name])
+
+    # Nobody reads yet.
+    sidecar.witness(name).outlast_deadline()
+    assert app.call("reason") == "behind"
+    app.start("next", count=1)
+    until(lambda: app.call("reason") is None)
+
+    mesh.signal_peers(0, signal.SIGSTOP)
+    until(lambda: app.call("reason") == "isolated")
+    mesh.signal_peers(0, signal.SIGCONT)
+    sidecar.process.end()
+    until(lambda: app.call("reason") == "disconnected")
+    app.call("close", what="subscription")
+    assert app.call("reason") == "disconnected"
+
+
 def test_old_heartbeats_do_not_make_a_stalled_reader_current(relayed, relay, sidecar, bystander, name):
     witness = sidecar.witness(name)
     relayed.call("subscribe", topics=[name])

@@ -248,7 +248,7 @@ fn unpacks_and_notices_a_hung_sidecar(run: &Path, language: &str) -> Result<()> 
     let mesh = Mesh::start(&one_mesh("mesh", profile::primary(), "replicas: 1"))?;
     let daemon = mesh.ready()?.remove(0);
     let address = format!("127.0.0.1:{}", free_ports::<1>()?[0]);
-    let sidecar = start_sidecar(&mesh, &daemon, &address)?;
+    let mut sidecar = start_sidecar(&mesh, &daemon, &address)?;
     let subscriber = Process::start("subscriber", run, &mesh.folder().join("subscriber"), |command| {
         command.args([language, "subscriber"]);
         command.env("OVERLAY_URL", format!("http://{address}")).env("OVERLAY_TOKEN_FILE", daemon.file("token"));
@@ -274,7 +274,9 @@ fn unpacks_and_notices_a_hung_sidecar(run: &Path, language: &str) -> Result<()> 
     let log = subscriber.log();
     let messages: Vec<&str> = log.lines().filter(|line| line.starts_with("news ") || line.starts_with("gap")).collect();
     ensure!(messages == ["news one", "news two", "news three"], "{log}");
-    Ok(())
+
+    sidecar.kill()?;
+    wait_for_text(&subscriber, log.len(), "not current: disconnected").map(drop)
 }
 
 /// Waits until the log has this text after the byte offset `start`, and returns the text's offset.

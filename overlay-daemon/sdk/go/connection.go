@@ -29,6 +29,13 @@ type line struct {
 	stamp instant
 }
 
+// A sidecarState is what the sidecar has said last about a stream. It is the data of a position event.
+type sidecarState struct {
+	Current bool
+	// A word such as "partition", and a sentence.
+	Reason, Detail string
+}
+
 // A connection has the lines of one response that wait for their reader, and the deadline until which that reader is
 // current. Whoever pushes lines bounds them.
 //
@@ -47,11 +54,9 @@ type connection struct {
 	lines       []line
 	unreadBytes int
 	// Whether the reader has handled all lines, and waits for the next.
-	isIdle bool
-	// What the sidecar has said last, and its explanation.
-	saysCurrent bool
-	doubt       string
-	deadline    instant
+	isIdle   bool
+	state    sidecarState
+	deadline instant
 	// When the reader came back after its deadline, or 0. Only a later stamp shows that it has caught up.
 	lapsedAt instant
 	// Why no more lines will arrive.
@@ -63,7 +68,7 @@ func newConnection(lifetime context.Context, header http.Header, stamp instant) 
 	c := &connection{header: header, deadline: stamp + maxLag}
 	c.changed.L = &c.mu
 	c.ctx, c.close = context.WithCancel(lifetime)
-	c.setState(header.Get("Overlay-Current") == "true", "")
+	c.setState(sidecarState{Current: header.Get("Overlay-Current") == "true"})
 	context.AfterFunc(c.ctx, func() { c.end(errConnectionClosed) })
 	return c
 }
@@ -74,8 +79,18 @@ func (c *connection) isCurrentAt(at instant) bool {
 	return c.isOpen() && at < instant(c.currentUntil.Load())
 }
 
-// reason says why the connection is not current.
+// reason says in a word why the connection is not current.
 func (c *connection) reason() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ending != nil || !c.isOpen() {
+		return "disconnected"
+	}
+	return cmp.Or(c.state.Reason, "behind")
+}
+
+// explain says why the connection is not current, for an error's text.
+func (c *connection) explain() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -84,14 +99,13 @@ func (c *connection) reason() string {
 	case now() >= c.deadline:
 		return "it is over 5 s behind its sidecar"
 	}
-	return cmp.Or(c.doubt, "the sidecar has yet to catch up with the mesh")
+	return cmp.Or(c.state.Detail, "the sidecar has yet to catch up with the mesh")
 }
 
-func (c *connection) setState(saysCurrent bool, doubt string) {
+func (c *connection) setState(state sidecarState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.saysCurrent = saysCurrent
-	c.doubt = doubt
+	c.state = state
 	c.announce()
 }
 
@@ -177,7 +191,7 @@ func (c *connection) renew(stamp instant) {
 
 // announce makes a change known to those who don't hold the lock. Its caller holds it.
 func (c *connection) announce() {
-	if c.saysCurrent && c.ending == nil {
+	if c.state.Current && c.ending == nil {
 		c.currentUntil.Store(int64(c.deadline))
 	} else {
 		c.currentUntil.Store(math.MinInt64)

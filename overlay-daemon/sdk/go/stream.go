@@ -50,8 +50,8 @@ func (s *stream) waitUntilCurrent(ctx context.Context, subject string) error {
 		case s.ctx.Err() != nil:
 			return &Error{Detail: subject + " is closed"}
 		case ctx.Err() != nil:
-			status, reason := s.reason()
-			return &Error{Status: status, Detail: subject + " is not current: " + reason, cause: ctx.Err()}
+			status, detail := s.explain()
+			return &Error{Status: status, Detail: subject + " is not current: " + detail, cause: ctx.Err()}
 		}
 		select {
 		case <-progress:
@@ -79,8 +79,8 @@ func (s *stream) reportProgress() {
 	}
 }
 
-// reason says why the stream is not current.
-func (s *stream) reason() (status int, detail string) {
+// explain says why the stream is not current, for an error's text.
+func (s *stream) explain() (status int, detail string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var refusal *Error
@@ -90,7 +90,7 @@ func (s *stream) reason() (status int, detail string) {
 	case s.failure != nil:
 		return 0, s.failure.Error()
 	case c != nil:
-		return 0, c.reason()
+		return 0, c.explain()
 	}
 	return 0, "the sidecar has not answered yet"
 }

@@ -91,14 +91,11 @@ func (e *cloudEvent) isIsolated() bool {
 
 // handleNotice handles an event that is no message. Later sidecars may send other types.
 func (e *cloudEvent) handleNotice(c *connection) error {
-	var data struct {
-		Current bool
-		Detail  string
-	}
+	var data sidecarState
 	err := json.Unmarshal(e.Data, &data)
 	switch e.Type {
 	case positionType:
-		c.setState(data.Current, data.Detail)
+		c.setState(data)
 		return err
 	case "io.rustyonions.overlay.error":
 		return errors.New(data.Detail)
@@ -152,6 +149,15 @@ func (c *Client) Subscribe(ctx context.Context, topics []string, options ...Subs
 
 // Current reports whether the subscription is current, and your loop is at most 5 s behind the sidecar.
 func (s *Subscription) Current() bool { return s.stream.current() }
+
+// Reason says why the subscription is not current, such as "partition" or "disconnected". It is empty if the
+// subscription is current.
+func (s *Subscription) Reason() string {
+	if s.Current() {
+		return ""
+	}
+	return s.stream.connection.Load().reason()
+}
 
 // Position is where [After] resumes behind the events that you have had. Within a pack, it is before that pack.
 func (s *Subscription) Position() string { return *s.position.Load() }

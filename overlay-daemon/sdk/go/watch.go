@@ -126,7 +126,7 @@ func (w *Watch) handleNext(c *connection) error {
 		}
 		w.mu.Lock()
 		w.remembersSince = change.RemembersSince
-		c.setState(isSynced, cmp.Or(change.Detail, change.Unknown))
+		c.setState(sidecarState{Current: isSynced, Detail: cmp.Or(change.Detail, change.Unknown)})
 		w.mu.Unlock()
 		w.onState()
 	case "error":

@@ -270,6 +270,8 @@ func run(ctx context.Context, c command) (result any, err error) {
 		err = map[string]func(context.Context) error{"watch": watch.WaitUntilCurrent, "cache": cache.WaitUntilCurrent}[c.What](ctx)
 	case "is_current":
 		result = map[string]interface{ Current() bool }{"subscription": subscription, "watch": watch, "cache": cache}[c.What].Current()
+	case "reason":
+		result = orNil(subscription.Reason())
 	case "get":
 		found, err := client.Get(ctx, c.Key)
 		return answer(found), err

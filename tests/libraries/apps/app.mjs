@@ -107,6 +107,7 @@ const commands = {
     await open.subscription[Symbol.asyncIterator]().return();
   },
   is_current: ({ what }) => open[what].current,
+  reason: () => open.subscription.reason ?? null,
   wait_until_current: ({ what, timeout }) => open[what].waitUntilCurrent(limits(timeout)),
   get: async ({ key, timeout }) => answer(await open.client.get(key, { timeout: ms(timeout) })),
   set: ({ key, data, ttl, timeout }) => open.client.set(key, decode(data), { ttl: ms(ttl), timeout: ms(timeout) }),

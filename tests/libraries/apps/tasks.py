@@ -97,6 +97,9 @@ class App:
     async def is_current(self, what):
         return getattr(self, what).current
 
+    async def reason(self):
+        return self.subscription.reason
+
     async def wait_until_current(self, what, **rest):
         await getattr(self, what).wait_until_current(**rest)
 

@@ -20,17 +20,20 @@ import (
 	"overlay.rustyonions.io/overlay"
 )
 
-// reportState prints each change of Current. A sidecar that hangs sends no event, so the loop in main can't do that.
+// reportState prints each change of state. A sidecar that hangs sends no event, so the loop in main can't do that.
 func reportState(subscription *overlay.Subscription) {
-	wasCurrent := true
+	previous := ""
 	for range time.Tick(500 * time.Millisecond) {
-		isCurrent := subscription.Current()
-		if isCurrent && !wasCurrent {
-			log.Print("current again")
-		} else if wasCurrent && !isCurrent {
-			log.Print("not current: messages may be late")
+		reason := subscription.Reason()
+		if reason == previous {
+			continue
 		}
-		wasCurrent = isCurrent
+		if reason == "" {
+			log.Print("current again")
+		} else {
+			log.Print("not current: ", reason)
+		}
+		previous = reason
 	}
 }
 

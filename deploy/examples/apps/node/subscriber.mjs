@@ -5,15 +5,16 @@ import { Client, OverlayError } from "@rustyonions/overlay";
 const TOPIC = process.env.TOPIC ?? "news";
 
 /**
- * Prints each change of `current`. A sidecar that hangs sends no event, so the loop in `main` can't do that.
+ * Prints each change of state. A sidecar that hangs sends no event, so the loop in `main` can't do that.
  * @param {import("@rustyonions/overlay").Subscription} subscription
  */
 function reportState(subscription) {
-  let wasCurrent = true;
+  /** @type {string | undefined} */
+  let previous;
   setInterval(() => {
-    const isCurrent = subscription.current;
-    if (isCurrent !== wasCurrent) console.error(isCurrent ? "current again" : "not current: messages may be late");
-    wasCurrent = isCurrent;
+    const reason = subscription.reason;
+    if (reason !== previous) console.error(reason ? `not current: ${reason}` : "current again");
+    previous = reason;
   }, 500);
 }
 

@@ -13,14 +13,14 @@ TOPIC = os.environ.get("TOPIC", "news")
 
 
 def report_state(subscription: Subscription) -> None:
-    """Prints each change of `current`. A sidecar that hangs sends no event, so the loop in `main` can't do that."""
-    was_current = True
+    """Prints each change of state. A sidecar that hangs sends no event, so the loop in `main` can't do that."""
+    previous = None
     while True:
         time.sleep(0.5)
-        is_current = subscription.current
-        if is_current != was_current:
-            print("current again" if is_current else "not current: messages may be late", file=sys.stderr, flush=True)
-        was_current = is_current
+        reason = subscription.reason
+        if reason != previous:
+            print(f"not current: {reason}" if reason else "current again", file=sys.stderr, flush=True)
+        previous = reason
 
 
 def main() -> None:

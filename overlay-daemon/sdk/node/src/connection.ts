@@ -28,6 +28,8 @@ export class Connection<Event> {
   saysCurrent: boolean;
   /** The sidecar's explanation, if it says that it is not current. */
   doubt?: string;
+  /** The `reason` of the last position event, such as "partition". */
+  reason?: string;
   isClosed = false;
   /** The length of the lines that wait. */
   unread = 0;
@@ -56,8 +58,13 @@ export class Connection<Event> {
     return this.saysCurrent && now < this.#deadline && !this.#ending;
   }
 
-  /** Why the connection is not current. */
-  get reason(): string {
+  /** Whether no more lines will arrive. */
+  get hasEnded(): boolean {
+    return this.#ending !== undefined;
+  }
+
+  /** Why the connection is not current, for an error's text. */
+  get explanation(): string {
     if (this.#ending) return this.#ending.message;
     if (performance.now() >= this.#deadline) return "it is over 5 s behind its sidecar";
     return this.doubt ?? "the sidecar has yet to catch up with the mesh";

@@ -128,7 +128,7 @@ export class Stream<Event> {
     if (failure instanceof OverlayError) {
       return new OverlayError(`${subject} is not current: ${failure.detail}`, failure.status, false, { cause });
     }
-    const reason = failure ? describe(failure) : (this.connection?.reason ?? "the sidecar has not answered yet");
-    return new OverlayError(`${subject} is not current: ${reason}`, undefined, false, { cause });
+    const detail = failure ? describe(failure) : (this.connection?.explanation ?? "the sidecar has not answered yet");
+    return new OverlayError(`${subject} is not current: ${detail}`, undefined, false, { cause });
   }
 }

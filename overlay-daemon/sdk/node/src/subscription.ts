@@ -80,6 +80,7 @@ export function handleNotice(event: CloudEvent, connection: Connection<CloudEven
     const state = event.data as State;
     connection.saysCurrent = state.current;
     connection.doubt = state.detail;
+    connection.reason = state.reason;
   } else if (event.type === "io.rustyonions.overlay.error") {
     throw new Error((event.data as { detail: string }).detail);
   }
@@ -130,6 +131,14 @@ export class Subscription implements AsyncIterable<Message | Gap> {
   /** Whether the subscription is current, and your loop is at most 5 s behind the sidecar. */
   get current(): boolean {
     return this.#stream.current;
+  }
+
+  /** Why the subscription is not current, such as "partition" or "disconnected". Undefined if it is current. */
+  get reason(): string | undefined {
+    if (this.current) return undefined;
+    const connection = this.#stream.connection;
+    if (!connection || connection.hasEnded) return "disconnected";
+    return connection.reason ?? "behind";
   }
 
   /** Pass it as `after` to resume behind the events that you have had. Within a pack, it is before that pack. */

@@ -29,6 +29,8 @@ class Connection:
         self.headers = headers
         # Why the sidecar has last said that the stream is not current, or None.
         self.doubt = None if headers.get("Overlay-Current") == "true" else "it has not caught up yet"
+        # The `reason` of the last position event, such as "partition".
+        self.reason: str | None = None
         self.has_ended = False
         # The monotonic time. A cache hit reads only this, so it sums up the other members.
         self.current_until = 0.0

@@ -50,6 +50,7 @@ def is_pack(event: Event) -> bool:
 def handle_notice(event: Event, connection: Connection) -> None:
     """Handles an event that is neither a message nor a gap. Later sidecars may send other types."""
     if event["type"] == POSITION:
+        connection.reason = event["data"].get("reason")
         connection.set_doubt(None if event["data"]["current"] else doubt_of(event["data"]))
     elif event["type"] == "io.rustyonions.overlay.error":
         raise ConnectionError(event["data"]["detail"])
@@ -95,6 +96,16 @@ class _BaseSubscription(ABC, Generic[C]):
         """Whether the subscription is current, and your loop is less than 5 s behind the sidecar."""
         connection = self._connection
         return connection is not None and connection.current and not self._closed.is_set()
+
+    @property
+    def reason(self) -> str | None:
+        """Why the subscription is not current, such as "partition" or "disconnected". None if it is current."""
+        if self.current:
+            return None
+        connection = self._usable_connection()
+        if connection is None or connection.has_ended or self._closed.is_set():
+            return "disconnected"
+        return connection.reason or "behind"
 
     @property
     def position(self) -> str:

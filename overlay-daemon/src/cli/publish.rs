@@ -77,7 +77,7 @@ async fn publish(
 ) -> Result<(), CliError> {
     let mut receipts = FuturesOrdered::new();
     let mut has_more = true;
-    let mut type_to_check = template.headers.get("content-type").filter(|_| invalid_json == InvalidJson::Warn);
+    let mut type_to_check = if invalid_json == InvalidJson::Warn { template.headers.get("content-type") } else { None };
     loop {
         tokio::select! {
             message = input.next(), if has_more && receipts.len() < read_ahead.limit() => match message? {

@@ -188,6 +188,40 @@ fn m1_an_upload_reserves_its_size_at_begin() {
     assert!(sim.nodes[0].memory_utilization() < 10, "memory is released when the streams end");
 }
 
+/// The threshold is at 51 MiB, of which 400 sessions take 10. Their sockets could take another 50.
+#[test]
+fn m1_uploads_leave_headroom_for_the_sockets_of_a_crowd() {
+    let mut sim = Sim::with(1, |config| config.overlay.memory_bytes = 64 * MIB);
+    let crowd: Vec<_> = (0..400).map(|_| sim.publisher(0)).collect();
+    let begin_uploads = |sim: &mut Sim, clients: &[SessionId]| {
+        for client in clients {
+            publish(sim, 0, *client, 1, &Publish::begin(MAX_MESSAGE_BYTES as u32, [1; 32]));
+        }
+        sim.run(5);
+        clients.iter().filter(|client| !codes(sim, 0, **client).contains(&503)).count()
+    };
+    assert_eq!(begin_uploads(&mut sim, &crowd[..40]), 17, "each open upload needs 2.5 MiB with its headroom");
+
+    // A message without chunks needs no headroom.
+    let earlier_answers = codes(&sim, 0, crowd[40]).len();
+    publish(&mut sim, 0, crowd[40], 1, &message(vec![0; CHUNK_BYTES]));
+    sim.run(5);
+    assert_eq!(codes(&sim, 0, crowd[40])[earlier_answers..], [200]);
+
+    // The headroom ends with an upload's stream, and with its session.
+    for client in &crowd[..8] {
+        sim.client_sends(
+            0,
+            *client,
+            Frame::new(Flags::REQ | Flags::END, AppProto::PUBSUB, TenantId(0), 3, Bytes::new()),
+        );
+    }
+    for client in &crowd[8..17] {
+        sim.disconnect(0, *client);
+    }
+    assert_eq!(begin_uploads(&mut sim, &crowd[100..140]), 17);
+}
+
 #[test]
 fn an_open_upload_pins_no_read_buffer() {
     let mut sim = Sim::with(1, small_memory);

@@ -20,6 +20,7 @@ impl SessionTable {
     pub(in crate::node) fn start_upload(&mut self, id: SessionId, size: u32) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.usage.uploads += u64::from(size);
+            self.upload_bytes += u64::from(size);
         }
         self.update_memory_usage(id);
     }
@@ -27,7 +28,9 @@ impl SessionTable {
     /// Releases the size of an upload that is complete or rejected.
     pub(in crate::node) fn finish_upload(&mut self, id: SessionId, size: u32) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.usage.uploads = entry.usage.uploads.saturating_sub(size.into());
+            let released = entry.usage.uploads.min(size.into());
+            entry.usage.uploads -= released;
+            self.upload_bytes -= released;
         }
         self.update_memory_usage(id);
     }
@@ -145,6 +148,11 @@ impl SessionTable {
     /// See [`MemoryBudget::spare`].
     pub(in crate::node) fn spare_memory(&self, percent: u8) -> u64 {
         self.memory.spare(self.other_memory, percent)
+    }
+
+    /// See [`MemoryBudget::burst_headroom`].
+    pub(in crate::node) fn burst_headroom(&self, percent: u8) -> u64 {
+        self.memory.burst_headroom(self.upload_bytes, self.admitted(), percent)
     }
 
     /// The size of the working memory.

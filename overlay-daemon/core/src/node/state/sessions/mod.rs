@@ -126,6 +126,8 @@ pub(in crate::node) struct SessionTable {
     memory: MemoryBudget,
     /// The part of the reservations that lasts while the sessions are idle.
     steady_bytes: u64,
+    /// The part of the reservations that is for open uploads.
+    upload_bytes: u64,
     /// The part of the reservations that is no pressure yet.
     recent_batches: RecentBatches,
     /// Bytes of the budget that are used outside sessions, as by messages and read buffers.
@@ -150,6 +152,7 @@ impl SessionTable {
             max_sessions: config.overlay.max_sessions,
             memory: MemoryBudget::new(config.overlay.memory_bytes),
             steady_bytes: 0,
+            upload_bytes: 0,
             recent_batches: RecentBatches::default(),
             other_memory: 0,
             outputs: VecDeque::new(),
@@ -227,6 +230,7 @@ impl SessionTable {
         self.memory.release(entry.usage.reserved);
         self.recent_batches.remove(entry.batch_at, entry.usage.writing);
         self.steady_bytes -= entry.steady_bytes();
+        self.upload_bytes -= entry.usage.uploads;
         self.rejected -= usize::from(entry.state.rejection.is_some());
         self.quota.leave(entry.state.share, entry.state.quota.inflight());
         // Remove the link only if it still refers to this session.

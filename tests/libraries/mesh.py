@@ -95,7 +95,7 @@ class Mesh:
             os.kill(pid, number)
 
     def signal_peers(self, daemon, number):
-        """Signals all daemons but one."""
+        """Signals all daemons but one, and returns their process ids."""
         with socket.socket(socket.AF_UNIX) as probe:
             probe.connect(str(self.sockets[daemon]))
             spared, _, _ = struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
@@ -103,6 +103,7 @@ class Mesh:
         assert len(peers) == len(self.sockets) - 1
         for pid in peers:
             os.kill(pid, number)
+        return peers
 
     def token(self, *arguments):
         command = [PROGRAMS / "overlay-operator", "token", "create", "--file", self.manifest, *arguments]

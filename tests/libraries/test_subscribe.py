@@ -1,5 +1,6 @@
 """Subscriptions."""
 
+import os
 import signal
 
 from mesh import DEADLINE, PACK, until
@@ -77,20 +78,26 @@ def test_it_is_current_while_it_is_quiet_but_not_while_its_sidecar_is_frozen(app
 
 
 def test_it_says_why_it_is_not_current(world, language, name):
-    mesh = world.mesh(replicas=3, readiness={"minPeers": 1})
+    mesh = world.mesh(replicas=4, readiness={"minPeers": 1})
     sidecar = world.sidecar(mesh)
     app = world.app(language, sidecar)
     app.call("subscribe", topics=[name])
+    reading = app.start("next", count=1)
+    until(lambda: app.call("reason") is None)
 
-    # Nobody reads yet.
-    sidecar.witness(name).outlast_deadline()
-    assert app.call("reason") == "behind"
+    # Two of the four daemons stay frozen.
+    peers = mesh.signal_peers(0, signal.SIGSTOP)
+    os.kill(min(peers), signal.SIGCONT)
+    until(lambda: app.call("reason") == "partition")
+
+    # The loop stops reading, so the sidecar's last reason may be out of date.
+    sidecar.publish(name, "last")
+    reading.result(DEADLINE)
+    until(lambda: app.call("reason") == "behind")
+    mesh.signal_peers(0, signal.SIGCONT)
     app.start("next", count=1)
     until(lambda: app.call("reason") is None)
 
-    mesh.signal_peers(0, signal.SIGSTOP)
-    until(lambda: app.call("reason") == "isolated")
-    mesh.signal_peers(0, signal.SIGCONT)
     sidecar.process.end()
     until(lambda: app.call("reason") == "disconnected")
     app.call("close", what="subscription")

@@ -32,8 +32,10 @@ type line struct {
 // A sidecarState is what the sidecar has said last about a stream. It is the data of a position event.
 type sidecarState struct {
 	Current bool
-	// A word such as "partition", and a sentence.
-	Reason, Detail string
+	// Why it is not current, in a word such as "partition".
+	Reason string
+	// The same in a sentence.
+	Detail string
 }
 
 // A connection has the lines of one response that wait for their reader, and the deadline until which that reader is
@@ -79,12 +81,17 @@ func (c *connection) isCurrentAt(at instant) bool {
 	return c.isOpen() && at < instant(c.currentUntil.Load())
 }
 
-// reason says in a word why the connection is not current.
+// reason says in a word why the connection is not current. It is empty if the connection is current.
 func (c *connection) reason() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ending != nil || !c.isOpen() {
+	switch {
+	case c.ending != nil || c.ctx.Err() != nil:
 		return "disconnected"
+	case now() >= c.deadline:
+		return "behind"
+	case c.state.Current:
+		return ""
 	}
 	return cmp.Or(c.state.Reason, "behind")
 }

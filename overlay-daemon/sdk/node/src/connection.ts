@@ -63,10 +63,14 @@ export class Connection<Event> {
     return this.#ending !== undefined;
   }
 
+  get isOverdue(): boolean {
+    return performance.now() >= this.#deadline;
+  }
+
   /** Why the connection is not current, for an error's text. */
   get explanation(): string {
     if (this.#ending) return this.#ending.message;
-    if (performance.now() >= this.#deadline) return "it is over 5 s behind its sidecar";
+    if (this.isOverdue) return "it is over 5 s behind its sidecar";
     return this.doubt ?? "the sidecar has yet to catch up with the mesh";
   }
 

@@ -138,6 +138,7 @@ export class Subscription implements AsyncIterable<Message | Gap> {
     if (this.current) return undefined;
     const connection = this.#stream.connection;
     if (!connection || connection.hasEnded) return "disconnected";
+    if (connection.isOverdue) return "behind";
     return connection.reason ?? "behind";
   }
 

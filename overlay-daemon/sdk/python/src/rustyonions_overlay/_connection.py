@@ -29,8 +29,8 @@ class Connection:
         self.headers = headers
         # Why the sidecar has last said that the stream is not current, or None.
         self.doubt = None if headers.get("Overlay-Current") == "true" else "it has not caught up yet"
-        # The `reason` of the last position event, such as "partition".
-        self.reason: str | None = None
+        # The same in a word, such as "partition". Only position events change it.
+        self.reason = None if self.doubt is None else "behind"
         self.has_ended = False
         # The monotonic time. A cache hit reads only this, so it sums up the other members.
         self.current_until = 0.0
@@ -44,6 +44,10 @@ class Connection:
     @property
     def current(self) -> bool:
         return time.monotonic() < self.current_until and not self.is_inherited
+
+    @property
+    def is_overdue(self) -> bool:
+        return time.monotonic() >= self._deadline
 
     def set_doubt(self, doubt: str | None) -> None:
         self.doubt = doubt

@@ -50,8 +50,9 @@ def is_pack(event: Event) -> bool:
 def handle_notice(event: Event, connection: Connection) -> None:
     """Handles an event that is neither a message nor a gap. Later sidecars may send other types."""
     if event["type"] == POSITION:
-        connection.reason = event["data"].get("reason")
-        connection.set_doubt(None if event["data"]["current"] else doubt_of(event["data"]))
+        state = event["data"]
+        connection.reason = None if state["current"] else state.get("reason", "behind")
+        connection.set_doubt(None if state["current"] else doubt_of(state))
     elif event["type"] == "io.rustyonions.overlay.error":
         raise ConnectionError(event["data"]["detail"])
 
@@ -100,12 +101,10 @@ class _BaseSubscription(ABC, Generic[C]):
     @property
     def reason(self) -> str | None:
         """Why the subscription is not current, such as "partition" or "disconnected". None if it is current."""
-        if self.current:
-            return None
         connection = self._usable_connection()
         if connection is None or connection.has_ended or self._closed.is_set():
             return "disconnected"
-        return connection.reason or "behind"
+        return "behind" if connection.is_overdue else connection.reason
 
     @property
     def position(self) -> str:

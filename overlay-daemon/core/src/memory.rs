@@ -8,7 +8,7 @@
 //! | a queued frame | [`FRAME_BYTES`]; a control frame's payload too | `Outbox` |
 //! | the batch that a writer sends | its encoded bytes, at most `WRITE_BYTES` | `Outbox::take` |
 //! | a stream | [`STREAM_BYTES`], and for each topic [`TOPIC_BYTES`] and twice its name | rejected at START |
-//! | an upload in progress | its announced size | rejected at Begin: see [`MemoryBudget::burst_headroom`] |
+//! | an upload in progress | its announced size | rejected at Begin: see [`MemoryBudget::socket_allowance`] |
 //! | messages in the log, or evicted and still queued; ids; flows | their footprint: see [`overlay_protocol::footprint`] | [`HistoryMemory`] |
 //! | messages that are in assembly, or wait for earlier ones | their bytes | the gossip engine |
 //! | readers' buffers, and what clients have sent and the kernel still holds | their bytes | a quarter of the budget |
@@ -46,7 +46,7 @@ pub const TOPIC_BYTES: u64 = 320;
 /// Bytes of a queued frame besides its payload: the frame, and its share of the queue's spare
 /// capacity.
 pub const FRAME_BYTES: u64 = 2 * size_of::<overlay_protocol::frame::Frame>() as u64;
-/// What Linux receives for a socket that nobody reads: the default of `tcp_rmem`.
+/// Bytes that Linux buffers for an unread socket: the default of `tcp_rmem`.
 const INITIAL_RECEIVE_BUFFER_BYTES: u64 = 128 * 1024;
 
 /// Bytes of the working memory that recent messages may take: half, or less in proportion to a low shed threshold.
@@ -188,15 +188,17 @@ impl MemoryBudget {
     /// Bytes that a further upload must leave free below `percent` of the limit, while open uploads have reserved
     /// `upload_bytes`.
     ///
-    /// Many uploads at once may be the start of a burst, whose rest waits in sockets that the daemon has not read yet. A
-    /// container's limit counts those too, and the memory above the threshold covers only a few hundred. But to keep memory
-    /// free for all sockets would refuse a single upload beside a thousand idle sessions. So the headroom grows with the
-    /// open uploads.
+    /// Many uploads at once may be the start of a burst, and more may wait in sockets that the daemon has not read yet. A
+    /// container's limit counts those too. The memory above the threshold covers only some sockets. Reserving memory for all
+    /// others would reject even one upload beside a thousand idle sessions, so the allowance grows with the open uploads.
+    /// `sessions` stands for the sockets, although not every session has one over TCP.
+    ///
+    /// The history is not evicted for the allowance: a rejected upload is repeated, but an evicted message may be a gap.
     ///
     /// The factor of one and a half is measured, by the case `burst_of_uploads` of the tier `memory`. With less, a full
     /// Micronode comes close to its container's limit. With more, it accepts fewer messages than it could.
     #[must_use]
-    pub fn burst_headroom(&self, upload_bytes: u64, sessions: usize, percent: u8) -> u64 {
+    pub fn socket_allowance(&self, upload_bytes: u64, sessions: usize, percent: u8) -> u64 {
         let in_sockets = sessions as u64 * INITIAL_RECEIVE_BUFFER_BYTES;
         let above_threshold = self.limit.saturating_sub(shed_threshold(self.limit, percent));
         let uncovered = in_sockets.saturating_sub(above_threshold);

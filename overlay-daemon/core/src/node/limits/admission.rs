@@ -210,11 +210,11 @@ fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64,
         cx.sessions.check_debt(id, now)?;
     }
     cx.sessions.take_rate(id, rules.rate, now)?;
-    let headroom = match kind {
-        RequestKind::ChunkedPublish(_) => cx.sessions.burst_headroom(cx.config.readiness.shed_at_percent),
+    let allowance = match kind {
+        RequestKind::ChunkedPublish(_) => cx.sessions.socket_allowance(cx.config.readiness.shed_at_percent),
         _ => 0,
     };
-    check_pressure(cx, rules.access, bytes + headroom)
+    check_pressure(cx, rules.access, bytes + allowance)
 }
 
 /// Admits one batch of entries in the write of values on the stream `corr_id`. `kind` classifies this batch alone.

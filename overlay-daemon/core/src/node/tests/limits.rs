@@ -188,9 +188,9 @@ fn m1_an_upload_reserves_its_size_at_begin() {
     assert!(sim.nodes[0].memory_utilization() < 10, "memory is released when the streams end");
 }
 
-/// The threshold is at 51 MiB, of which 400 sessions take 10. Their sockets could take another 50.
+/// The threshold is at 51 MiB, of which 400 sessions take 10 MiB. Their sockets could take another 50 MiB.
 #[test]
-fn m1_uploads_leave_headroom_for_the_sockets_of_a_crowd() {
+fn m1_uploads_leave_memory_for_the_sockets_of_a_crowd() {
     let mut sim = Sim::with(1, |config| config.overlay.memory_bytes = 64 * MIB);
     let crowd: Vec<_> = (0..400).map(|_| sim.publisher(0)).collect();
     let begin_uploads = |sim: &mut Sim, clients: &[SessionId]| {
@@ -200,15 +200,15 @@ fn m1_uploads_leave_headroom_for_the_sockets_of_a_crowd() {
         sim.run(5);
         clients.iter().filter(|client| !codes(sim, 0, **client).contains(&503)).count()
     };
-    assert_eq!(begin_uploads(&mut sim, &crowd[..40]), 17, "each open upload needs 2.5 MiB with its headroom");
+    assert_eq!(begin_uploads(&mut sim, &crowd[..40]), 17, "each open upload needs 2.5 MiB with its allowance");
 
-    // A message without chunks needs no headroom.
+    // A message without chunks needs no allowance.
     let earlier_answers = codes(&sim, 0, crowd[40]).len();
     publish(&mut sim, 0, crowd[40], 1, &message(vec![0; CHUNK_BYTES]));
     sim.run(5);
     assert_eq!(codes(&sim, 0, crowd[40])[earlier_answers..], [200]);
 
-    // The headroom ends with an upload's stream, and with its session.
+    // The allowance ends with an upload's stream, and with its session.
     for client in &crowd[..8] {
         sim.client_sends(
             0,

@@ -150,9 +150,9 @@ impl SessionTable {
         self.memory.spare(self.other_memory, percent)
     }
 
-    /// See [`MemoryBudget::burst_headroom`].
-    pub(in crate::node) fn burst_headroom(&self, percent: u8) -> u64 {
-        self.memory.burst_headroom(self.upload_bytes, self.admitted(), percent)
+    /// See [`MemoryBudget::socket_allowance`].
+    pub(in crate::node) fn socket_allowance(&self, percent: u8) -> u64 {
+        self.memory.socket_allowance(self.upload_bytes, self.admitted(), percent)
     }
 
     /// The size of the working memory.

@@ -147,8 +147,9 @@ fn a_deleted_namespace_is_no_failure(world: &World) -> Result<()> {
 
 /// The operator may list nothing in the namespace `other`, so none of its controllers ever begins.
 fn stops_although_nothing_is_listed(world: &World) -> Result<()> {
-    let mut operator = world.operator.borrow_mut();
-    operator.stop()?;
+    world.operator.borrow_mut().stop()?;
+    // It needs a log of its own: on an old Kubernetes, the earlier starts have already logged the awaited line.
+    let mut operator = world.operator.borrow().another("unlisted")?;
     operator.set_option("--watch-namespaces", "other");
     operator.spawn()?;
     wait::until_true("the signer's watch to fail", || {

@@ -30,7 +30,8 @@ fn is_unpublished() -> Result<bool> {
 
 fn notes(world: &World, checkout: &Path, values: &str) -> Result<String> {
     let chart = checkout.join(CHART);
-    let values = format!("--set={values}");
+    // Even in a dry run, helm 3 refuses to take over the CRD that this control plane already has.
+    let values = format!("--set=crd.install=false,{values}");
     let printed = helm(&world.plane, &["install", "notes", &chart.to_string_lossy(), "--dry-run=client", &values])?;
     Ok(printed.split_once("\nNOTES:").context("helm has printed no notes")?.1.to_owned())
 }

@@ -17,7 +17,7 @@ fn inject(manifest: &Value) -> Result<(Option<Value>, String)> {
     let mut command = Command::new(programs::built("overlay-operator")?);
     command.arg("inject").arg(file.path()).env("KUBECONFIG", "/dev/null").env_remove("KUBERNETES_SERVICE_HOST");
     let output = command.output()?;
-    let printed = output.status.success().then(|| serde_yaml::from_slice(&output.stdout)).transpose()?;
+    let printed = output.status.success().then(|| serde_saphyr::from_slice(&output.stdout)).transpose()?;
     Ok((printed, String::from_utf8(output.stderr)?))
 }
 

@@ -47,7 +47,7 @@ pub fn crd_json() -> Result<Value, serde_json::Error> {
 /// # Errors
 /// See [`crd_json`].
 pub fn crd_yaml() -> Result<String, CrdError> {
-    Ok(format!("{HEADER}{}", serde_yaml::to_string(&crd_json()?)?))
+    Ok(format!("{HEADER}{}", serde_saphyr::to_string(&crd_json()?)?))
 }
 
 /// The definition's schema of an OverlayNode, from the copy that `deploy/generate` writes. Deriving it from the types
@@ -64,7 +64,7 @@ pub enum CrdError {
     Json(#[from] serde_json::Error),
     /// Writing YAML failed.
     #[error("cannot write the CRD as YAML: {0}")]
-    Yaml(#[from] serde_yaml::ser::Error),
+    Yaml(#[from] serde_saphyr::ser::Error),
 }
 
 fn canonical(value: Value) -> Value {

@@ -24,7 +24,7 @@ fn the_committed_schema_is_the_generated_one() {
 
 #[test]
 fn the_committed_definition_reads_back() {
-    let read: Value = serde_yaml::from_str(COMMITTED).unwrap();
+    let read: Value = serde_saphyr::from_str(COMMITTED).unwrap();
     assert_eq!(read, crd_json().unwrap());
 }
 

@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn only_an_edit_that_shapes_the_pod_is_pending() {
-        let edits: Vec<Value> = serde_yaml::from_str(EDITS).unwrap();
+        let edits: Vec<Value> = serde_saphyr::from_str(EDITS).unwrap();
         assert!(edits.len() > 20);
         for edit in edits {
             let before = node(&edit["before"], "app");

@@ -1,7 +1,7 @@
 //! Rewrites the syntax that kubectl accepts and YAML 1.2 forbids: `"a"#comment`, `"it\'s"`, `{*alias: a}`, and tabs that
 //! indent lines between brackets. Meaning and line numbers stay the same.
 
-use serde_yaml::granit_parser::{self, ErrorKind, Parser, ScanError, StrInput};
+use serde_saphyr::granit_parser::{self, ErrorKind, Parser, ScanError, StrInput};
 
 /// The library's parser. Comments are skipped, so there is no limit to them.
 pub(super) fn events(text: &str) -> Parser<'_, StrInput<'_>> {

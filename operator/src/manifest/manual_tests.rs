@@ -36,7 +36,7 @@ fn check_other_yaml(block: &str, page: &str) {
     let is_explained = block.starts_with("apiVersion:") || block.starts_with("# ");
     assert!(is_explained, "{page}: begin this block with `spec:`, or with a comment that names its file:\n{block}");
     for document in block.split("\n---\n") {
-        let parsed = serde_yaml::from_str::<serde_json::Value>(document);
+        let parsed = serde_saphyr::from_str::<serde_json::Value>(document);
         assert!(parsed.is_ok(), "{page}: {parsed:?}\n{document}");
     }
 }

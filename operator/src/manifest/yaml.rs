@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use serde_json::Value;
-use serde_yaml::granit_parser::{self, ErrorKind, Event, ScalarStyle, ScanError, StrInput, Tag};
+use serde_saphyr::granit_parser::{self, ErrorKind, Event, ScalarStyle, ScanError, StrInput, Tag};
 
 use super::dialect;
 use super::error::Remark;

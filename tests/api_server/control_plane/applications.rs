@@ -18,7 +18,7 @@ fn pod_of(account: &str, mesh: &str) -> Value {
 /// The Secret that a pod gets, from the cluster and from `inject` alike.
 fn secret_of(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
     let by_cluster = injected(world, namespace, pod)?;
-    let by_command: Value = serde_yaml::from_slice(&inject(world, namespace, &pod.to_string())?.stdout)?;
+    let by_command: Value = serde_saphyr::from_slice(&inject(world, namespace, &pod.to_string())?.stdout)?;
     assert_eq!(by_cluster["spec"]["volumes"], by_command["spec"]["volumes"]);
     assert_eq!(by_cluster["metadata"]["annotations"], by_command["metadata"]["annotations"]);
     Ok(by_cluster["spec"]["volumes"][0]["secret"]["secretName"].clone())

@@ -281,7 +281,7 @@ pub(crate) fn optional_objects_depend_on_values(world: &World) -> Result<()> {
 pub(crate) fn a_parent_chart_can_contain_it(world: &World) -> Result<()> {
     let parent = tempfile::tempdir()?;
     let chart = programs::repository().join("charts/overlay-operator");
-    let version: Value = serde_yaml::from_str(&fs::read_to_string(chart.join("Chart.yaml"))?)?;
+    let version: Value = serde_saphyr::from_str(&fs::read_to_string(chart.join("Chart.yaml"))?)?;
     let dependency = serde_json::json!({
         "name": "overlay-operator", "version": version["version"], "condition": "overlay-operator.enabled",
         "repository": format!("file://{}", chart.display()),
@@ -352,7 +352,7 @@ pub(crate) fn it_can_be_installed_again(world: &World) -> Result<()> {
 /// The rendered documents of the chart, without the CRD.
 fn documents(world: &World, arguments: &[&str]) -> Result<Vec<Value>> {
     let text = helm_template(&world.plane, &[&["--set", "crd.install=false"], arguments].concat())?;
-    text.split("\n---\n").filter(|part| part.contains("kind:")).map(|part| Ok(serde_yaml::from_str(part)?)).collect()
+    text.split("\n---\n").filter(|part| part.contains("kind:")).map(|part| Ok(serde_saphyr::from_str(part)?)).collect()
 }
 
 /// Converts YAML with kubectl, as the cluster reads it.

@@ -126,7 +126,7 @@ fn accepted(world: &World, release: &str, chart: &Path, arguments: &[&str]) -> R
         .admin()
         .run_with(&["create", "--dry-run=server", "--validate=strict", "-f", "-"], Some(&known.join("\n---\n")))?;
     // This parser refuses a key that stands twice.
-    let objects: Vec<Value> = documents.map(serde_yaml::from_str).collect::<Result<_, _>>()?;
+    let objects: Vec<Value> = documents.map(serde_saphyr::from_str).collect::<Result<_, _>>()?;
     for metadata in objects.iter().map(|object| &object["metadata"]) {
         let labels = metadata["labels"].as_object().context("no labels")?.values();
         let mut texts = labels.chain([&metadata["name"]]).chain(metadata.get("namespace"));

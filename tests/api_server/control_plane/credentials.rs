@@ -164,7 +164,7 @@ pub(crate) fn are_those_of_kubectl(world: &World) -> Result<()> {
     config["users"] = json!([unused, { "name": "", "user": user }]);
     config["contexts"] = json!([{ "name": "a", "context": { "cluster": "a" } }, { "name": "unused", "context": {} }]);
     site.both_say(&config, TOKEN)?;
-    let yaml = serde_yaml::to_string(&site.config(&user))?;
+    let yaml = serde_saphyr::to_string(&site.config(&user))?;
     site.both_say(format!("current-context: repeated\n{yaml}"), TOKEN)?;
 
     // kubectl refuses these two.

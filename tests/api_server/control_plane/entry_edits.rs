@@ -59,7 +59,7 @@ fn delete_meshes(world: &World, namespace: &str) -> Result<()> {
 
 pub(crate) fn pods_wait_only_for_their_own_entry(world: &World) -> Result<()> {
     let namespace = "entry-edits";
-    let edits: Vec<Value> = serde_yaml::from_str(include_str!("entry_edits.yaml"))?;
+    let edits: Vec<Value> = serde_saphyr::from_str(include_str!("entry_edits.yaml"))?;
     let name = |edit: &Value| edit["name"].as_str().unwrap_or_default().to_owned();
     let apply_all = |version: &str| {
         let mesh = |edit: &Value| {

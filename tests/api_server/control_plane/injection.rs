@@ -11,7 +11,7 @@ use super::world::World;
 const SPEC: &str = "{replicas: 0, sidecar: {publish: [a]}}";
 
 pub(crate) fn yaml(text: &str) -> Result<Value> {
-    Ok(serde_yaml::from_str(text)?)
+    Ok(serde_saphyr::from_str(text)?)
 }
 
 /// A pod for `mesh` whose containers all have these resources.
@@ -34,7 +34,7 @@ pub(crate) fn unlabelled(world: &World, namespace: &str, pod: &Value) -> Result<
 pub(crate) fn by_command(world: &World, namespace: &str, pod: &Value) -> Result<(Value, String)> {
     let output = inject(world, namespace, &pod.to_string())?;
     ensure!(output.status.success(), "{output:?}");
-    Ok((serde_yaml::from_slice(&output.stdout)?, String::from_utf8(output.stderr)?))
+    Ok((serde_saphyr::from_slice(&output.stdout)?, String::from_utf8(output.stderr)?))
 }
 
 /// The pod with its sidecar, which must be the same from the policies and from `inject`.

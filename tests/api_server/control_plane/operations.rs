@@ -12,7 +12,7 @@ pub(crate) fn every_alert_has_a_runbook_and_a_test(world: &World) -> Result<()> 
     let render = |value: &str| {
         let values = format!("monitoring.enabled=true,monitoring.alerts.labels.team=a,monitoring.alerts.{value}");
         let text = helm_template(&world.plane, &["--show-only", "templates/alerts.yaml", "--set", &values])?;
-        serde_yaml::from_str::<Value>(&text)?["spec"]["groups"][0]["rules"].as_array().cloned().context("no rules")
+        serde_saphyr::from_str::<Value>(&text)?["spec"]["groups"][0]["rules"].as_array().cloned().context("no rules")
     };
     let read = |file| std::fs::read_to_string(programs::repository().join(file));
     let runbook = read("charts/overlay-operator/RUNBOOK.md")?;

@@ -23,7 +23,7 @@ fn is_of_pod(field: &str) -> bool {
 /// Each spec is refused by the API server, or gets a status. Another mesh is not written to, and is served afterwards.
 /// Only a soak tries all: `stride` is a prime, so that the sample has every kind of value.
 fn are_refused_or_reported(world: &World, is_chosen: fn(&str) -> bool, stride: usize) -> Result<()> {
-    let crd: Value = serde_yaml::from_str(&std::fs::read_to_string(programs::repository().join(operator::CRD))?)?;
+    let crd: Value = serde_saphyr::from_str(&std::fs::read_to_string(programs::repository().join(operator::CRD))?)?;
     let schema = crd.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec").context("no schema")?;
     let mut specs = extremes(schema);
     specs.retain(|(field, _)| is_chosen(field));

@@ -11,7 +11,7 @@ use super::world::{APPS, World};
 /// The application is another user, and reaches the sidecar by the pod's address.
 pub(crate) fn its_services_work_together(world: &World) -> Result<()> {
     applications::load_image(world)?;
-    let file: Value = serde_yaml::from_str(&std::fs::read_to_string(World::file("deploy/compose.yaml"))?)?;
+    let file: Value = serde_saphyr::from_str(&std::fs::read_to_string(World::file("deploy/compose.yaml"))?)?;
     let mesh = &file["services"]["mesh"];
     let app = &file["services"]["app"];
     let image = image::default_name(mesh["build"]["target"].as_str().context("the mesh has no target")?)?;

@@ -80,7 +80,7 @@ pub(crate) fn check_injected_manifest(world: &World, recording: &Path) -> Result
         fs::copy(recording.join(name), &file)?;
         let output = world.operator(&format!("inject -n {NAMESPACE} {}", file.display()))?;
         ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(serde_yaml::from_slice(&output.stdout)?)
+        Ok(serde_saphyr::from_slice(&output.stdout)?)
     };
     let again = inject("injected.yaml")?;
     let fresh = inject("deployment.yaml")?;

@@ -23,7 +23,7 @@ pub struct Archive {
 /// The checkout has no chart that names one.
 pub fn registry_of(checkout: &Path) -> Result<String> {
     let values = fs::read_to_string(checkout.join("charts/overlay-operator/values.yaml"))?;
-    let values: serde_json::Value = serde_yaml::from_str(&values)?;
+    let values: serde_json::Value = serde_saphyr::from_str(&values)?;
     let registry = values["image"]["repository"].as_str().and_then(|name| name.strip_suffix("/overlay-operator"));
     Ok(registry.context("the chart names no registry")?.to_owned())
 }

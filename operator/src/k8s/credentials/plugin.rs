@@ -170,7 +170,7 @@ async fn read_to_exit(mut child: Child) -> Result<Vec<u8>, Failure> {
 
 /// Like client-go, this accepts JSON and YAML, and takes an empty field for an absent one.
 fn parse(output: &[u8]) -> Result<Credential, Failure> {
-    let parsed = serde_json::from_slice(output).ok().or_else(|| serde_yaml::from_slice(output).ok());
+    let parsed = serde_json::from_slice(output).ok().or_else(|| serde_saphyr::from_slice(output).ok());
     let ExecCredential { status } = parsed.ok_or(Failure::Output)?;
     let present = |field: Option<String>| field.filter(|text| !text.is_empty());
     let token = present(status.token).as_deref().map(bearer::header).transpose()?;

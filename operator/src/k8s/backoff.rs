@@ -1,15 +1,14 @@
 //! Growing delays between attempts, counted per OverlayNode.
 //!
 //! The mesh controller has two `Backoff`s. One delays the retry of a failed reconciliation. The other spaces out the
-//! checks whether the daemons have loaded a new configuration. Other retry loops count by themselves, and use
-//! `doubled`.
+//! checks whether the daemons have loaded a new configuration.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use kube::runtime::reflector::{ObjectRef, Store};
+use overlay_transport::backoff::doubled;
 
 use crate::api::OverlayNode;
 
@@ -52,23 +51,9 @@ impl Backoff {
     }
 }
 
-/// `first`, doubled `times` times, but at most `longest`.
-pub(crate) fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
-    let delays = ExponentialBuilder::new().with_min_delay(first).with_max_delay(longest).without_max_times().build();
-    // The delays never end. `take_while` stops at `longest`, so that a huge `times` takes only a few iterations.
-    delays.take_while(|delay| *delay < longest).nth(times as usize).unwrap_or(longest)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn delays_double_up_to_the_longest() {
-        let seconds: Vec<u64> =
-            [0, 1, 2, 5, 6, 31, 32, u32::MAX].map(|n| doubled(FIRST, n, Duration::from_secs(60)).as_secs()).into();
-        assert_eq!(seconds, [1, 2, 4, 32, 60, 60, 60, 60]);
-    }
 
     #[test]
     fn failures_count_per_node_and_deleted_nodes_are_removed() {

@@ -7,12 +7,11 @@ use std::time::Duration;
 use hyper::header::RETRY_AFTER;
 use hyper::{Method, Request, Response, StatusCode};
 use kube::client::Body;
+use overlay_transport::backoff::doubled;
 use tokio::time::{Sleep, sleep};
 use tower::BoxError;
 use tower::retry::Policy;
 use tower::timeout::error::Elapsed;
-
-use super::backoff::doubled;
 
 /// The delay before the first retry, unless `Retry-After` asks for more. It doubles with each retry.
 const FIRST_DELAY: Duration = Duration::from_millis(200);

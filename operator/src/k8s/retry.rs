@@ -12,10 +12,9 @@ use futures::{Stream, StreamExt};
 use kube::runtime::watcher::Error::{InitialListFailed, NoResourceVersion, WatchFailed, WatchStartFailed};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Resource};
+use overlay_transport::backoff::doubled;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
-
-use super::backoff::doubled;
 
 /// Delay before the first retry. Delays have no jitter: there are only a few watches, of one operator.
 const FIRST_RETRY: Duration = Duration::from_millis(500);

@@ -9,34 +9,15 @@
 
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use overlay_transport::backoff::Backoff;
 use tokio::time::sleep;
 
 const MIN_DELAY: Duration = Duration::from_millis(50);
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
-/// Delays that double from [`MIN_DELAY`] to [`MAX_DELAY`], each with some jitter added.
-pub(crate) struct Backoff(ExponentialBackoff);
-
-impl Backoff {
-    pub(crate) fn new() -> Self {
-        let builder = ExponentialBuilder::new()
-            .with_jitter()
-            .with_min_delay(MIN_DELAY)
-            .with_max_delay(MAX_DELAY)
-            .without_max_times();
-        Self(builder.build())
-    }
-
-    /// Counts a failure, and returns the delay before the next attempt.
-    pub(crate) fn next_delay(&mut self) -> Duration {
-        self.0.next().unwrap_or(MAX_DELAY)
-    }
-
-    /// Starts again with the shortest delay.
-    pub(crate) fn reset(&mut self) {
-        *self = Self::new();
-    }
+/// The delays between a client's attempts.
+pub(crate) fn backoff() -> Backoff {
+    Backoff::new(MIN_DELAY, MAX_DELAY)
 }
 
 /// Something that may need several attempts, together with what it remembers from one to the next.

@@ -5,9 +5,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use overlay_client::{Change, TopicFilter, ValueError, Values, Watch};
+use overlay_transport::backoff::Backoff;
 use tokio::time::sleep;
 
-use crate::retry::Backoff;
+use crate::retry::backoff;
 use crate::timing::LONGEST_WATCH_PAUSE;
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl Watcher {
                 if !self.pause.is_zero() {
                     sleep(self.pause).await;
                 }
-                self.pause = self.backoff.next_pause();
+                self.pause = self.backoff.next_delay();
                 self.values.watch(self.keys.clone()).await?
             }
         };
@@ -56,7 +57,7 @@ impl Watcher {
 
 impl Changes {
     pub(crate) fn new(values: Values, keys: Vec<TopicFilter>) -> Self {
-        let backoff = Backoff::up_to(LONGEST_WATCH_PAUSE);
+        let backoff = backoff(LONGEST_WATCH_PAUSE);
         let watcher = Watcher { values, keys, watch: None, pause: Duration::ZERO, backoff };
         let results = stream::unfold(watcher, |mut watcher| async move { Some((watcher.next().await, watcher)) });
         Self { results: results.boxed(), was_accepted: false }

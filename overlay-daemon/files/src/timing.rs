@@ -64,7 +64,7 @@ const _: () = {
 
 // Reports.
 
-/// Jitter makes a pause of `retry::Backoff` up to this many times as long.
+/// Jitter makes a pause of `retry::backoff` up to this many times as long.
 const MAX_JITTER: u128 = 2;
 /// The limit of the backoff before a watch is opened again.
 pub(crate) const LONGEST_WATCH_PAUSE: Duration = Duration::from_secs(5);

@@ -1,14 +1,13 @@
 //! When to dial a peer: when there is no session with it, and before a session ends because a certificate
 //! expires. In that case the new session replaces the old one without a gap.
 
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
 use tokio::time::{Instant, sleep_until};
 
+use overlay_transport::backoff::Backoff;
 use overlay_transport::clock::Clock;
 
 /// The first pause after a failure. Pauses double up to [`MAX_PAUSE`]. Jitter makes them up to twice as
@@ -25,7 +24,7 @@ const MAX_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 /// When to dial one peer.
 pub(super) struct DialSchedule {
     clock: Clock,
-    backoff: ExponentialBackoff,
+    backoff: Backoff,
     not_before: Instant,
     /// When to dial although there is a session, because it will end.
     replace_at: Option<Instant>,
@@ -36,7 +35,8 @@ pub(super) struct DialSchedule {
 impl DialSchedule {
     /// Dials at once.
     pub(super) fn new(clock: Clock) -> Self {
-        Self { clock, backoff: backoff(), not_before: clock.instant(), replace_at: None, newest: None }
+        let backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
+        Self { clock, backoff, not_before: clock.instant(), replace_at: None, newest: None }
     }
 
     /// Waits until it is time to dial. `connected` tells whether there is a session with the peer,
@@ -75,7 +75,7 @@ impl DialSchedule {
             return; // it was replaced
         };
         if began.elapsed() >= STABLE_AFTER {
-            self.backoff = backoff();
+            self.backoff.reset();
         }
         self.handle_failure();
         // The session that it was to replace will still end soon.
@@ -84,25 +84,14 @@ impl DialSchedule {
 
     /// Handles a failed dial.
     pub(super) fn handle_failure(&mut self) {
-        self.not_before = self.clock.deadline(self.backoff.next().unwrap_or(MAX_PAUSE));
+        self.not_before = self.clock.deadline(self.backoff.next_delay());
     }
 }
 
 /// A random time from 70 to 80 % of a session's lifetime. Certificates that were issued together expire together, and
 /// the sessions of a mesh must not all be replaced at one instant.
 fn renewal_delay(lifetime: Duration) -> Duration {
-    let random = RandomState::new().hash_one(lifetime) % 10_000;
-    lifetime * (70_000 + u32::try_from(random).unwrap_or(0)) / 100_000
-}
-
-fn backoff() -> ExponentialBackoff {
-    ExponentialBuilder::new()
-        .with_min_delay(MIN_PAUSE)
-        .with_max_delay(MAX_PAUSE)
-        .with_factor(2.0)
-        .with_jitter()
-        .without_max_times()
-        .build()
+    lifetime * fastrand::u32(70_000..80_000) / 100_000
 }
 
 #[cfg(test)]

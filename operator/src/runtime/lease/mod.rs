@@ -16,8 +16,6 @@ mod election;
 pub(crate) mod fence;
 pub(crate) mod installations;
 
-use std::collections::hash_map::RandomState;
-use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,8 +93,7 @@ impl Candidate {
     #[must_use]
     pub(crate) fn new(client: Client, namespace: &str, name: String, pod: &str, fence: Arc<WriteFence>) -> Self {
         // A restarted container has the same pod name, but must not continue the previous lease.
-        // `RandomState` serves as a source of a random number.
-        let unique = RandomState::new().build_hasher().finish();
+        let unique = fastrand::u64(..);
         Self {
             api: Api::namespaced(client, namespace),
             name,

@@ -8,6 +8,7 @@ use overlay_protocol::control::{LaterOperation, json};
 use overlay_protocol::frame::{AppProto, Flags};
 use overlay_protocol::object::ObjectRecord;
 use overlay_protocol::record::LEASES_SINCE;
+use overlay_transport::backoff::Backoff;
 use tokio::time::{Instant, timeout};
 
 use super::handle::Objects;
@@ -15,7 +16,7 @@ use super::types::ObjectError;
 use crate::connection::endpoint::AnySession;
 use crate::connection::session::StreamId;
 use crate::error::{Rejection, SessionError, check_status};
-use crate::retry::{Backoff, Retryable, retry};
+use crate::retry::{Retryable, backoff, retry};
 
 /// A daemon that asks for a wait of this length lacks capacity, and not just quota.
 const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -75,7 +76,7 @@ pub(super) struct RetryPolicy {
 
 impl RetryPolicy {
     pub(super) fn new(timeout: Duration) -> Self {
-        Self { timeout, deadline: None, backoff: Backoff::new(), other_daemons_left: OTHER_DAEMONS }
+        Self { timeout, deadline: None, backoff: backoff(), other_daemons_left: OTHER_DAEMONS }
     }
 
     /// Returns the delay before the next attempt, or `error` if there is to be none.

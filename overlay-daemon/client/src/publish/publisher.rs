@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use lru::LruCache;
 use overlay_protocol::frame::{AppProto, Flags, Frame};
+use overlay_transport::backoff::Backoff;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -17,7 +18,7 @@ use super::backlog::{Backlog, Key};
 use super::topic_queue::{Capacity, Load, Pending, TopicQueue, Transmit};
 use crate::connection::endpoint::{AnySession, ConnectError, Connector};
 use crate::error::{Rejection, SessionError};
-use crate::retry::Backoff;
+use crate::retry::backoff;
 use crate::timeouts;
 
 /// Topics whose publisher is remembered. When one more is used, the least recently used one is evicted: its next
@@ -144,7 +145,7 @@ impl Publisher {
             commands,
             connection: Connection::Closed,
             connecting: VecDeque::new(),
-            backoff: Backoff::new(),
+            backoff: backoff(),
             retry: None,
             topics: LruCache::sparse(MAX_TOPICS),
             active: VecDeque::new(),

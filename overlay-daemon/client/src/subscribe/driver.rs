@@ -11,13 +11,14 @@ use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_protocol::identity::{Incarnation, TenantId, TopicFilter};
 use overlay_protocol::subscriber::{self, Doubt, Position, Start, SubscriptionState};
 use overlay_protocol::time::Time;
+use overlay_transport::backoff::Backoff;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connection::endpoint::{AnySession, ConnectError, Connector};
 use crate::connection::session::StreamId;
 use crate::elapsed::ElapsedClock;
 use crate::error::{Rejection, SessionError};
-use crate::retry::Backoff;
+use crate::retry::backoff;
 use crate::timeouts;
 use crate::token::Token;
 
@@ -151,7 +152,7 @@ impl Driver {
             clock,
             time,
             connection: Connection::Connecting(pending().boxed()),
-            backoff: Backoff::new(),
+            backoff: backoff(),
             move_at: Instant::now(),
             is_interrupted: false,
         };

@@ -22,6 +22,7 @@ use overlay_protocol::record::COMMITS_SINCE;
 use overlay_protocol::time::{TICK_MS, Time};
 use overlay_protocol::token_bucket::TokenBucket;
 use overlay_protocol::values::{KeyChange, MOVE_MS, Mirror, Mode, Step, Update};
+use overlay_transport::backoff::Backoff;
 use overlay_transport::restart::{Panicked, catch_panic};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
@@ -35,7 +36,7 @@ use super::token_snapshot::{AcceptedToken, TokenSnapshot};
 use crate::connection::endpoint::{AnySession, Connector};
 use crate::connection::session::StreamId;
 use crate::error::{SessionError, check_status};
-use crate::retry::{Backoff, Retryable, retry};
+use crate::retry::{Retryable, backoff, retry};
 use crate::timeouts;
 use crate::token::Token;
 
@@ -168,7 +169,7 @@ impl FeedTask {
     /// Runs until a daemon refuses the feed for good, or the feed has no keys left.
     pub(super) async fn run(self) {
         let disconnected = Notify::new();
-        let stay_connected = StayConnected { task: &self, disconnected: &disconnected, backoff: Backoff::new() };
+        let stay_connected = StayConnected { task: &self, disconnected: &disconnected, backoff: backoff() };
         tokio::select! {
             // Frames go before timers, so that a busy process doesn't take its own delay for the daemon's silence.
             biased;

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use overlay_transport::backoff::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::ValueError;
 use super::handle::Values;
 use super::request_stream::RequestSession;
 use crate::connection::endpoint::AnySession;
-use crate::retry::{Backoff, Retryable, retry};
+use crate::retry::{Retryable, backoff, retry};
 
 /// What one kind of request sends and receives.
 pub(super) trait Exchange {
@@ -35,7 +36,7 @@ pub(super) async fn send<E: Exchange>(values: &Values, exchange: E, began: Insta
         values,
         exchange,
         deadline,
-        backoff: Backoff::new(),
+        backoff: backoff(),
         may_borrow: values.borrows_sessions,
         used_idle_session: false,
         unconfirmed: None,

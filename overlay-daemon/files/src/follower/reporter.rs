@@ -17,7 +17,7 @@ use crate::log::Log;
 use crate::report::{
     ApplyOutcome, Author, ConfirmationKind, FORMAT, Report, SelectionReport, application_of, report_right,
 };
-use crate::retry::Backoff;
+use crate::retry::backoff;
 use crate::timing::LONGEST_REPORT_PAUSE;
 
 /// How long a follower that stops tries to remove its report.
@@ -58,7 +58,7 @@ impl<'a> Reporter<'a> {
     ) -> Infallible {
         // A write can't succeed before a daemon has answered the watch.
         let mut remembers_since = wait_for_state(&mut tracked, Tracked::has_daemon_answered).await.remembers_since;
-        let mut backoff = Backoff::up_to(LONGEST_REPORT_PAUSE);
+        let mut backoff = backoff(LONGEST_REPORT_PAUSE);
         loop {
             let outcome = outcomes.borrow_and_update().clone();
             let selection = tracked.borrow().selector.report();
@@ -69,7 +69,7 @@ impl<'a> Reporter<'a> {
                 }
                 // No daemon has answered or confirmed the write in time, so retry soon. The tracker already warns about
                 // an unreachable mesh.
-                Err(ValueError::Unavailable(_) | ValueError::Unconfirmed(_)) => backoff.next_pause(),
+                Err(ValueError::Unavailable(_) | ValueError::Unconfirmed(_)) => backoff.next_delay(),
                 Err(error) => {
                     // If the mesh rejects the request or the token, it would reject the deletion in `withdraw` too.
                     if is_permanent_rejection(&error) {

@@ -13,7 +13,7 @@ use super::publish::Source;
 use crate::changes::{Changes, Event, is_permanent_rejection};
 use crate::content::content_name;
 use crate::log::LastWarning;
-use crate::retry::{Backoff, wait_until};
+use crate::retry::{backoff, wait_until};
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// If the keys are still unknown this long after a sync, they have become unknown again.
@@ -107,7 +107,7 @@ impl Source {
     pub async fn keep_synced<I: Input>(&self, input: &mut I) -> Result<Infallible, SyncError> {
         let mut changes = Changes::new(self.values.clone(), vec![self.keys.clone()]);
         let mut schedule = Schedule { ttl: self.ttl, ..Schedule::default() };
-        let mut backoff = Backoff::up_to(LONGEST_PAUSE);
+        let mut backoff = backoff(LONGEST_PAUSE);
         let mut warning = LastWarning::default();
         let mut has_synced = false;
         loop {
@@ -130,7 +130,7 @@ impl Source {
                 }
                 Err(error) => {
                     warning.raise(&self.log, format!("{} is not synced, and is tried again: {error}", self.keys));
-                    schedule.sync_by(Instant::now() + backoff.next_pause());
+                    schedule.sync_by(Instant::now() + backoff.next_delay());
                 }
             }
         }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use overlay_client::{
     Client, Event, ReceivedMessage, SessionError, SubscribeError, Subscription, TenantId, TopicFilter, Update,
@@ -16,6 +15,7 @@ use overlay_protocol::subscriber::{self, Doubt, JoinPoint, Position, Start, Tabl
 use overlay_protocol::time::Millis;
 use overlay_service::budget::{Budget, Priority};
 use overlay_sync::CountedBytes;
+use overlay_transport::backoff::Backoff;
 use overlay_transport::clock::Clock;
 use overlay_transport::restart::{self, Panicked, catch_panic};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
@@ -307,8 +307,7 @@ impl Receiver {
         topics: Vec<TopicFilter>,
         receive_buffer: Option<usize>,
     ) -> Result<Subscription, Problem> {
-        let backoff = ExponentialBuilder::new().with_jitter().with_min_delay(Duration::from_millis(50));
-        let mut backoff = backoff.with_max_delay(MAX_RETRY_DELAY).without_max_times().build();
+        let mut backoff = Backoff::new(Duration::from_millis(50), MAX_RETRY_DELAY);
         loop {
             let start = match self.start {
                 // Once the application may have its answer, the start must not move any more.
@@ -334,7 +333,7 @@ impl Receiver {
             let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: self.in_doubt_since });
             self.state.buffer().advance(None, self.position.clone(), doubt, self.sessions.clock.time());
             self.state.admission.send_replace(Admission::Delayed);
-            sleep(wait.max(backoff.next().unwrap_or(MAX_RETRY_DELAY))).await;
+            sleep(wait.max(backoff.next_delay())).await;
         }
     }
 

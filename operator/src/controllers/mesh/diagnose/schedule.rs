@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::reflector::{ObjectRef, Store};
+use overlay_transport::backoff::doubled;
 use tokio::time::Instant;
 
 use super::missing::MissingDaemon;
 use crate::api::{OverlayNode, OverlayNodeStatus};
 use crate::controllers::dereference::PodCounts;
 use crate::controllers::problem::Problem;
-use crate::k8s::backoff::doubled;
 
 /// How long daemons may take to become ready before the first diagnosis. Most need less.
 const GRACE: Duration = Duration::from_secs(3);

@@ -102,7 +102,7 @@ impl FileMount {
     /// The most bytes of one version.
     #[must_use]
     pub fn max_bytes(&self) -> u64 {
-        self.max_size.as_ref().map_or(DEFAULT_MAX_BYTES, Size::bytes)
+        self.max_size.as_ref().and_then(Size::bytes).unwrap_or(DEFAULT_MAX_BYTES)
     }
 }
 

@@ -39,7 +39,7 @@ mod readiness;
 mod logging;
 mod duration;
 mod size;
-mod quantity;
+mod size_check;
 mod timestamp;
 mod trust;
 mod file_status;
@@ -66,16 +66,18 @@ pub use logging::{LogFormat, LogLevel, Logging};
 pub use network_policy::{NetworkPeer, NetworkPolicy};
 pub(crate) use null_switches::{LAST_APPLIED, NullSwitch};
 pub use objects::{Cache, Storage};
+pub(crate) use overlay_service::quantity::{
+    equal as equal_quantities, nanos as quantity_nanos, units as quantity_units,
+};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
-pub(crate) use quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
 pub use readiness::{Drain, Readiness};
 pub use rollout::{
     NewTemplates, RETRY_ROLLOUT, Rollout, RolloutState, RolloutStatus, SKIP_ROLLOUT, mistyped, requested, ways_on,
 };
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
 pub use service::{ClientService, ServiceType};
-pub use size::Size;
+pub use size::{InvalidSize, Size};
 pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
     ApplicationFiles, ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release,

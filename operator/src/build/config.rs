@@ -49,7 +49,8 @@ pub fn daemon_config(node: &OverlayNode, layout: &Layout) -> DaemonConfig {
     out.storage = spec
         .storage
         .as_ref()
-        .map(|storage| config::Storage { path: layout.storage.clone(), size_bytes: storage.size.bytes() });
+        .and_then(|storage| storage.size.bytes())
+        .map(|size_bytes| config::Storage { path: layout.storage.clone(), size_bytes });
     let beside_objects = out.overlay.memory_bytes.saturating_sub(out.cache.memory_bytes.unwrap_or(0));
     out.gossip.store_bytes = out.gossip.store_bytes.min(beside_objects / 2);
     out.observability.log_level = match spec.logging.level {
@@ -88,7 +89,7 @@ fn limits(node: &OverlayNode, out: &mut config::Overlay) {
     out.max_sessions = limits.max_sessions.unwrap_or(out.max_sessions);
     out.max_handshakes_in_flight = limits.max_handshakes_in_flight.unwrap_or(out.max_handshakes_in_flight);
     out.max_pending = limits.max_pending;
-    out.memory_bytes = limits.memory.as_ref().map_or(out.memory_bytes, Size::bytes);
+    out.memory_bytes = limits.memory.as_ref().and_then(Size::bytes).unwrap_or(out.memory_bytes);
     out.inflight = limits.inflight;
     out.rps = limits.requests_per_second;
     // The default for one session must not exceed the daemon's total.
@@ -103,7 +104,7 @@ fn limits(node: &OverlayNode, out: &mut config::Overlay) {
 
 fn values(values: &api::Values) -> config::Values {
     config::Values {
-        memory_bytes: values.memory.as_ref().map(Size::bytes),
+        memory_bytes: values.memory.as_ref().and_then(Size::bytes),
         max_keys: values.max_keys.map(u64::from),
         max_lifetime_ms: values.max_lifetime.map(api::Duration::as_millis),
         tombstone_lifetime_ms: values.tombstone_lifetime.map(api::Duration::as_millis),
@@ -112,11 +113,12 @@ fn values(values: &api::Values) -> config::Values {
 }
 
 fn cache(cache: &api::Cache) -> config::Cache {
+    let max_object_bytes = cache.max_object_size.as_ref().and_then(Size::bytes);
     config::Cache {
-        memory_bytes: cache.memory.as_ref().map(Size::bytes),
+        memory_bytes: cache.memory.as_ref().and_then(Size::bytes),
         ttl_ms: cache.ttl.map(api::Duration::as_millis),
-        max_object_bytes: cache.max_object_size.as_ref().map(|size| size.bytes().min(config::bounds::OBJECT_BYTES.max)),
-        bytes_per_second: cache.rate.as_ref().map(Size::bytes),
+        max_object_bytes: max_object_bytes.map(|bytes| bytes.min(config::bounds::OBJECT_BYTES.max)),
+        bytes_per_second: cache.rate.as_ref().and_then(Size::bytes),
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) fn stateful_set(inputs: &Inputs<'_>, restart_hash: &str) -> Result<St
     let name = names::name(node);
     let mut pod = pod(inputs);
     if let (Some(storage), Some(daemon)) = (&node.spec.storage, pod.containers.first_mut()) {
-        pod.volumes.get_or_insert_default().push(storage::volume(storage));
+        pod.volumes.get_or_insert_default().extend(storage::volume(storage));
         daemon.volume_mounts.get_or_insert_default().push(mount(storage::VOLUME, layout::POD_STORAGE, false));
     }
     if let Some(overrides) = &node.spec.pod_overrides {

@@ -216,6 +216,7 @@ fn shut_out(OverlayNode { spec, .. }: &OverlayNode) -> Option<String> {
 
 fn memory(node: &OverlayNode) -> Option<String> {
     let limit = &node.spec.resources.as_ref()?.limits.get("memory")?.0;
+    node.spec.check_sizes().ok()?;
     let budget = u64::try_from(effective(node, None).limits.memory_bytes).ok()?;
     let advice = memory_advice(limit, budget)?;
     Some(format!(
@@ -244,7 +245,7 @@ pub fn memory_advice(limit: &str, budget: u64) -> Option<String> {
 /// so the limit of a container from `podOverrides` also bounds the daemon.
 fn disk(node: &OverlayNode) -> Option<String> {
     let storage = node.spec.storage.as_ref().filter(|storage| storage.storage_class_name.is_none())?;
-    let Quantity(size) = volume_size(storage);
+    let Quantity(size) = volume_size(storage)?;
     let source = TlsSource::SelfManaged;
     let config = daemon_config(node, &Layout::pod(node, source));
     let pod = pod_template(node, &config, "", None, source, false).ok()?.spec?;

@@ -6,7 +6,7 @@ use super::error::{ManifestError, Violation};
 use super::node::{Child, Content};
 use super::yaml::Parser;
 use super::{schema, text};
-use crate::api::{API_VERSION, GROUP, KIND, NullSwitch, OverlayNode, TlsSource};
+use crate::api::{InvalidSize, API_VERSION, GROUP, KIND, NullSwitch, OverlayNode, TlsSource};
 use crate::build::names::DEFAULT_NAMESPACE;
 use crate::build::{self, BuildError, Layout};
 
@@ -185,6 +185,7 @@ fn validate(root: &Child, source: &str, number: usize) -> Result<Manifest, Vec<M
     let object = schema::validate(object).map_err(locate)?;
     let mut node: OverlayNode =
         serde_json::from_value(object).map_err(|e| locate(vec![Violation::new("", e.to_string())]))?;
+    node.spec.check_sizes().map_err(|error| locate(vec![Violation::new(error.field, InvalidSize::RULE)]))?;
     check_pod_overrides(&node).map_err(|violation| locate(vec![violation]))?;
     let namespace = node.metadata.namespace.take().filter(|ns| !ns.is_empty());
     node.metadata.namespace = Some(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()));

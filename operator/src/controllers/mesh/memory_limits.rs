@@ -28,6 +28,7 @@ impl MemoryLimits {
 
     /// Names a pod whose limit is too low for the budget of `node`. The spec's own limit has a warning of its own.
     pub(super) fn warning(&self, node: &OverlayNode) -> Option<String> {
+        node.spec.check_sizes().ok()?;
         let budget = u64::try_from(build::effective(node, None).limits.memory_bytes).ok()?;
         let of_spec = node.spec.resources.as_ref().and_then(|resources| resources.limits.get("memory"));
         let mut others =

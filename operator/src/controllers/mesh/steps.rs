@@ -113,6 +113,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         partial.upgrade = upgrade::while_paused(node, &context.daemon_image);
         return Ok(hold(context, node, set, HoldReason::Paused));
     }
+    // Each of the following steps builds something from the sizes.
+    node.spec.check_sizes().map_err(|error| Problem::invalid_spec(&error))?;
 
     // If applying its unchanged spec would restart the pods of a mesh that waits for its upgrade, the mesh is held. The
     // exception is a mesh that needs a repair, for example because a Service is missing.

@@ -1,19 +1,21 @@
-//! Kubernetes quantities by their value: `1000m` equals `1`, and `1024Mi` equals `1Gi`.
+//! Kubernetes quantities by their value: `1000m` equals `1`, and `1024Mi` equals `1Gi`. Sizes in manifests and in flags
+//! are such quantities.
 
 /// Whether two quantities are the same amount. Other text equals only itself.
 #[must_use]
-pub(crate) fn equal(a: &str, b: &str) -> bool {
+pub fn equal(a: &str, b: &str) -> bool {
     a == b || nanos(a).is_some_and(|a| nanos(b) == Some(a))
 }
 
 /// The amount in whole units, rounded down. None if the text is no quantity, or is negative.
 #[must_use]
-pub(crate) fn units(text: &str) -> Option<u64> {
+pub fn units(text: &str) -> Option<u64> {
     nanos(text).filter(|nanos| *nanos >= 0).and_then(|nanos| u64::try_from(nanos / 1_000_000_000).ok())
 }
 
 /// The amount in billionths, rounded up. This is the precision of the API server.
-pub(crate) fn nanos(text: &str) -> Option<i128> {
+#[must_use]
+pub fn nanos(text: &str) -> Option<i128> {
     let digits = text.find(|c: char| !(c.is_ascii_digit() || matches!(c, '.' | '+' | '-'))).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
     let (base, power) = scale(suffix)?;

@@ -14,11 +14,13 @@ const MAX_TEXT: usize = 24;
 const PATTERN: &str = "^([0-9]+([.][0-9]+)?(ms|s|m|h))+$";
 /// The longest duration that can be parsed. The bounds of every field are far below it.
 const MAX: time::Duration = time::Duration::from_secs(100 * 365 * 24 * 3600);
+/// The leading bits of a result that survive the few roundings of a float.
+const FLOAT_BITS: u32 = 51;
 
 /// A day in the unit of [`within`].
 pub(super) const DAY_MS: u64 = 24 * 3_600_000;
 
-/// A duration, such as `1m30s`.
+/// A duration, such as `1m30s`. Its text is rounded down to milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Duration(time::Duration);
@@ -57,45 +59,27 @@ impl Duration {
 impl FromStr for Duration {
     type Err = DurationError;
     fn from_str(s: &str) -> Result<Self, DurationError> {
-        if s.is_empty() || s.len() > MAX_TEXT {
+        if !is_safe_to_parse(s) {
             return Err(DurationError);
         }
-        let mut rest = s;
-        let mut total = time::Duration::ZERO;
-        while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(DurationError)?;
-            let (number, tail) = rest.split_at(digits);
-            let unit_end = tail.find(|c: char| !c.is_ascii_lowercase()).unwrap_or(tail.len());
-            let (unit, tail) = tail.split_at(unit_end);
-            total = total.checked_add(term(number, unit)?).filter(|sum| *sum <= MAX).ok_or(DurationError)?;
-            rest = tail;
-        }
-        Ok(Self(total))
+        let parsed: kube::core::Duration = s.parse().map_err(|_| DurationError)?;
+        let nanos = time::Duration::from(parsed).as_nanos();
+        // kube computes with floats, so weeks can come out a nanosecond short. That must not cost a millisecond.
+        let ms = (nanos + (nanos >> FLOAT_BITS)) / 1_000_000;
+        let duration = Self::from_millis(u64::try_from(ms).map_err(|_| DurationError)?);
+        if duration.0 <= MAX { Ok(duration) } else { Err(DurationError) }
     }
 }
 
-/// Parses one number with its unit. Uses integers: a float would turn `0.3s` into 299 ms.
-fn term(number: &str, unit: &str) -> Result<time::Duration, DurationError> {
-    let nanos: u128 = match unit {
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60_000_000_000,
-        "h" => 3_600_000_000_000,
-        _ => return Err(DurationError),
+/// Whether the text has only the units of [`PATTERN`], and no sign or huge number, at which kube's parser panics.
+fn is_safe_to_parse(text: &str) -> bool {
+    let is_bounded = |number: &str| {
+        number.starts_with(|c: char| c.is_ascii_digit())
+            && number.ends_with(|c: char| c.is_ascii_digit())
+            && number.parse::<f64>().is_ok_and(|number| number <= MAX.as_millis() as f64)
     };
-    let (whole, fraction) = match number.split_once('.') {
-        Some((_, "")) => return Err(DurationError),
-        Some(parts) => parts,
-        None => (number, ""),
-    };
-    let whole: u128 = whole.parse().map_err(|_| DurationError)?;
-    let mut total = whole.checked_mul(nanos).ok_or(DurationError)?;
-    let mut scale = nanos;
-    for digit in fraction.chars() {
-        scale /= 10;
-        total += u128::from(digit.to_digit(10).ok_or(DurationError)?) * scale;
-    }
-    u64::try_from(total).map(time::Duration::from_nanos).map_err(|_| DurationError)
+    let mut numbers = text.split(['h', 'm', 's']).filter(|number| !number.is_empty());
+    text.len() <= MAX_TEXT && text.ends_with(['h', 'm', 's']) && numbers.all(is_bounded)
 }
 
 impl fmt::Display for Duration {
@@ -182,14 +166,43 @@ mod tests {
             ("90s", 90_000, "1m30s"),
             ("2m", 120_000, "2m"),
             ("10s4m", 250_000, "4m10s"),
+            ("30s1m", 90_000, "1m30s"),
+            ("1s1s", 2_000, "2s"),
+            ("1m1ms", 60_001, "1m1ms"),
+            ("00000000000000000000007s", 7_000, "7s"),
+            ("1.5ms", 1, "1ms"),
+            ("0.5ms0.5ms", 1, "1ms"),
+            ("0.9999999s", 999, "999ms"),
+            ("1.001s", 1_001, "1s1ms"),
+            ("0.3333h", 1_199_880, "19m59s880ms"),
+            ("0.3333333333h", 1_199_999, "19m59s999ms"),
+            ("0.3333h0.3333h", 2_399_760, "39m59s760ms"),
+            ("1.000000000000000000001s", 1_000, "1s"),
+            ("8759.3h", 31_533_480_000, "8759h18m"),
+            ("31535999999ms", 31_535_999_999, "8759h59m59s999ms"),
+            ("876000h", 3_153_600_000_000, "876000h"),
+            ("3153600000000ms", 3_153_600_000_000, "876000h"),
         ] {
             let duration: Duration = text.parse().unwrap();
             assert_eq!((duration.as_millis(), duration.to_string().as_str()), (ms, shown), "{text}");
         }
-        for bad in
-            ["", "0", "5", "s", "5 s", "-5s", "+5s", "5us", "5S", "5.s", ".5s", "1..5s", "5s3", "99999999999999999999h"]
-        {
+    }
+
+    #[test]
+    fn other_forms_of_go_and_huge_numbers_are_refused() {
+        let malformed = ["", "0", "5", "s", "5 s", "5S", "1d", "5.s", ".5s", "1..5s", "5s3", "5s0", "5hs", "1e3s"];
+        let beyond_bounds = ["-5s", "+5s", "1s-1s", "5us", "5ns", "876000h1ms", "99999999999999999999h"];
+        for bad in malformed.into_iter().chain(beyond_bounds) {
             assert_eq!(bad.parse::<Duration>(), Err(DurationError), "{bad}");
+        }
+    }
+
+    #[test]
+    fn no_millisecond_is_lost_to_floats() {
+        for ms in (0..MAX.as_secs() * 1_000).step_by(314_159_263) {
+            for text in [format!("{ms}ms"), format!("{}.{:03}s", ms / 1_000, ms % 1_000)] {
+                assert_eq!(text.parse(), Ok(Duration::from_millis(ms)), "{text}");
+            }
         }
     }
 }

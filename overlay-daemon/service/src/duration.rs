@@ -64,6 +64,30 @@ mod tests {
     }
 
     #[test]
+    fn every_unit_is_read_in_each_spelling_but_m_for_months() {
+        let second = Duration::from_secs(1);
+        for (units, one) in [
+            ("ns nsec nanos", Duration::from_nanos(1)),
+            ("us µs usec", Duration::from_micros(1)),
+            ("ms msec millis", Duration::from_millis(1)),
+            ("s sec secs second seconds", second),
+            ("m min mins minute minutes", 60 * second),
+            ("h hr hrs hour hours", 3_600 * second),
+            ("d day days", 86_400 * second),
+            ("w wk wks week weeks", 604_800 * second),
+            ("month months", 2_630_016 * second),
+            ("y yr yrs year years", 31_557_600 * second),
+        ] {
+            for unit in units.split(' ') {
+                assert_eq!(parse_any(&format!("2{unit}")), Ok(2 * one), "{unit}");
+                assert_eq!(parse_any(&format!(" 1 {unit} 1h ")), Ok(one + 3_600 * second), "{unit}");
+            }
+        }
+        assert_eq!(parse_any("0"), Ok(Duration::ZERO));
+        assert_eq!(parse_any("10M"), Err(DurationError::Syntax));
+    }
+
+    #[test]
     fn any_number_of_decimals_is_rounded_up() {
         let thirds = format!("0.{}s", "3".repeat(400));
         for (text, ms) in [

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use overlay_protocol::config::{self, ConfigError, DaemonConfig, PeersConfig};
+use overlay_transport::text;
 
 /// Maximum size of a configuration file, in bytes.
 const MAX_BYTES: u64 = 1 << 20;
@@ -74,12 +75,27 @@ pub fn newer(path: &Path) -> [PathBuf; 2] {
 
 fn read(path: &Path) -> Result<String, FileError> {
     let read = || {
-        let mut text = String::new();
-        File::open(path)?.take(MAX_BYTES + 1).read_to_string(&mut text)?;
-        if text.len() as u64 > MAX_BYTES {
+        let mut bytes = Vec::new();
+        File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+        if bytes.len() as u64 > MAX_BYTES {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("more than {MAX_BYTES} bytes")));
         }
-        Ok(text)
+        Ok(text::decode(bytes)?)
     };
     read().map_err(|source| FileError::Read { path: path.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_decoded_by_its_byte_order_mark() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let utf16: Vec<u8> = "\u{feff}# é\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&path, utf16).unwrap();
+        assert_eq!(read(&path).unwrap(), "# é\r\n");
+        std::fs::write(&path, b"\n# caf\xe9\n").unwrap();
+        assert!(read(&path).unwrap_err().to_string().contains("line 2 is not valid UTF-8"));
+    }
 }

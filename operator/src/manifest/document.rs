@@ -6,7 +6,7 @@ use super::error::{ManifestError, Violation};
 use super::node::{Child, Content};
 use super::yaml::Parser;
 use super::{schema, text};
-use crate::api::{InvalidSize, API_VERSION, GROUP, KIND, NullSwitch, OverlayNode, TlsSource};
+use crate::api::{API_VERSION, GROUP, InvalidSize, KIND, NullSwitch, OverlayNode, TlsSource};
 use crate::build::names::DEFAULT_NAMESPACE;
 use crate::build::{self, BuildError, Layout};
 
@@ -110,7 +110,10 @@ impl Reader {
         mut visit: impl FnMut(usize, Result<Child, ManifestError>),
     ) {
         let mut warnings = Vec::new();
-        let text = text::decode(bytes, &mut warnings);
+        let text = match text::decode(bytes, &mut warnings) {
+            Ok(text) => text,
+            Err(error) => return visit(0, Err(error.locate(source, 0))),
+        };
         self.warnings.extend(warnings.drain(..).map(|warning| warning.locate(source, 0)));
         for (number, raw) in (1..).zip(text::split(&text)) {
             match self.parser.parse(raw, &mut warnings) {

@@ -48,15 +48,21 @@ fn files_from_windows_are_read() {
 }
 
 #[test]
+fn invalid_text_is_refused() {
+    let error = "error: f, line 2: not valid UTF-8: save the file as UTF-8".to_owned();
+    assert_eq!(read(b"a: 1\nb: caf\xe9\n"), (vec![], vec![error]));
+    assert_eq!(read(b"\xff\xfea\0:\0 \0\x00\xd8").1, ["error: f, line 1: not valid UTF-16LE: save the file as UTF-8"]);
+}
+
+#[test]
 fn what_kubectl_reads_with_a_loss_gets_a_warning() {
-    let table: [(&[u8], Value, &str); 5] = [
+    let table: [(&[u8], Value, &str); 4] = [
         (b"a: 1\na: 2\n", json!([{ "a": 2 }]), "f, document 1, line 2: the key a is used twice"),
         (
             b"# c\ra: 1\r---\rb: 2\r",
             json!([{ "a": 1 }, { "b": 2 }]),
             "f, line 1: the line ends with a carriage return (CR)",
         ),
-        (b"a: 1\n# caf\xe9\n", json!([{ "a": 1 }]), "f, line 2: not UTF-8"),
         (b"a: 1\xc2\xa0\n", json!([{ "a": "1\u{a0}" }]), "f, document 1, line 1: a no-break space (U+00A0)"),
         (b"a:\n  b:\xc2\xa0c\n", json!([{ "a": "b:\u{a0}c" }]), "f, document 1, line 2: a no-break space (U+00A0)"),
     ];

@@ -1,5 +1,6 @@
 //! Decodes the bytes of a file, and splits the text into documents where kubectl does.
 
+use overlay_transport::text::{self, TextError};
 use serde::de::IgnoredAny;
 
 use super::error::Remark;
@@ -14,29 +15,17 @@ pub(super) struct RawDocument<'a> {
     pub(super) first_line: usize,
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it. All lines of the result end with LF.
-pub(super) fn decode(bytes: &[u8], warnings: &mut Vec<Remark>) -> String {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => {
-            if let Err(error) = str::from_utf8(bytes) {
-                let message = "not UTF-8 text, so characters are replaced with U+FFFD: save the file as UTF-8";
-                warnings.push(Remark::new(1 + line_feeds(&bytes[..error.valid_up_to()]), message));
-            }
-            String::from_utf8_lossy(bytes).into_owned()
-        }
-    };
+/// Decodes a file by its byte order mark. All lines of the result end with LF.
+pub(super) fn decode(bytes: &[u8], warnings: &mut Vec<Remark>) -> Result<String, Remark> {
+    let text = text::decode(bytes.to_vec()).map_err(|TextError { line, encoding }| {
+        Remark::new(line, format!("not valid {encoding}: save the file as UTF-8"))
+    })?;
     let text = text.replace("\r\n", "\n");
-    let Some(at) = text.find('\r') else { return text };
+    let Some(at) = text.find('\r') else { return Ok(text) };
     let message = "the line ends with a carriage return (CR) alone, after which kubectl misses further documents: \
         save the file with LF or CRLF line ends";
     warnings.push(Remark::new(1 + line_feeds(&text.as_bytes()[..at]), message));
-    text.replace('\r', "\n")
+    Ok(text.replace('\r', "\n"))
 }
 
 /// Splits `text` into its documents: JSON objects in a row, then YAML between lines of `---`. Skips documents without

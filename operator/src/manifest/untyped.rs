@@ -22,7 +22,8 @@ impl UntypedDocument {
         let mut warnings = Vec::new();
         let mut parser = Parser::default();
         let mut documents = Vec::new();
-        for raw in text::split(&text::decode(bytes, &mut warnings)) {
+        let text = text::decode(bytes, &mut warnings).map_err(|error| error.line)?;
+        for raw in text::split(&text) {
             let root = parser.parse(raw, &mut warnings).map_err(|error| error.line)?;
             documents.push(Self { root, first_line: raw.first_line, text: raw.text.to_owned() });
         }

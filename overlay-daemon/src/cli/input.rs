@@ -10,6 +10,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader};
 use super::async_file::{self, FileReader};
 use super::error::CliError;
 use super::stable_file::StableFile;
+use super::text_reader;
 
 /// A message to publish.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,6 +114,14 @@ impl Input {
             may_be_empty: true,
             count: 0,
         }
+    }
+
+    /// Decodes the input if it begins with a byte order mark. The limit of a message then applies to the result.
+    pub(super) fn decoded(mut self) -> Self {
+        if let Some(reader) = self.reader.take() {
+            self.reader = Some(Box::new(text_reader::decoded(reader)));
+        }
+        self
     }
 
     /// Reads the next message. Returns `None` at the end of the input. Cancel safe.

@@ -14,6 +14,7 @@ use overlay_protocol::identity::TopicFilter;
 use overlay_service::stdout::write_text;
 use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::credentials::{self, KmsError};
+use overlay_transport::text::decode_secret;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -98,7 +99,6 @@ pub(super) fn inspect(args: &InspectArgs, unix_ms: u64, out: &mut impl Write) ->
     }
     let text = read(path.as_deref()).map_err(|source| InspectError::Read { name: name.clone(), source })?;
     let invalid = |message| InspectError::Invalid { name: name.clone(), message };
-    let text = credentials::decode_text(text);
     let token = text.trim_ascii();
     let (header, claims) = parse(token).map_err(invalid)?;
     let signature =
@@ -115,7 +115,7 @@ fn read(path: Option<&Path>) -> io::Result<Zeroizing<Vec<u8>>> {
         Some(path) => File::open(path)?.take(MAX_INPUT + 1).read_to_end(&mut text)?,
         None => io::stdin().lock().take(MAX_INPUT + 1).read_to_end(&mut text)?,
     };
-    Ok(text)
+    Ok(decode_secret(text)?)
 }
 
 fn parse(token: &[u8]) -> Result<(Header, Claims), String> {

@@ -10,6 +10,9 @@ pub(super) const CONTENT_TYPE: &str = "application/json";
 /// Why `--json` refuses some content.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JsonError {
+    /// It is not text.
+    #[error("not valid UTF-8: save it as UTF-8")]
+    Encoding,
     /// It is not JSON.
     #[error("not valid JSON: {0}. A string needs double quotes, as in '\"on\"'")]
     Syntax(serde_json::Error),
@@ -26,7 +29,8 @@ pub(super) fn check(content: &[u8]) -> Result<(), JsonError> {
     if Readable::of(content, Form::Json).is_some() {
         return Ok(());
     }
-    Err(serde_json::from_slice::<IgnoredAny>(content).map_or_else(JsonError::Syntax, |_| JsonError::NotPortable))
+    let text = str::from_utf8(content).map_err(|_| JsonError::Encoding)?;
+    Err(serde_json::from_str::<IgnoredAny>(text).map_or_else(JsonError::Syntax, |_| JsonError::NotPortable))
 }
 
 /// Whether the content is `true`, `false`, `null`, an object or an array. A number or a quoted word may well be text.
@@ -56,6 +60,7 @@ mod tests {
         for content in ["", "on", "{} {}"] {
             assert!(matches!(check(content.as_bytes()), Err(JsonError::Syntax(_))), "{content}");
         }
+        assert!(matches!(check(b"\"caf\xe9\""), Err(JsonError::Encoding)));
         for content in ["[".repeat(64) + &"]".repeat(64), "1e999".to_owned()] {
             assert!(matches!(check(content.as_bytes()), Err(JsonError::NotPortable)), "{content}");
         }

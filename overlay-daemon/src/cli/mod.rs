@@ -21,6 +21,7 @@ mod expiry_log;
 
 mod async_file;
 mod stable_file;
+mod text_reader;
 mod input;
 mod json;
 mod publish;

@@ -26,6 +26,8 @@ use crate::stderr;
 pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
     let split = if args.lines { Split::Lines } else { Split::None };
     let input = open_input(args.message, args.file.as_deref(), split).await?;
+    // Lines and JSON are text. Any other message keeps its bytes, whatever it begins with.
+    let input = if args.lines || args.json { input.decoded() } else { input };
     let (client, token_file) = connect(&args.target).await?;
     let client = client.with_tenant(args.tenant).with_publish_timeout(args.timeout);
     let report = Report::new(args.quiet, split, Stdout::default());
@@ -77,12 +79,18 @@ async fn publish(
 ) -> Result<(), CliError> {
     let mut receipts = FuturesOrdered::new();
     let mut has_more = true;
+    let mut input_error = None;
     let mut type_to_check = if invalid_json == InvalidJson::Warn { template.headers.get("content-type") } else { None };
     loop {
         tokio::select! {
-            message = input.next(), if has_more && receipts.len() < read_ahead.limit() => match message? {
-                None => has_more = false,
-                Some(message) => {
+            message = input.next(), if has_more && receipts.len() < read_ahead.limit() => match message {
+                Ok(None) => has_more = false,
+                // The lines before the error are on their way, and their answers are reported first.
+                Err(error) => {
+                    has_more = false;
+                    input_error = Some(error);
+                }
+                Ok(Some(message)) => {
                     if invalid_json == InvalidJson::Reject
                         && let Some(payload) = &message.payload
                         && let Err(error) = json::check(payload)
@@ -116,7 +124,7 @@ async fn publish(
                     stderr::print_line(format_args!("error: {rejection}"));
                 }
             }
-            else => return report.finish(),
+            else => return input_error.map_or_else(|| report.finish(), Err),
         }
     }
 }

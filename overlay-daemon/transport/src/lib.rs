@@ -13,8 +13,9 @@
 //! Each of them but the Unix socket returns a [`Connection`] with the identity of the other side.
 //!
 //! The crate also has the rest of what a daemon and the client library both need of the system: a [`clock`], [`threads`] for
-//! blocking calls, the [`restart`] of tasks that panic, the [`backoff`] between attempts, and plain sockets ([`listen`],
-//! [`socket`]). `overlay-client` depends on it, so it must not depend on an HTTP server or on a parser of command lines.
+//! blocking calls, the [`restart`] of tasks that panic, the [`backoff`] between attempts, the [`text`] of saved files, and
+//! plain sockets ([`listen`], [`socket`]). `overlay-client` depends on it, so it must not depend on an HTTP server or on a
+//! parser of command lines.
 
 pub mod clock;
 pub mod threads;
@@ -22,6 +23,7 @@ pub mod restart;
 pub mod backoff;
 pub mod listen;
 pub mod socket;
+pub mod text;
 pub mod credentials;
 /// The name that [`credentials`] has in version 0.1.
 #[doc(hidden)]

@@ -15,7 +15,7 @@ use crate::cli::error::CliError;
 use crate::cli::json;
 use crate::cli::progress::ProgressBars;
 use crate::cli::stable_file::StableFile;
-use crate::cli::stdout;
+use crate::cli::{stdout, text_reader};
 use crate::stderr;
 
 /// Bytes that are read at a time. Each read costs a turn of another thread.
@@ -69,7 +69,7 @@ async fn set_from_file(values: &Values, args: &SetArgs, options: SetOptions) -> 
         return Err(cannot_read(path)(io::Error::new(io::ErrorKind::UnexpectedEof, advice)));
     }
     if args.json {
-        let content = read_json(content).await.map_err(cannot_read(path))?;
+        let content = read_json(text_reader::decoded(content)).await.map_err(cannot_read(path))?;
         check_json(&content)?;
         return upload(values, args, &content[..], Some(content.len() as u64), options).await;
     }

@@ -11,7 +11,7 @@ use overlay_protocol::config;
 use overlay_protocol::frame::MAX_TOKEN_BYTES;
 use zeroize::Zeroizing;
 
-use super::text::decode_text;
+use crate::text::decode_secret;
 
 /// The largest file that is read.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -71,13 +71,9 @@ pub(super) struct KeyFile<'a> {
 }
 
 impl KeyFile<'_> {
-    /// Reads the whole file into memory that is zeroed when it is freed, with [`decode_text`].
+    /// Reads the whole file into memory that is zeroed when it is freed, with [`decode_secret`].
     pub(super) fn read(&self) -> Result<Zeroizing<Vec<u8>>, KmsError> {
-        self.try_read().map(decode_text).map_err(|source| KmsError::Read {
-            field: self.field,
-            path: self.path.to_owned(),
-            source,
-        })
+        self.try_read().map_err(|source| KmsError::Read { field: self.field, path: self.path.to_owned(), source })
     }
 
     /// The path with `suffix` after the file's name.
@@ -104,7 +100,7 @@ impl KeyFile<'_> {
         if bytes.len() as u64 > MAX_FILE_BYTES {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("more than {MAX_FILE_BYTES} bytes")));
         }
-        Ok(bytes)
+        Ok(decode_secret(bytes)?)
     }
 
     /// An error about the file's content.

@@ -9,7 +9,6 @@
 //! token for peers. aws-lc cleanses the signing key that it holds. Copies of a token in a socket's
 //! buffers are not zeroed.
 
-mod text;
 mod files;
 mod pem;
 mod leaf;
@@ -34,7 +33,6 @@ pub use key_exchange::KeyExchangeGroup;
 pub use key_set::KeySet;
 pub use keys::{Keys, Reload};
 pub use leaf::{IdentityError, Leaf};
-pub use text::decode_text;
 pub use tls::{ALPN, QuicKeys};
 pub use token::{MAX_TOKEN_KEYS, TokenKeys, verify_signature};
 pub use validity::Validity;

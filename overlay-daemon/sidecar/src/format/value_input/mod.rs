@@ -1,6 +1,5 @@
 //! Reads many values at once, from the body of a request, a file, or the output of a command.
 
-mod encoding;
 mod member;
 mod object;
 mod lines;
@@ -9,6 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use overlay_client::{Topic, TopicFilter, ValueError, ValueSet, Values};
 use overlay_protocol::grant::{TARGET_PREFIX, is_target};
+use overlay_transport::text;
 use tokio::task::yield_now;
 
 use member::{Content, JSON, Member};
@@ -48,7 +48,7 @@ impl Input {
     /// # Errors
     /// They are no text, or are empty. A failed export prints nothing, and that must not mean that there are no keys.
     pub fn decode(bytes: Vec<u8>, layout: Layout) -> Result<Self, ValueError> {
-        let text = encoding::decode(bytes).map_err(ValueError::Invalid)?;
+        let text = text::decode(bytes).map_err(|error| ValueError::Invalid(error.to_string()))?;
         match text.trim_ascii() {
             "" => Err(ValueError::Invalid("the input is empty: to say that there are no keys, give {}".to_owned())),
             "{}" => Ok(Self { text, layout: Layout::Object }),

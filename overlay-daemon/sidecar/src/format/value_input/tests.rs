@@ -28,12 +28,10 @@ fn an_object_is_read_however_it_was_saved() {
     let marked = format!("\u{feff}{text}");
     let expected = [("ää", r#"{"}": [1, ","]}"#), ("b", "-1.50"), ("c", "null")];
     let expected = expected.map(|(key, json)| member(key, "application/json", json.as_bytes()));
-    for text in [text, &marked] {
-        let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for bytes in [text.as_bytes().to_vec(), little, big] {
-            assert_eq!(read(&bytes, Layout::Object).unwrap(), expected, "{bytes:?}");
-        }
+    let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for bytes in [text.into(), marked.into_bytes(), little, big] {
+        assert_eq!(read(&bytes, Layout::Object).unwrap(), expected, "{bytes:?}");
     }
     assert_eq!(read(b" { } ", Layout::Object).unwrap(), []);
     assert_eq!(read(b"{}\n", Layout::Lines).unwrap(), []);
@@ -74,10 +72,11 @@ fn a_refusal_is_short_and_names_its_cause() {
     let long = "k".repeat(100_000);
     let objects = [
         (b" \n".to_vec(), "empty"),
-        (b"\x1f\x8b\x08\x00".to_vec(), "gzip"),
-        (b"\xff\xfe\0\0{\0\0\0".to_vec(), "UTF-32"),
+        (b"\x1f\x8b\x08\x00".to_vec(), "line 1 is not valid UTF-8"),
+        (b"\xff\xfe\0\0{\0\0\0}\0\0\0".to_vec(), "line 1 column 1"),
+        (b"{\0}\0".to_vec(), "line 1 column 2"),
         (b"\xff\xfe{\0\x00\xd8".to_vec(), "UTF-16"),
-        (b"{\n\"a\": \"gr\xfc\xdfe\"}".to_vec(), "line 2 of the values is not UTF-8"),
+        (b"{\n\"a\": \"gr\xfc\xdfe\"}".to_vec(), "line 2 is not valid UTF-8"),
         (b"{\"a\": 1,\n}".to_vec(), "line 2"),
         (b"{\"a\": 1".to_vec(), "EOF"),
         (b"[1]".to_vec(), "an array"),

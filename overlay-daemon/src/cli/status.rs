@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use indicatif::HumanBytes;
 use overlay_client::{Rejection, Session, SessionError, printable};
 use overlay_core::node::Volume;
 use overlay_protocol::control::{self, Operation};
@@ -194,8 +195,8 @@ fn values(stats: overlay_protocol::values::ValueStats) -> Option<String> {
         problems.iter().filter(|(applies, _)| *applies).map(|(_, text)| format!("; {text}")).collect();
     let keys = if stats.values == 1 { "1 key".to_owned() } else { format!("{} keys", stats.values) };
     let deleted = stats.tombstones;
-    let used = bytes(stats.bytes);
-    let limit = bytes(stats.max_bytes);
+    let used = HumanBytes(stats.bytes);
+    let limit = HumanBytes(stats.max_bytes);
     (stats.bytes > 0 || stats.unknown_sources > 0 || stats.has_wrong_clock)
         .then(|| format!("{keys} and {deleted} deleted, of at most {}; {used} of {limit}{problems}", stats.max_keys))
 }
@@ -260,13 +261,14 @@ fn table(report: &Report, unix_ms: u64) -> String {
     if let Some(cause) = &report.throttling {
         let _ = writeln!(out, "  throttling   {}", cause.text());
     }
-    let _ = writeln!(out, "  messages     {} kept, {}", messages.held, bytes(messages.bytes));
+    let _ = writeln!(out, "  messages     {} kept, {}", messages.held, HumanBytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
     if objects.memory_bytes > 0 {
         let kept = objects.kept;
         let cached = objects.cached;
         let unpaired = if report.peers.is_empty() { kept } else { objects.unpaired };
-        let room = format!("{} in memory, {} on disk", bytes(objects.memory_bytes), bytes(objects.disk_bytes));
+        let room =
+            format!("{} in memory, {} on disk", HumanBytes(objects.memory_bytes), HumanBytes(objects.disk_bytes));
         let _ =
             writeln!(out, "  objects      {kept} kept ({unpaired} without a second keeper), {cached} cached; {room}");
     }
@@ -346,9 +348,9 @@ fn clients(out: &mut String, sessions: &[SessionReport]) {
         Some(vec![
             session.address.as_ref().unwrap_or(&session.kind).clone(),
             session.application.as_deref().unwrap_or("-").to_owned(),
-            bytes(recent.bytes),
+            HumanBytes(recent.bytes).to_string(),
             recent.messages.to_string(),
-            bytes(session.published?.bytes),
+            HumanBytes(session.published?.bytes).to_string(),
             session.id.to_string(),
         ])
     };
@@ -400,15 +402,6 @@ fn expiry(expires_ms: u64, unix_ms: u64) -> String {
 /// Formats milliseconds like [`duration`], or as they are if they are less than a second.
 fn age(ms: u64) -> String {
     if ms < 1_000 { format!("{ms}ms") } else { duration(ms / 1_000) }
-}
-
-pub(super) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let Some(unit) = (0..UNITS.len()).rev().find(|unit| count >= 1 << (10 * (unit + 1))) else {
-        return format!("{count} B");
-    };
-    let tenths = count.saturating_mul(10) >> (10 * (unit + 1));
-    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
 #[cfg(test)]

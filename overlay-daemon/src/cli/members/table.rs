@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use indicatif::HumanBytes;
 use overlay_core::members::{LinkState, Member, MemberStatus, MeshView, OwnLink};
 use overlay_service::table::align;
 
@@ -12,6 +13,8 @@ const WIDTH: usize = 80;
 const GAP: usize = 2;
 /// The columns STATUS and LINKS at their widest, with all gaps.
 const MIDDLE_WIDTH: usize = "unreachable".len() + "LINKS".len() + 3 * GAP;
+/// Names are so much shorter in the table of links, which needs the room for its two rates.
+const LINK_NAME_CUT: usize = 10;
 
 /// How much the tables show.
 #[derive(Clone, Copy, Debug)]
@@ -262,12 +265,12 @@ fn own_links(view: &MeshView, detail: Detail) -> Vec<String> {
 fn link_row(link: &OwnLink, detail: Detail) -> [String; 8] {
     let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
     [
-        detail.shorten(ascii(&link.name)),
+        Detail { name_width: detail.name_width - LINK_NAME_CUT, ..detail }.shorten(ascii(&link.name)),
         Fault::of_state(link.state).map_or("up", Fault::word).to_owned(),
         ascii(&link.transport),
         or_dash(link.round_trip_ms.map(round_trip)),
-        or_dash(link.traffic.map(|traffic| bytes(traffic.sent_bytes_per_second))),
-        or_dash(link.traffic.map(|traffic| bytes(traffic.received_bytes_per_second))),
+        or_dash(link.traffic.map(|traffic| HumanBytes(traffic.sent_bytes_per_second).to_string())),
+        or_dash(link.traffic.map(|traffic| HumanBytes(traffic.received_bytes_per_second).to_string())),
         or_dash(link.traffic.map(|traffic| format!("{}%", traffic.cap_percent))),
         link.missed_pings.to_string(),
     ]
@@ -278,14 +281,6 @@ fn round_trip(ms: u64) -> String {
         0 => "<1ms".to_owned(),
         1..1_000 => format!("{ms}ms"),
         _ => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
-    }
-}
-
-fn bytes(count: u64) -> String {
-    match count {
-        0..10_000 => format!("{count}B"),
-        10_000..10_000_000 => format!("{}kB", count / 1_000),
-        _ => format!("{}MB", count / 1_000_000),
     }
 }
 

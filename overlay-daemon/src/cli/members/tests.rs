@@ -19,8 +19,8 @@ fn ring(prefix: &str, size: usize) -> MeshView {
         transport: "tcp+tls".to_owned(),
         round_trip_ms: Some(12_345),
         traffic: Some(Traffic {
-            sent_bytes_per_second: 9_999_999,
-            received_bytes_per_second: 1 << 30,
+            sent_bytes_per_second: 1_023 << 10,
+            received_bytes_per_second: 1_000 << 20,
             cap_percent: 100,
         }),
         missed_pings: 3,
@@ -55,8 +55,8 @@ mesh-2  alive    1/2    down: mesh-1; up: mesh-3
 mesh-3  alive    2/2    at cap: mesh-4; up: mesh-2
 mesh-0  alive    2/2    mesh-1 mesh-4
 
-LINK TO  STATE   TRANSPORT  RTT    OUT/S   IN/S    CAP   MISSED
-mesh-1   silent  tcp+tls    12.3s  9999kB  1073MB  100%  3
+LINK TO  STATE   TRANSPORT  RTT    OUT/S        IN/S         CAP   MISSED
+mesh-1   silent  tcp+tls    12.3s  1023.00 KiB  1000.00 MiB  100%  3
 
 lagging: it can't keep up. Unless a link is at cap, check its CPU and network.
 down: no session. If both ends run, `overlay-daemon status` there says why.

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::io;
 
+use indicatif::HumanBytes;
 use overlay_protocol::object::Holding;
 use overlay_service::stdout::write_text;
 use overlay_service::table;
@@ -13,7 +14,6 @@ use super::Target;
 use super::args::ListArgs;
 use crate::cli::args::StatusFormat;
 use crate::cli::error::CliError;
-use crate::cli::status::bytes;
 
 pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
     let target = Target::connect(&args.common, true).await?;
@@ -25,7 +25,7 @@ pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
         StatusFormat::Table => {
             let rows = holdings.iter().map(|holding| {
                 let (role, medium, expires) = describe(holding);
-                let size = bytes(holding.layout.size);
+                let size = HumanBytes(holding.layout.size).to_string();
                 let name = holding.layout.name.to_string();
                 let user = if holding.is_used_by_value { "value" } else { "" };
                 [size, role.to_owned(), medium.to_owned(), expires, name, holding.content_type.clone(), user.to_owned()]
@@ -35,7 +35,7 @@ pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
             format!(
                 "{}\n\nThese are the objects of one daemon. It has room for an object of about {}.\n",
                 lines.join("\n"),
-                bytes(capacity)
+                HumanBytes(capacity)
             )
         }
     };

@@ -126,12 +126,6 @@ pub struct PublishArgs {
     /// Do not print message ids
     #[arg(long, short = 'q')]
     pub quiet: bool,
-    /// Has no effect: messages are repeated until --timeout
-    #[arg(long, value_name = "N", hide = true)]
-    pub retries: Option<u32>,
-    /// Has no effect: messages keep their order
-    #[arg(long, hide = true)]
-    pub unordered: bool,
     /// Give up if a message is not accepted within this time, such as 500ms, 10s or 5m
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub timeout: Duration,
@@ -359,7 +353,6 @@ mod tests {
             "pub news",
             "pub news --lines",
             "pub news --file f --lines -q --timeout 1m",
-            "pub news --file f --lines --retries 5 --unordered",
             "pub news hi --tenant 01ARZ3NDEKTSV4RRFFQ69G5FAV --socket s --token-file t",
             "pub news hi --connect h:1 --certificate c --key k --ca a",
             "pub news hi --connect [::1]:9500 --certificate c --key k --ca a",

@@ -24,6 +24,8 @@ Examples:
 /// Each program listens on free ports of 127.0.0.1: the same ones in each run, if they are still free. Sockets,
 /// keys and tokens are in a directory in memory, which is removed at the end.
 ///
+/// It runs the overlay-daemon that OVERLAY_DAEMON names. Without that variable, it looks beside itself, and then in PATH.
+///
 /// A daemon that exits is restarted after 1 s. The delay doubles with every further exit, up to 60 s, and
 /// is 1 s again once the daemon was ready for 60 s.
 ///

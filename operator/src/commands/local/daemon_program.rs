@@ -1,4 +1,4 @@
-//! Finds the `overlay-daemon` program: first beside this program, then in `OVERLAY_DAEMON`, then in `PATH`.
+//! Finds the `overlay-daemon` program: the one that `OVERLAY_DAEMON` names, or else beside this program, or in `PATH`.
 
 use std::env;
 use std::ffi::OsStr;
@@ -9,16 +9,16 @@ const PROGRAM: &str = "overlay-daemon";
 /// The environment variable with the program's path.
 const VARIABLE: &str = "OVERLAY_DAEMON";
 
-/// The program was not found. The message names all three locations.
+/// The program was not found.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "cannot find the overlay-daemon program beside this one ({beside}), in OVERLAY_DAEMON ({variable}) or in PATH ({path}): \
-     build it with `cargo build`, or set OVERLAY_DAEMON to its path"
-)]
-pub(super) struct NotFound {
-    beside: String,
-    variable: String,
-    path: String,
+pub(super) enum NotFound {
+    #[error("OVERLAY_DAEMON: {0} is not an executable file: set it to the path of overlay-daemon, or unset it")]
+    Named(String),
+    #[error(
+        "cannot find the overlay-daemon program in OVERLAY_DAEMON (not set), beside this one ({beside}) or in PATH ({path}): \
+         build it with `cargo build`, or set OVERLAY_DAEMON to its path"
+    )]
+    Searched { beside: String, path: String },
 }
 
 /// The locations to search.
@@ -49,33 +49,16 @@ pub(super) fn find() -> Result<PathBuf, NotFound> {
 /// Returns the first location with the program. If the variable has a wrong path, that is an error: another
 /// program would not be the one that the user wants.
 fn find_in(locations: &Locations<'_>, is_program: impl Fn(&Path) -> bool) -> Result<PathBuf, NotFound> {
+    if let Some(named) = locations.variable.filter(|value| !value.is_empty()).map(PathBuf::from) {
+        return if is_program(&named) { Ok(named) } else { Err(NotFound::Named(named.display().to_string())) };
+    }
     let beside = locations.beside.map(|directory| directory.join(PROGRAM));
-    if let Some(program) = beside.as_ref().filter(|p| is_program(p)) {
-        return Ok(program.clone());
-    }
-    let variable = locations.variable.filter(|v| !v.is_empty()).map(PathBuf::from);
-    match &variable {
-        Some(program) if is_program(program) => return Ok(program.clone()),
-        Some(_) => {}
-        None => {
-            let on_path = locations
-                .path
-                .into_iter()
-                .flat_map(env::split_paths)
-                .filter(|directory| !directory.as_os_str().is_empty());
-            if let Some(program) = on_path.map(|directory| directory.join(PROGRAM)).find(|p| is_program(p)) {
-                return Ok(program);
-            }
-        }
-    }
-    Err(NotFound {
+    let directories = locations.path.into_iter().flat_map(env::split_paths);
+    let on_path = directories.filter(|directory| !directory.as_os_str().is_empty()).map(|it| it.join(PROGRAM));
+    let found = beside.clone().into_iter().chain(on_path).find(|program| is_program(program));
+    found.ok_or_else(|| NotFound::Searched {
         beside: beside.map_or_else(|| "this program's directory is unknown".to_owned(), |p| p.display().to_string()),
-        variable: variable
-            .map_or_else(|| "not set".to_owned(), |p| format!("{} is not an executable file", p.display())),
-        path: match locations.path {
-            Some(path) => path.to_string_lossy().into_owned(),
-            None => "not set".to_owned(),
-        },
+        path: locations.path.map_or_else(|| "not set".to_owned(), |path| path.to_string_lossy().into_owned()),
     })
 }
 
@@ -96,18 +79,18 @@ mod tests {
         let beside = Some("/opt/overlay/bin");
         let table: [Row; 8] = [
             (
-                "beside wins",
+                "the variable wins",
                 beside,
                 Some("/v/daemon"),
                 &["/opt/overlay/bin/overlay-daemon", "/v/daemon", "/usr/bin/overlay-daemon"],
-                Ok("/opt/overlay/bin/overlay-daemon"),
+                Ok("/v/daemon"),
             ),
             (
-                "then the variable",
+                "then beside",
                 beside,
-                Some("/v/daemon"),
-                &["/v/daemon", "/usr/bin/overlay-daemon"],
-                Ok("/v/daemon"),
+                None,
+                &["/opt/overlay/bin/overlay-daemon", "/usr/bin/overlay-daemon"],
+                Ok("/opt/overlay/bin/overlay-daemon"),
             ),
             ("then PATH", beside, None, &["/usr/bin/overlay-daemon"], Ok("/usr/bin/overlay-daemon")),
             (
@@ -128,10 +111,16 @@ mod tests {
                 "a wrong variable is an error",
                 beside,
                 Some("/v/x"),
-                &["/usr/bin/overlay-daemon"],
-                Err("/v/x is not an executable file"),
+                &["/opt/overlay/bin/overlay-daemon", "/usr/bin/overlay-daemon"],
+                Err("OVERLAY_DAEMON: /v/x is not an executable file"),
             ),
-            ("nothing", beside, None, &[], Err("not set")),
+            (
+                "nothing",
+                beside,
+                None,
+                &[],
+                Err("(/opt/overlay/bin/overlay-daemon) or in PATH (/usr/local/bin::/usr/bin)"),
+            ),
             ("no directory", None, None, &[], Err("this program's directory is unknown")),
         ];
         for (case, beside, variable, there, want) in table {
@@ -146,9 +135,6 @@ mod tests {
                 Err(part) => {
                     let message = got.unwrap_err().to_string();
                     assert!(message.contains(part), "{case}: {message}");
-                    for location in ["beside this one", "OVERLAY_DAEMON", "PATH (/usr/local/bin::/usr/bin)"] {
-                        assert!(message.contains(location), "{case}: the message does not name {location}: {message}");
-                    }
                 }
             }
         }

@@ -87,7 +87,9 @@ pub fn flush() {
 
 /// The default hook writes to standard error directly, so a program could hang in it instead of ending.
 fn print_panic(panic: &PanicHookInfo<'_>) {
-    print_line(format_args!("thread '{}' {panic}", thread::current().name().unwrap_or_default()));
+    // One line with a level, as readers of the log expect.
+    let message = panic.to_string().replace('\n', " ");
+    print_line(format_args!("error: thread '{}' {message}", thread::current().name().unwrap_or_default()));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         print_line(backtrace);

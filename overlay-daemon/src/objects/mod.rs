@@ -12,7 +12,6 @@ use anyhow::Context as _;
 use overlay_core::transfer::{Disk, Engine, Event, ObjectStats, Outcome};
 use overlay_protocol::config::DaemonConfig;
 use overlay_protocol::identity::Incarnation;
-use overlay_protocol::object::STOPPING_WITH_ONLY_COPIES;
 use overlay_transport::clock::Clock;
 use rustix::io::Errno;
 use tokio::sync::mpsc;
@@ -77,7 +76,7 @@ impl Worker {
             }
         }
         if before.unpaired > 0 {
-            tracing::warn!(objects = before.unpaired, "{STOPPING_WITH_ONLY_COPIES}");
+            tracing::warn!(objects = before.unpaired, "stopping with objects that no peer keeps");
         }
     }
 

@@ -67,7 +67,7 @@ impl LogTail {
     }
 
     pub(super) fn last_message(&self) -> Option<LastMessage> {
-        match self.0.iter().rev().find(|line| Severity::of(line) == Severity::Error) {
+        match self.0.iter().rev().find(|line| Severity::of(line) == Some(Severity::Error)) {
             Some(error) => Some(LastMessage::Error(Self::excerpt(error))),
             None => self.0.back().map(|line| LastMessage::Line(Self::excerpt(line))),
         }
@@ -96,31 +96,34 @@ pub(super) enum Severity {
     /// The line only tells that all is well.
     Info,
     Error,
-    /// A warning, a line for debugging, or text without a level.
+    /// A warning, a line for debugging, or the indented rest of a message.
     Other,
 }
 
 impl Severity {
-    /// The level of a JSON log line, or a guess for plain text.
-    pub(super) fn of(line: &str) -> Self {
-        let Ok(log) = serde_json::from_str::<Value>(line) else { return Self::of_plain_text(line) };
-        match log["level"].as_str() {
-            Some("INFO") => Self::Info,
-            Some(level) if level.eq_ignore_ascii_case("error") => Self::Error,
-            _ => Self::Other,
+    /// The level that a line states, in any of the three formats. None if it states none. The message never counts.
+    pub(super) fn of(line: &str) -> Option<Self> {
+        if let Ok(log) = serde_json::from_str::<Value>(line) {
+            return Self::of_level(log["level"].as_str()?);
+        }
+        if line.starts_with(' ') {
+            return Some(Self::Other);
+        }
+        let mut words = line.split_whitespace();
+        match words.next()? {
+            "error:" => Some(Self::Error),
+            "warning:" => Some(Self::Other),
+            // A daemon's text format has the level after the time.
+            _ => Self::of_level(words.next()?),
         }
     }
 
-    /// Recognises the lines that `overlay-daemon` prints without JSON. The program may be of any release, so this is
-    /// the one place where `local` depends on its wording.
-    fn of_plain_text(line: &str) -> Self {
-        const SIDECAR_ADDRESSES: [&str; 2] = ["listening on ", "metrics on "];
-        if SIDECAR_ADDRESSES.iter().any(|start| line.starts_with(start)) {
-            Self::Info
-        } else if line.to_ascii_lowercase().starts_with("error") || line.contains(" ERROR ") {
-            Self::Error
-        } else {
-            Self::Other
+    fn of_level(level: &str) -> Option<Self> {
+        match level {
+            "INFO" => Some(Self::Info),
+            "ERROR" => Some(Self::Error),
+            "WARN" | "DEBUG" | "TRACE" => Some(Self::Other),
+            _ => None,
         }
     }
 }
@@ -166,6 +169,24 @@ mod tests {
             assert!(splitter.partial.len() <= MAX_LINE);
         }
         assert_eq!(splitter.handle_bytes(b"\nnext\n").iter().map(String::len).collect::<Vec<_>>(), [MAX_LINE, 4]);
+    }
+
+    #[test]
+    fn only_the_level_of_a_line_decides_its_severity() {
+        for (line, want) in [
+            (r#"{"level":"INFO","message":"error: none"}"#, Some(Severity::Info)),
+            (r#"{"level":"WARN","message":"listening on a"}"#, Some(Severity::Other)),
+            ("2026-01-01T00:00:00Z  INFO overlay: no ERROR here", Some(Severity::Info)),
+            ("2026-01-01T00:00:00Z  WARN overlay: lost", Some(Severity::Other)),
+            ("2026-01-01T00:00:00Z ERROR overlay: port taken", Some(Severity::Error)),
+            ("error: no port", Some(Severity::Error)),
+            ("warning: it lacks this:", Some(Severity::Other)),
+            ("  a key", Some(Severity::Other)),
+            ("errors have ended", None),
+            ("listening on http://127.0.0.1:1", None),
+        ] {
+            assert_eq!(Severity::of(line), want, "{line}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use overlay_service::terminal::escape;
 
 use super::events::Event;
-use super::log;
+use super::log::{self, Severity};
 use super::table;
 
 /// The format of standard output.
@@ -116,10 +116,10 @@ impl<O: Write, E: Write> Output<O, E> {
         self.hints = hints;
     }
 
-    pub(super) fn print_log(&mut self, daemon: &str, line: &str) {
+    pub(super) fn print_log(&mut self, daemon: &str, line: &str, severity: Severity) {
         match self.logs {
             Logs::None => {}
-            Logs::Warnings if log::Severity::of(line) == log::Severity::Info => {}
+            Logs::Warnings if severity == Severity::Info => {}
             Logs::Warnings | Logs::All => self.warn(&format!("{daemon} | {}", log::readable(line))),
             Logs::Raw => self.warn(&format!("{daemon} | {line}")),
         }
@@ -222,7 +222,7 @@ mod tests {
         output.report("mesh-0 exited early", Some(&STARTED));
         output.report("all are ready", Some(&ready()));
         output.print_details(&["how to".to_owned()]);
-        output.print_log("mesh-0", "a log line");
+        output.print_log("mesh-0", "a log line", Severity::Other);
         output.report("mesh-0 started", Some(&STARTED));
         output.report("words", None);
         (String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap())
@@ -312,9 +312,9 @@ mod tests {
         let shown = |logs| {
             let mut out = Vec::new();
             let mut output = Output::new(OutputFormat::Table, logs, &mut out, Vec::new());
-            output.print_log("a", r#"{"level":"INFO","message":"ready"}"#);
-            output.print_log("b", "listening on http://127.0.0.1:1");
-            output.print_log("c", r#"{"level":"WARN","message":"lost","peer":"a\u001b"}"#);
+            output.print_log("a", r#"{"level":"INFO","message":"ready"}"#, Severity::Info);
+            output.print_log("b", "listening on http://127.0.0.1:1", Severity::Info);
+            output.print_log("c", r#"{"level":"WARN","message":"lost","peer":"a\u001b"}"#, Severity::Other);
             String::from_utf8(out).unwrap()
         };
         assert_eq!(shown(Logs::Warnings), "c | WARN lost, peer: a\u{fffd}\n");

@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::OptionFuture;
 use overlay_files::Notice;
-use overlay_protocol::object::STOPPING_WITH_ONLY_COPIES;
 use overlay_service::signals::Signals;
 use overlay_transport::restart;
 use rustix::process::Signal;
@@ -23,6 +22,7 @@ use super::command::UserCommand;
 use super::events::Event;
 use super::file_jobs::JobNotice;
 use super::files::Files;
+use super::log::Severity;
 use super::members::{Member, Members};
 use super::object_gate;
 use super::output::{self, Output, OutputFormat};
@@ -298,13 +298,17 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     }
 
     fn print_log(&mut self, line: &LogLine) {
-        // Whoever ends the run means to end its objects too.
-        if self.stopping && line.text.contains(STOPPING_WITH_ONLY_COPIES) {
-            return;
-        }
-        if let Some(member) = self.members.get(line.daemon) {
-            self.output.print_log(&member.label, &line.text);
-        }
+        let Some(member) = self.members.get(line.daemon) else { return };
+        let severity = match Severity::of(&line.text) {
+            Some(Severity::Error) => Severity::Error,
+            // Whoever ends the run means to end its sessions and objects too, so warnings of their loss are no news.
+            _ if self.stopping && line.is_terminating => Severity::Info,
+            Some(severity) => severity,
+            // A sidecar marks only its warnings and errors. A daemon marks all that it logs.
+            None if member.program.sidecar().is_some() => Severity::Info,
+            None => Severity::Other,
+        };
+        self.output.print_log(&member.label, &line.text, severity);
     }
 
     fn print_notice(&mut self, JobNotice { job, notice }: JobNotice) {

@@ -23,6 +23,3 @@ pub const TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 86_400_000;
 pub const MAX_OBJECT_BYTES: u64 = 1 << 38;
 /// Pieces that may be under way on a client's stream.
 pub const WINDOW_PIECES: u32 = 16;
-
-/// The last warning of a daemon that has objects which no peer keeps. The operator looks for it in the log.
-pub const STOPPING_WITH_ONLY_COPIES: &str = "stopping with objects that no peer keeps";

@@ -12,8 +12,6 @@ use super::yaml::Parser;
 pub(crate) struct UntypedDocument {
     root: Rc<Node>,
     first_line: usize,
-    /// The document as it was written.
-    pub(crate) text: String,
 }
 
 impl UntypedDocument {
@@ -25,7 +23,7 @@ impl UntypedDocument {
         let text = text::decode(bytes, &mut warnings).map_err(|error| error.line)?;
         for raw in text::split(&text) {
             let root = parser.parse(raw, &mut warnings).map_err(|error| error.line)?;
-            documents.push(Self { root, first_line: raw.first_line, text: raw.text.to_owned() });
+            documents.push(Self { root, first_line: raw.first_line });
         }
         Ok(documents)
     }

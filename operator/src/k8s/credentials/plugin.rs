@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::bearer::{self, InvalidToken};
 use crate::k8s::client_error::plugin_name;
+use crate::manifest::UntypedDocument;
 
 /// The limit for standard output, and for one line of standard error.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
@@ -170,8 +171,9 @@ async fn read_to_exit(mut child: Child) -> Result<Vec<u8>, Failure> {
 
 /// Like client-go, this accepts JSON and YAML, and takes an empty field for an absent one.
 fn parse(output: &[u8]) -> Result<Credential, Failure> {
-    let parsed = serde_json::from_slice(output).ok().or_else(|| serde_saphyr::from_slice(output).ok());
-    let ExecCredential { status } = parsed.ok_or(Failure::Output)?;
+    let documents = UntypedDocument::parse_all(output).map_err(|_| Failure::Output)?;
+    let [document] = &documents[..] else { return Err(Failure::Output) };
+    let ExecCredential { status } = serde_json::from_value(document.to_value()).map_err(|_| Failure::Output)?;
     let present = |field: Option<String>| field.filter(|text| !text.is_empty());
     let token = present(status.token).as_deref().map(bearer::header).transpose()?;
     let identity = match (present(status.client_certificate_data), present(status.client_key_data)) {

@@ -10,7 +10,6 @@ use std::{env, fs};
 
 use hyper::Uri;
 use kube::config::{Cluster, Context, Kubeconfig, KubeconfigError};
-use serde_json::Value;
 
 use self::normalise::normalise;
 use super::client_error::ConnectError;
@@ -50,15 +49,9 @@ pub(super) fn read(path: &Path) -> Result<Kubeconfig, ConnectError> {
 
 /// The document in kube's type, or the line of a field that doesn't fit it.
 fn convert(document: &UntypedDocument, folder: &Path) -> Result<Kubeconfig, usize> {
-    let typed = |mut value: Value| {
-        normalise(&mut value, folder);
-        serde_path_to_error::deserialize(value).map_err(|error| document.line_of(&error.path().to_string()))
-    };
-    typed(document.to_value()).or_else(|line| {
-        // kubectl refuses `namespace: 2024`, but our released versions read it as text, with kube's parser.
-        let lenient = Kubeconfig::from_yaml(&document.text).map_err(|_| line)?;
-        typed(serde_json::to_value(lenient).map_err(|_| line)?)
-    })
+    let mut value = document.to_value();
+    normalise(&mut value, folder);
+    serde_path_to_error::deserialize(value).map_err(|error| document.line_of(&error.path().to_string()))
 }
 
 /// Refuses a `server` without a scheme, at which kube would panic. kubectl would use HTTP and send no credentials,
@@ -86,4 +79,20 @@ fn current_context(kubeconfig: &Kubeconfig) -> Option<&Context> {
 pub(super) fn current_cluster(kubeconfig: &Kubeconfig) -> Option<Cluster> {
     let name = &current_context(kubeconfig)?.cluster;
     kubeconfig.clusters.iter().find(|cluster| cluster.name == *name)?.cluster.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_in_place_of_text_is_refused_as_by_kubectl() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let with_namespace = |namespace: &str| {
+            fs::write(&path, format!("contexts:\n- name: a\n  context:\n    namespace: {namespace}\n")).unwrap();
+            read(&path)
+        };
+        assert!(with_namespace("'2024'").is_ok());
+        assert!(matches!(with_namespace("2024"), Err(ConnectError::Syntax { line: 4, .. })));
+    }
 }

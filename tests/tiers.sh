@@ -2,8 +2,8 @@
 # The tiers of tests/run, and the only list of them. `tier NAME GROUPS DESCRIPTION` declares one, and `tier_NAME` runs it.
 # Most are a folder and a filter: `tests_in FOLDER FILTER` also provides what all tests of that folder need.
 
-# Programs for overlay-client of these commits must compile with today's.
-released_libraries=(f94c602 e0edebb 28129b68 a2dc74e4 d4a72918 234da0cd ca208f0b bd739969)
+# Programs for overlay-client of this commit must compile with today's.
+previous_release=70e8a82b
 
 ## Unit tests
 
@@ -60,7 +60,7 @@ tier_processes() {
     tests_in processes "$(remaining_tests)" "${tests_of_other_tiers[@]/#/--skip=}"
 }
 
-tier releases default,release "what people have from earlier releases, with today's programs"
+tier releases default,release "the previous release's commands and clients, and the data of every release, with today's programs"
 tier_releases() { tests_in processes releases:: "$(remaining_tests)"; }
 
 tier amnesia ci "a daemon writes nothing to disk, and keeps no replaced key in memory; needs root"
@@ -141,12 +141,12 @@ tier images on-demand "deploy/Dockerfile and deploy/up with buildah and a regist
 # Unless you have pulled the Dockerfile's base image, tests/tools/base-image makes a substitute.
 tier_images() { need git buildah mmdebstrap docker-registry && limit=2h tests_in nodes images::; }
 
-tier upgrades on-demand "from each release to this version and back, on a real node under load; needs root"
+tier upgrades on-demand "from the previous release to this version and back, under load, with and without Kubernetes; needs root"
 tier_upgrades() {
     need git || return
-    # A first run also builds every release, which takes about 50 minutes of CPU time.
-    limit=170m tests_in nodes upgrades::
-    tests_in namespaces beside_daemons_of --ignored
+    # A first run also builds the previous release.
+    tests_in namespaces partitions::versions:: --ignored
+    tests_in nodes upgrades::
 }
 
 tier node-failures on-demand "real nodes that are drained, cut off and stopped under load, and a lost zone; needs root"
@@ -248,10 +248,10 @@ tier_benchmark_lints() {
     check "lints" lint_peers
 }
 
-tier library on-demand,release "overlay-client against that of each release since 0.3 (cargo-semver-checks)"
+tier library on-demand,release "overlay-client against that of the previous release (cargo-semver-checks)"
 tier_library() {
     need_rust && need git python3 && need_cargo_program cargo-semver-checks 0.51.0 || return
-    check "overlay-client" tests/tools/releases/library "${released_libraries[@]}"
+    check "overlay-client" tests/tools/releases/library "$previous_release"
 }
 
 tier dependencies on-demand "licences, bans and sources of dependencies (cargo-deny)"

@@ -40,11 +40,11 @@ jobs:
       matrix:
         tier: ${{ fromJSON(needs.list.outputs.tiers) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v6
         with:
-          # The tiers upgrades and library build released commits.
+          # The tiers upgrades and library build the previous release.
           fetch-depth: 0
       - name: Pull the base image
         if: matrix.tier == 'images'

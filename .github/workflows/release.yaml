@@ -42,7 +42,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The tier library builds released commits.
+          # The tier library builds the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/tests
         with:

@@ -21,6 +21,21 @@ pub fn python_library() -> [(&'static str, PathBuf); 2] {
     [("PYTHONPATH", repository().join("overlay-daemon/sdk/python/src")), ("PYTHONDONTWRITEBYTECODE", "1".into())]
 }
 
+/// The version before today's. Its programs work in any mix with today's.
+pub const PREVIOUS_VERSION: &str = "0.11.0";
+/// The commit that was released as [`PREVIOUS_VERSION`].
+const PREVIOUS_COMMIT: &str = "70e8a82b";
+
+/// The folder of a version in `tests/fixtures/releases`.
+pub fn release(version: &str) -> PathBuf {
+    repository().join("tests/fixtures/releases").join(version)
+}
+
+/// A recorded file of [`PREVIOUS_VERSION`].
+pub fn of_previous_release(name: &str) -> PathBuf {
+    release(PREVIOUS_VERSION).join(name)
+}
+
 /// The folder of each release in `tests/fixtures/releases`, oldest first.
 pub fn releases() -> Result<Vec<PathBuf>> {
     let folders = std::fs::read_dir(repository().join("tests/fixtures/releases"))?;
@@ -94,14 +109,14 @@ pub fn built(name: &str) -> Result<PathBuf> {
     Ok(program)
 }
 
-/// The folder with the two programs and the `source` of a released commit. They are built unless they are cached.
+/// The folder with the two programs and the `source` of [`PREVIOUS_VERSION`]. They are built unless they are cached.
 ///
 /// # Errors
 /// The commit cannot be built.
-pub fn released(commit: &str) -> Result<PathBuf> {
+pub fn previous() -> Result<PathBuf> {
     let script = repository().join("tests/tools/releases/build");
-    let built = Command::new(script).arg(commit).stderr(std::process::Stdio::inherit()).output()?;
-    ensure!(built.status.success(), "{commit} cannot be built: see above");
+    let built = Command::new(script).arg(PREVIOUS_COMMIT).stderr(std::process::Stdio::inherit()).output()?;
+    ensure!(built.status.success(), "{PREVIOUS_COMMIT} cannot be built: see above");
     Ok(String::from_utf8(built.stdout)?.trim().into())
 }
 

@@ -3,9 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use overlay_tests::http::{self, Answer};
 use overlay_tests::network::Host;
-use overlay_tests::programs;
 use overlay_tests::wait::Poll;
-use rustix::process::Signal;
 use serde_json::Value;
 
 use super::history::Content;
@@ -94,21 +92,4 @@ fn one_is_replaced_and_the_other_returns(world: &mut World) -> Result<()> {
 #[test]
 fn the_mesh_serves_again_without_a_missing_daemon_and_takes_its_writes_when_it_returns() -> Result<()> {
     World::run(one_is_replaced_and_the_other_returns)
-}
-
-/// The daemon that returns and that of the reader have version 0.4. Only the crashed one and one more have today's.
-#[test]
-#[ignore = "builds a release: the tier `upgrades` runs it"]
-fn a_missing_daemon_returns_beside_daemons_of_e0edebb() -> Result<()> {
-    let program = programs::released("e0edebb")?.join("overlay-daemon");
-    World::run(|world| {
-        let [a, _, c, _, e] = world.mesh.daemons;
-        for daemon in [a, c, e] {
-            world.mesh.end(daemon, Signal::TERM)?;
-            world.mesh.set_program(daemon, &program)?;
-            world.mesh.launch(daemon)?;
-            world.mesh.wait_until_whole()?;
-        }
-        one_is_replaced_and_the_other_returns(world)
-    })
 }

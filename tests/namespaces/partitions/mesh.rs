@@ -116,11 +116,22 @@ impl Mesh {
     fn write_credentials(&self, name: &str, identity: &str) -> Result<PathBuf> {
         let folder = self.folder.join(name);
         fs::create_dir(&folder)?;
+        self.write_certificate(&folder, identity)?;
+        Ok(folder)
+    }
+
+    /// Writes the files of a client's Secret.
+    pub(crate) fn write_client_credentials(&self, folder: &Path) -> Result<()> {
+        fs::write(folder.join("token"), &self.token)?;
+        self.write_certificate(folder, CLIENT)
+    }
+
+    fn write_certificate(&self, folder: &Path, identity: &str) -> Result<()> {
         let (certificate, key) = self.authority.leaf_pem(identity)?;
         fs::write(folder.join("tls.crt"), certificate)?;
         fs::write(folder.join("tls.key"), key)?;
         fs::write(folder.join("ca.crt"), self.authority.ca_pem())?;
-        Ok(folder)
+        Ok(())
     }
 
     fn add(&mut self, host: Host, name: String, arguments: &str) -> Result<()> {

@@ -9,4 +9,5 @@ mod world;
 mod cases;
 mod values;
 mod absence;
+mod versions;
 mod soak;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use overlay_tests::cluster::reloader::{self, NOTIFY, Shop, template};
 use overlay_tests::cluster::world::World;
+use overlay_tests::programs;
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
@@ -88,16 +89,21 @@ pub(crate) fn check_injected_manifest(world: &World, recording: &Path) -> Result
     Ok(())
 }
 
-/// The recorded pod starts with the stable version, and is the canary of the next one.
+/// The recorded pod starts with the stable version, and is the canary of the next one. Its sidecar and its follower
+/// are today's program, in an image with the recorded name.
 pub(crate) fn check_pod(world: &World, recording: &Path) -> Result<()> {
     world.cluster.load("docker.io/library/busybox:1.37", &["/bin/sh", "/bin/cat", "/bin/sleep"].map(PathBuf::from))?;
     world.kubectl(&format!("create serviceaccount app -n {NAMESPACE}"))?;
-    let pod = restore(world, &recording.join("pod.json"))?;
+    let file = recording.join("pod.json");
+    let pod: Value = serde_json::from_slice(&fs::read(&file)?)?;
+    let image = "/spec/initContainers/1/image";
+    let recorded_image = pod.pointer(image).and_then(Value::as_str).context("no follower")?;
+    world.cluster.load(recorded_image, &[programs::built("overlay-daemon")?])?;
+    restore(world, &file)?;
     let name = pod["metadata"]["name"].as_str().context("no name")?;
     let deadline = wait::DEADLINE.as_secs();
     world.kubectl(&format!("wait -n {NAMESPACE} pod/{name} --for=condition=Ready --timeout={deadline}s"))?;
     let running = world.admin().must_get(NAMESPACE, "pod", name)?;
-    let image = "/spec/initContainers/1/image";
     ensure!(running.pointer(image) == pod.pointer(image), "admission has replaced the release's follower");
     let greeting = || world.kubectl(&format!("exec -n {NAMESPACE} {name} -c app -- cat /etc/settings/greeting.txt"));
     let first = greeting()?;

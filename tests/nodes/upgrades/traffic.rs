@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use overlay_tests::cluster::world::{APPS, Pod, World};
+use overlay_tests::cluster::world::{APPS, World};
 use overlay_tests::wait::{self, Poll};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -21,7 +21,6 @@ const PACE: Duration = Duration::from_millis(20);
 /// The publisher and the subscriber of one pod. A message is the index of its publisher's run, and a number from 1 on.
 struct Run {
     pod: &'static str,
-    image: String,
     is_over: bool,
     accepted: u64,
     /// What the subscriber prints.
@@ -56,9 +55,8 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `change` under traffic, and checks that no message was lost, repeated or reordered. Daemons whose image has
-/// the tag `unordered` promise no order, and deliver their history as they get it.
-pub(crate) fn during(world: &World, unordered: Option<&str>, change: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Runs `change` under traffic, and checks that no message was lost, repeated or reordered.
+pub(crate) fn during(world: &World, change: impl FnOnce() -> Result<()>) -> Result<()> {
     let state = &Mutex::new(State::default());
     let everywhere = || {
         let is_busy = |run: &&Run| !run.is_over && run.accepted > 100;
@@ -70,7 +68,7 @@ pub(crate) fn during(world: &World, unordered: Option<&str>, change: impl FnOnce
             let accepted = lock(state).accepted();
             lock(state).checkpoint(&accepted);
             println!("       {} messages of {} publishers", accepted.iter().sum::<u64>(), accepted.len());
-            wait::until("the last messages", || check(&lock(state).runs, unordered))
+            wait::until("the last messages", || check(&lock(state).runs))
         });
         lock(state).is_stopping = true;
         threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| anyhow!("a panic"))?).and(result)
@@ -104,14 +102,13 @@ fn keep_running(world: &World, pod: &'static str, state: &Mutex<State>) -> Resul
             Ok(if new.is_some() || lock(state).is_stopping { Poll::Ready(new) } else { Poll::Pending(pod.to_owned()) })
         })?;
         let Some(next) = next else { return Ok(()) };
-        run(world, pod, &next, state)?;
+        run(world, pod, &next.uid, state)?;
         previous = next.uid;
     }
 }
 
-fn run(world: &World, pod: &'static str, Pod { uid, image, .. }: &Pod, state: &Mutex<State>) -> Result<()> {
+fn run(world: &World, pod: &'static str, uid: &str, state: &Mutex<State>) -> Result<()> {
     let output = world.cluster.folder().join(uid);
-    let image = image.clone();
     let errors = output.with_extension("errors");
     let mut subscribe = world.exec(APPS, pod, &["sub", TOPIC]);
     subscribe.stdin(Stdio::null()).stdout(fs::File::create(&output)?).stderr(fs::File::create(&errors)?);
@@ -120,7 +117,7 @@ fn run(world: &World, pod: &'static str, Pod { uid, image, .. }: &Pod, state: &M
     let index = {
         let mut state = lock(state);
         let from = state.accepted();
-        state.runs.push(Run { pod, image, is_over: false, accepted: 0, output, from, until: Vec::new() });
+        state.runs.push(Run { pod, is_over: false, accepted: 0, output, from, until: Vec::new() });
         state.runs.len() - 1
     };
     let mut publish = world.exec(APPS, pod, &["pub", TOPIC, "--lines"]);
@@ -148,7 +145,7 @@ fn stop(mut child: Child) -> Result<()> {
 }
 
 /// Pending while a subscriber that runs lacks the last messages.
-fn check(runs: &[Run], unordered: Option<&str>) -> Result<Poll<()>> {
+fn check(runs: &[Run]) -> Result<Poll<()>> {
     let mut faults = Vec::new();
     let mut pending = None;
     for (index, run) in runs.iter().enumerate() {
@@ -159,13 +156,8 @@ fn check(runs: &[Run], unordered: Option<&str>) -> Result<Poll<()>> {
         }
         for (publisher, source) in runs.iter().enumerate() {
             let who = format!("run {index} in {} from run {publisher} in {}", run.pod, source.pod);
-            let mut numbers = received.remove(&publisher).unwrap_or_default();
-            let mut last = run.until.get(publisher).copied();
-            if unordered.is_some_and(|tag| run.image.ends_with(tag)) {
-                numbers.sort_unstable();
-            } else {
-                last = last.max(numbers.last().copied());
-            }
+            let numbers = received.remove(&publisher).unwrap_or_default();
+            let last = run.until.get(publisher).copied().max(numbers.last().copied());
             let wrong = numbers.windows(2).find(|pair| pair[1] <= pair[0]);
             faults.extend(wrong.map(|pair| format!("{who}: repeated or reordered: {pair:?}")));
             // One more may have been under way when the subscriber began.

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 const IMAGE: &str = "localhost/value-writer:1";
 const PROGRAM: &str = "value-writer";
-/// The example mesh of every release lets applications write under this prefix.
+/// The example mesh lets applications write under this prefix.
 const PREFIX: &str = "flags";
 /// A writer never touches a key again after so many steps.
 const LAG: u64 = 5;

@@ -1,4 +1,5 @@
-//! What people have from earlier releases works with today's programs. Its files are in `tests/fixtures/releases`.
+//! Today's programs work with the commands and clients of the previous release, and open what any release has stored.
+//! The recordings are in `tests/fixtures/releases`.
 
 mod events;
 mod object_files;
@@ -27,10 +28,10 @@ use overlay_protocol::time::{Millis, Time};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::Mesh;
 use overlay_tests::oap::{Client, LocalClient};
-use overlay_tests::programs::{ensure_same_members, recorded, recorded_as_of, releases};
+use overlay_tests::programs::{ensure_same_members, of_previous_release, recorded};
 use overlay_tests::trust::NODE;
 use overlay_tests::wait::{self, DEADLINE, Poll};
-use overlay_tests::{http, profile, programs};
+use overlay_tests::{http, objects, profile, programs};
 use overlay_transport::kms::Keys;
 use serde_json::{Value, json};
 
@@ -98,65 +99,87 @@ fn certificates_and_tokens_are_accepted() -> Result<()> {
     Ok(())
 }
 
-/// Every line of `commands`, beside a mesh.
+/// Each gets a new lifetime and signature, and keeps the form of its claims.
 #[test]
-#[ignore = "takes long: tests/run releases"]
-fn command_lines_succeed() -> Result<()> {
-    for release in releases()? {
-        let manifest = recorded_as_of(&release, "manifests/example.yaml")?;
-        let mesh = Mesh::start_file(&manifest)?;
-        let daemons = mesh.ready()?;
-        let daemon = &daemons[0];
-        let programs = programs::built("overlay-daemon")?;
-        let path = format!("{}:{}", programs.with_file_name("").display(), std::env::var("PATH")?);
-        for line in fs::read_to_string(release.join("commands"))?.lines().filter(|line| !line.starts_with('#')) {
-            let mut shell = Command::new("bash");
-            shell.args(["-euo", "pipefail", "-c", line]).current_dir(mesh.folder()).env("PATH", &path);
-            shell.env("XDG_RUNTIME_DIR", mesh.folder()).env("SOCKET", &daemon.socket).env("MANIFEST", &manifest);
-            run(&mut shell).with_context(|| format!("{}: {line}", release.display()))?;
-        }
-        outputs_have_all_members(&release, &mesh, &daemon.socket)?;
-        status_has_all_members(&release, daemons.iter().map(|daemon| daemon.socket.as_path()))?;
-        let metrics = daemon.metrics()?;
-        for name in fs::read_to_string(recorded_as_of(&release, "metrics")?)?.lines() {
-            ensure!(metrics.contains(&format!("# TYPE {name} ")), "{}: no metric {name}", release.display());
-        }
+fn commands_work_with_stored_tokens() -> Result<()> {
+    let daemon = Daemon::start(profile::primary(), |_| {})?;
+    let file = daemon.folder().join("stored-token");
+    let install = |stored: &Path| anyhow::Ok(fs::write(&file, renewed(&daemon, &fs::read(stored)?.into())?)?);
+    let with_token =
+        |arguments: &[&str]| run(objects::command(&daemon.socket(), arguments)?.arg("--token-file").arg(&file));
+    for stored in recorded("token")? {
+        install(&stored)?;
+        let place = stored.display().to_string();
+        run(Command::new(programs::built("overlay-daemon")?).args(["token", "inspect"]).arg(&file))
+            .context(place.clone())?;
+        with_token(&["pub", "news", "hello"]).context(place.clone())?;
+        with_token(&["sub", "news", "--since", "10m", "--count", "1"]).context(place.clone())?;
+        with_token(&["status"]).context(place)?;
+    }
+
+    // This token may only publish on `log.*`.
+    install(&programs::release("0.11.0").join("token-version-1"))?;
+    with_token(&["pub", "log.a", "hello"])?;
+    for forbidden in [&["pub", "news", "hello"][..], &["sub", "log.a", "--timeout", "1s"], &["status"]] {
+        ensure!(with_token(forbidden).is_err(), "the token allows {forbidden:?}");
     }
     Ok(())
 }
 
-fn outputs_have_all_members(release: &Path, mesh: &Mesh, socket: &Path) -> Result<()> {
+/// Every line of `commands`, beside a mesh.
+#[test]
+#[ignore = "takes long: tests/run releases"]
+fn command_lines_succeed() -> Result<()> {
+    let manifest = of_previous_release("manifests/example.yaml");
+    let mesh = Mesh::start_file(&manifest)?;
+    let daemons = mesh.ready()?;
+    let daemon = &daemons[0];
+    let programs = programs::built("overlay-daemon")?;
+    let path = format!("{}:{}", programs.with_file_name("").display(), std::env::var("PATH")?);
+    for line in fs::read_to_string(of_previous_release("commands"))?.lines().filter(|line| !line.starts_with('#')) {
+        let mut shell = Command::new("bash");
+        shell.args(["-euo", "pipefail", "-c", line]).current_dir(mesh.folder()).env("PATH", &path);
+        shell.env("XDG_RUNTIME_DIR", mesh.folder()).env("SOCKET", &daemon.socket).env("MANIFEST", &manifest);
+        run(&mut shell).context(line.to_owned())?;
+    }
+    outputs_have_all_members(&mesh, &daemon.socket)?;
+    status_has_all_members(daemons.iter().map(|daemon| daemon.socket.as_path()))?;
+    let metrics = daemon.metrics()?;
+    for name in fs::read_to_string(of_previous_release("metrics"))?.lines() {
+        ensure!(metrics.contains(&format!("# TYPE {name} ")), "no metric {name}");
+    }
+    Ok(())
+}
+
+fn outputs_have_all_members(mesh: &Mesh, socket: &Path) -> Result<()> {
     let daemon = || Ok::<_, anyhow::Error>(Command::new(programs::built("overlay-daemon")?));
     run(daemon()?.args(["pub", "outputs", "hello", "--socket"]).arg(socket))?;
     let subscribe = ["sub", "outputs", "--since", "10m", "--count", "1", "--output", "json", "--socket"];
     let received = run(daemon()?.args(subscribe).arg(socket).current_dir(mesh.folder()))?;
     // A history that is shorter than asked for is reported first.
     let received = received.lines().last().context("nothing received")?.to_owned();
-    ensure_same_members(&recorded_as_of(release, "sub.json")?, &serde_json::from_str(&received)?)?;
-    let members = release.join("members.json");
-    if members.exists() {
-        wait::until("the view of a mesh whose links are measured", || {
-            let view = run(daemon()?.args(["members", "--output", "json", "--socket"]).arg(socket))?;
-            Ok(match ensure_same_members(&members, &serde_json::from_str(&view)?) {
-                Ok(()) => Poll::Ready(()),
-                Err(error) => Poll::Pending(error.to_string()),
-            })
-        })?;
-    }
-    let local = release.join("local.json");
-    if local.exists() { ensure_same_members(&local, &mesh.event("ready")?) } else { Ok(()) }
+    ensure_same_members(&of_previous_release("sub.json"), &serde_json::from_str(&received)?)?;
+    let members = of_previous_release("members.json");
+    wait::until("the view of a mesh whose links are measured", || {
+        let view = run(daemon()?.args(["members", "--output", "json", "--socket"]).arg(socket))?;
+        Ok(match ensure_same_members(&members, &serde_json::from_str(&view)?) {
+            Ok(()) => Poll::Ready(()),
+            Err(error) => Poll::Pending(error.to_string()),
+        })
+    })?;
+    ensure_same_members(&of_previous_release("local.json"), &mesh.event("ready")?)
 }
 
 /// Only an accepted session has an address, and either end of a link may have dialed. So this asks a daemon that has
 /// accepted a peer.
-fn status_has_all_members<'a>(release: &Path, sockets: impl Iterator<Item = &'a Path>) -> Result<()> {
+fn status_has_all_members<'a>(sockets: impl Iterator<Item = &'a Path>) -> Result<()> {
     for socket in sockets {
         let mut command = Command::new(programs::built("overlay-daemon")?);
         let printed = run(command.args(["status", "--output", "json", "--socket"]).arg(socket))?;
         let status: Value = serde_json::from_str(&printed)?;
         let sessions = status["sessions"].as_array().context("the status has no sessions")?;
         if sessions.iter().any(|session| session["kind"] == "peer" && session["direction"] == "in") {
-            return ensure_same_members(&recorded_as_of(release, "status.json")?, &status);
+            return ensure_same_members(&of_previous_release("status.json"), &status);
         }
     }
     bail!("no daemon has accepted a peer")
@@ -173,7 +196,7 @@ fn frames(file: &Path) -> Result<Vec<Frame>> {
     Ok(frames)
 }
 
-/// A session that sends what a release's client sent.
+/// A session that sends what the previous release's client sent.
 struct Replay {
     client: LocalClient,
     sent: std::vec::IntoIter<Frame>,
@@ -227,39 +250,37 @@ fn an_id_that_begins_like_json_is_binary() {
     assert_eq!(binary_len, 32);
 }
 
-/// Clients of their own send and read the frames of their release's protocol.
+/// Clients of their own send and read the frames of the previous release.
 #[test]
 fn recorded_clients_publish_and_subscribe() -> Result<()> {
-    for release in releases()? {
-        let of = |name: &str| release.join("frames").join(name);
-        let daemon = Daemon::start(profile::primary(), |_| {})?;
-        let mut subscriber = Replay::start(&daemon, &of("sub.sent"))?;
-        let mut publisher = Replay::start(&daemon, &of("pub.sent"))?;
-        for expected in &frames(&of("pub.received"))?[..3] {
-            if expected.code == 200 && expected.payload.len() == 32 {
-                // The subscription is active before the message is sent.
-                subscriber.step(&daemon)?;
-                subscriber.step(&daemon)?;
-            }
-            let answer = publisher.step(&daemon)?;
-            ensure!(outline(&answer) == outline(expected), "{}: {answer:?}, not {expected:?}", release.display());
-            // The id of a message is that of its event too. Only the first release's clients had no publisher of their own.
-            let is_id = expected.payload.len() == 32 && !release.ends_with("0.1.0+6432908");
-            ensure!(!is_id || answer.payload == expected.payload, "{}: the id has changed", release.display());
+    let of = |name: &str| of_previous_release("frames").join(name);
+    let daemon = Daemon::start(profile::primary(), |_| {})?;
+    let mut subscriber = Replay::start(&daemon, &of("sub.sent"))?;
+    let mut publisher = Replay::start(&daemon, &of("pub.sent"))?;
+    for expected in &frames(&of("pub.received"))?[..3] {
+        if expected.code == 200 && expected.payload.len() == 32 {
+            // The subscription is active before the message is sent.
+            subscriber.step(&daemon)?;
+            subscriber.step(&daemon)?;
         }
-        let received = frames(&of("sub.received"))?;
-        let expected = received.iter().find(|frame| frame.flags.has(Flags::EVENT)).context("no event")?;
-        let event = subscriber.receive()?;
-        ensure!(outline(&event) == outline(expected), "{event:?}, not {expected:?}");
-        // Kind and topic, then size, hash and payload. What is between them depends on daemon, publisher and time.
-        let topic = expected.payload.windows(5).position(|part| part == b"\x04news").context("no topic")? + 5;
-        let end = |frame: &Frame| frame.payload[frame.payload.len() - (4 + 32 + 17)..].to_vec();
-        let is_same = event.payload[0] == expected.payload[0]
-            && event.payload[topic - 5..topic] == expected.payload[topic - 5..topic]
-            && end(&event) == end(expected);
-        ensure!(is_same, "{}: {event:?}, not {expected:?}", release.display());
-        ensure!(http::get(daemon.admin, "/healthz")?.status == 200);
+        let answer = publisher.step(&daemon)?;
+        ensure!(outline(&answer) == outline(expected), "{answer:?}, not {expected:?}");
+        // The id of a message is that of its event too.
+        let is_id = expected.payload.len() == 32;
+        ensure!(!is_id || answer.payload == expected.payload, "the id has changed");
     }
+    let received = frames(&of("sub.received"))?;
+    let expected = received.iter().find(|frame| frame.flags.has(Flags::EVENT)).context("no event")?;
+    let event = subscriber.receive()?;
+    ensure!(outline(&event) == outline(expected), "{event:?}, not {expected:?}");
+    // Kind and topic, then size, hash and payload. What is between them depends on daemon, publisher and time.
+    let topic = expected.payload.windows(5).position(|part| part == b"\x04news").context("no topic")? + 5;
+    let end = |frame: &Frame| frame.payload[frame.payload.len() - (4 + 32 + 17)..].to_vec();
+    let is_same = event.payload[0] == expected.payload[0]
+        && event.payload[topic - 5..topic] == expected.payload[topic - 5..topic]
+        && end(&event) == end(expected);
+    ensure!(is_same, "{event:?}, not {expected:?}");
+    ensure!(http::get(daemon.admin, "/healthz")?.status == 200);
     Ok(())
 }
 
@@ -285,15 +306,5 @@ fn the_allocator_has_its_settings() -> Result<()> {
     for setting in ["narenas:1", "tcache_max:4096", "dirty_decay_ms:5000", "thp:never"] {
         ensure!(report.contains(&format!("Set conf value: {setting}")), "{report}");
     }
-    Ok(())
-}
-
-/// The operator recognizes a daemon of the first release by the hash that it reports: that of its own encoding.
-#[test]
-fn the_hash_of_the_first_release_is_known() -> Result<()> {
-    let text = fs::read_to_string(programs::repository().join("tests/fixtures/releases/0.1.0+6432908/overlay.toml"))?;
-    let config = overlay_protocol::config::parse_daemon(&text).ok().context("not valid")?;
-    let digest = overlay_protocol::message::MessageId(overlay_protocol::message::digest(text.as_bytes()));
-    assert_eq!(config.first_release_hash()?, digest.to_string()[..16]);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Requests about values get the answers and events that they got in their release.
+//! Requests about values get the answers and events that they got in the previous release.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use overlay_tests::local_mesh::Mesh;
-use overlay_tests::programs::recorded;
+use overlay_tests::programs::of_previous_release;
 use overlay_tests::wait::DEADLINE;
 use serde_json::Value;
 use ureq::Agent;
@@ -38,34 +38,28 @@ const VARYING_MEMBERS: [&str; 5] = ["detail", "expires", "remembers_since", "unk
 
 #[test]
 fn requests_about_values_get_the_same_answers_and_events() -> Result<()> {
-    for file in recorded("values/http.json")? {
-        let mesh = Mesh::start_file(&file.with_file_name("mesh.yaml"))?;
-        let sidecar = &mesh.event("ready")?["sidecars"][0];
-        let url = sidecar["url"].as_str().context("no url")?;
-        let token = fs::read_to_string(sidecar["token_file"].as_str().context("no token file")?)?;
-        let config = Agent::config_builder().proxy(None).http_status_as_error(false);
-        let agent: Agent = config.timeout_global(Some(DEADLINE)).build().into();
+    let file = of_previous_release("values/http.json");
+    let mesh = Mesh::start_file(&file.with_file_name("mesh.yaml"))?;
+    let sidecar = &mesh.event("ready")?["sidecars"][0];
+    let url = sidecar["url"].as_str().context("no url")?;
+    let token = fs::read_to_string(sidecar["token_file"].as_str().context("no token file")?)?;
+    let config = Agent::config_builder().proxy(None).http_status_as_error(false);
+    let agent: Agent = config.timeout_global(Some(DEADLINE)).build().into();
 
-        let exchanges: Vec<Exchange> = serde_json::from_slice(&fs::read(&file)?)?;
-        ensure!(exchanges.len() >= 26, "{}", file.display());
-        for Exchange { method, path, headers, body_base64, answer } in exchanges {
-            let mut request = Request::builder().method(method.as_str()).uri(format!("{url}{path}"));
-            request = request.header("authorization", format!("Bearer {}", token.trim()));
-            for (name, value) in headers {
-                request = request.header(name, value);
-            }
-            let mut response = agent.run(request.body(STANDARD.decode(body_base64)?)?)?;
-            let body = response.body_mut().read_to_string()?;
-            let place = format!("{}: {method} {path}", file.display());
-            ensure!(
-                response.status() == answer.status,
-                "{place}: {}, not {}: {body}",
-                response.status(),
-                answer.status
-            );
-            ensure_same_headers(&answer.headers, response.headers()).context(place.clone())?;
-            ensure_same_lines(&answer.body, &body).context(place)?;
+    let exchanges: Vec<Exchange> = serde_json::from_slice(&fs::read(&file)?)?;
+    ensure!(exchanges.len() >= 26, "{}", file.display());
+    for Exchange { method, path, headers, body_base64, answer } in exchanges {
+        let mut request = Request::builder().method(method.as_str()).uri(format!("{url}{path}"));
+        request = request.header("authorization", format!("Bearer {}", token.trim()));
+        for (name, value) in headers {
+            request = request.header(name, value);
         }
+        let mut response = agent.run(request.body(STANDARD.decode(body_base64)?)?)?;
+        let body = response.body_mut().read_to_string()?;
+        let place = format!("{method} {path}");
+        ensure!(response.status() == answer.status, "{place}: {}, not {}: {body}", response.status(), answer.status);
+        ensure_same_headers(&answer.headers, response.headers()).context(place.clone())?;
+        ensure_same_lines(&answer.body, &body).context(place)?;
     }
     Ok(())
 }
@@ -73,8 +67,7 @@ fn requests_about_values_get_the_same_answers_and_events() -> Result<()> {
 fn ensure_same_headers(before: &BTreeMap<String, String>, today: &HeaderMap) -> Result<()> {
     for (name, value) in before.iter().filter(|(name, _)| !INCIDENTAL_HEADERS.contains(&name.as_str())) {
         let found = today.get(name).with_context(|| format!("the header {name} is missing"))?.to_str()?;
-        let has_added_charset = name == "content-type" && found.strip_suffix("; charset=utf-8") == Some(value);
-        let is_same = found == value || has_added_charset || VARYING_HEADERS.contains(&name.as_str());
+        let is_same = found == value || VARYING_HEADERS.contains(&name.as_str());
         ensure!(is_same, "the header {name} was {value}, and is {found}");
     }
     Ok(())

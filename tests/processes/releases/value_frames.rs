@@ -1,5 +1,5 @@
-//! The sessions of a release's `value` commands: today's daemon answers their client, and today's client works with
-//! their daemon.
+//! The sessions of the previous release's `value` commands: today's daemon answers their client, and today's client
+//! works with their daemon.
 
 use std::fs;
 use std::io::Write;
@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use overlay_protocol::frame::{AppProto, Flags, Frame};
 use overlay_tests::local_mesh::{Mesh, runtime_folder};
 use overlay_tests::oap::{Client, LocalClient};
-use overlay_tests::programs::{self, recorded};
+use overlay_tests::programs::{self, of_previous_release};
 use overlay_tests::wait::{self, DEADLINE, Poll};
 use serde_json::Value;
 
@@ -74,36 +74,35 @@ fn next_about_values(client: &mut LocalClient) -> Result<Frame> {
 
 #[test]
 fn recorded_clients_write_read_and_watch_values() -> Result<()> {
-    for file in recorded("values/commands.json")? {
-        let mesh = Mesh::start_file(&file.with_file_name("mesh.yaml"))?;
-        let daemon = mesh.ready()?.swap_remove(0);
-        for session in Session::all(&file)? {
-            let (sent, received) = session.recordings(&file)?;
-            let mut client = connect(&daemon.socket)?;
-            client.send(&sent.hello)?;
-            ensure!(client.receive_code()? == 200);
-            let mut requests = sent.stream;
-            requests[0].cap = daemon.token()?;
-            let is_write = matches!(operation(&requests[0])?["op"].as_str(), Some("write" | "commit"));
-            let mut today = Answers::default();
-            for mut request in requests {
-                if request.payload.starts_with(INSIST) {
-                    let mut offer = next_about_values(&mut client)?;
-                    today.add(&offer, is_write)?;
-                    request.payload = [INSIST, &take(&mut offer.payload, 8)?].concat().into();
-                }
-                client.send(&request)?;
+    let file = of_previous_release("values/commands.json");
+    let mesh = Mesh::start_file(&file.with_file_name("mesh.yaml"))?;
+    let daemon = mesh.ready()?.swap_remove(0);
+    for session in Session::all(&file)? {
+        let (sent, received) = session.recordings(&file)?;
+        let mut client = connect(&daemon.socket)?;
+        client.send(&sent.hello)?;
+        ensure!(client.receive_code()? == 200);
+        let mut requests = sent.stream;
+        requests[0].cap = daemon.token()?;
+        let is_write = operation(&requests[0])?["op"] == "commit";
+        let mut today = Answers::default();
+        for mut request in requests {
+            if request.payload.starts_with(INSIST) {
+                let mut offer = next_about_values(&mut client)?;
+                today.add(&offer, is_write)?;
+                request.payload = [INSIST, &take(&mut offer.payload, 8)?].concat().into();
             }
-
-            let mut before = Answers::default();
-            for frame in &received.stream {
-                before.add(frame, is_write)?;
-            }
-            while !today.is_finished {
-                today.add(&next_about_values(&mut client)?, is_write).context(session.name.clone())?;
-            }
-            ensure!(today == before, "{}: {}: {today:?}, not {before:?}", file.display(), session.name);
+            client.send(&request)?;
         }
+
+        let mut before = Answers::default();
+        for frame in &received.stream {
+            before.add(frame, is_write)?;
+        }
+        while !today.is_finished {
+            today.add(&next_about_values(&mut client)?, is_write).context(session.name.clone())?;
+        }
+        ensure!(today == before, "{}: {today:?}, not {before:?}", session.name);
     }
     Ok(())
 }
@@ -123,8 +122,8 @@ fn operation(start: &Frame) -> Result<Value> {
     Ok(operation)
 }
 
-/// What the answers on one stream say, without times and versions. They are read here by the layout of records 4 and
-/// 5, and not by today's code.
+/// What the answers on one stream say, without times and versions. They are read here by their documented layout, and
+/// not by today's code.
 #[derive(Debug, Default, PartialEq)]
 struct Answers {
     code: u16,
@@ -194,29 +193,28 @@ fn take(from: &mut Bytes, length: usize) -> Result<Bytes> {
 
 #[test]
 fn commands_about_values_work_with_recorded_daemons() -> Result<()> {
-    for file in recorded("values/commands.json")? {
-        let folder = runtime_folder()?;
-        let socket = folder.path().join("recorded.sock");
-        let listener = UnixListener::bind(&socket)?;
-        listener.set_nonblocking(true)?;
-        for session in Session::all(&file)? {
-            let place = format!("{}: {}", file.display(), session.name);
-            let mut command = Command::new(programs::built("overlay-daemon")?);
-            command.arg("value").args(&session.arguments).args(["--timeout", "2m", "--socket"]).arg(&socket);
-            command.arg("--token-file").arg(file.with_file_name("../token"));
-            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-            child.stdin.take().context("no input")?.write_all(session.stdin.as_bytes())?;
+    let file = of_previous_release("values/commands.json");
+    let folder = runtime_folder()?;
+    let socket = folder.path().join("recorded.sock");
+    let listener = UnixListener::bind(&socket)?;
+    listener.set_nonblocking(true)?;
+    for session in Session::all(&file)? {
+        let place = session.name.clone();
+        let mut command = Command::new(programs::built("overlay-daemon")?);
+        command.arg("value").args(&session.arguments).args(["--timeout", "2m", "--socket"]).arg(&socket);
+        command.arg("--token-file").arg(of_previous_release("token"));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        child.stdin.take().context("no input")?.write_all(session.stdin.as_bytes())?;
 
-            let (sent, received) = session.recordings(&file)?;
-            let connection = play_daemon(&listener, &sent, &received);
-            if connection.is_err() {
-                child.kill()?;
-            }
-            let output = child.wait_with_output()?;
-            connection.context(place.clone())?;
-            ensure!(output.status.code() == Some(session.code), "{place}: {}", output.status);
-            ensure_same_lines(&session.stdout, &String::from_utf8(output.stdout)?).context(place)?;
+        let (sent, received) = session.recordings(&file)?;
+        let connection = play_daemon(&listener, &sent, &received);
+        if connection.is_err() {
+            child.kill()?;
         }
+        let output = child.wait_with_output()?;
+        connection.context(place.clone())?;
+        ensure!(output.status.code() == Some(session.code), "{place}: {}", output.status);
+        ensure_same_lines(&session.stdout, &String::from_utf8(output.stdout)?).context(place)?;
     }
     Ok(())
 }

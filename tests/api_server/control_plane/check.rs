@@ -23,9 +23,7 @@ pub(crate) fn finds(kubeconfig: &Path, arguments: &[&str], expected: &str) -> Re
         };
         // Only a report with an error has every member.
         if !output.status.success() {
-            programs::recorded("check.json")?
-                .iter()
-                .try_for_each(|file| programs::ensure_same_members(file, &report))?;
+            programs::ensure_same_members(&programs::of_previous_release("check.json"), &report)?;
         }
         let is_found = report["findings"].as_array().into_iter().flatten().any(|one| line(one).starts_with(expected));
         Ok(if is_found { Poll::Ready(output.status.success()) } else { Poll::Pending(report.to_string()) })

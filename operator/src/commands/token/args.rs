@@ -1,5 +1,6 @@
 //! Command line of `overlay-operator token`.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,21 +12,6 @@ use crate::k8s::cluster::ClusterArgs;
 
 /// The longest lifetime of a token.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// An action of `--actions`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum ActionName {
-    /// Publish on the topics
-    Publish,
-    /// Subscribe to the topics
-    Subscribe,
-    /// Read objects
-    Get,
-    /// Store and remove objects
-    Put,
-    /// Read the daemon's state. Only on its Unix socket
-    Admin,
-}
 
 /// Create capability tokens
 #[derive(Clone, Debug, clap::Args)]
@@ -98,7 +84,7 @@ Exit codes: 0 success, 1 error, 2 wrong arguments.";
 /// Arguments of `overlay-operator token create`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("source").required(true).args(["file", "key"])))]
-#[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "objects", "read", "write", "admin", "topics"])))]
+#[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "objects", "read", "write", "admin"])))]
 #[command(group(clap::ArgGroup::new("cluster").multiple(true).args(["kubeconfig", "context"]).requires("namespace").conflicts_with("key")))]
 pub struct CreateArgs {
     /// Manifest of the OverlayNode: a file, a directory, or - for standard input
@@ -119,8 +105,7 @@ pub struct CreateArgs {
     /// Topics to which the holder may subscribe: exact, or a prefix followed by *
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", value_parser = TopicFilter::from_input)]
     pub subscribe: Vec<TopicFilter>,
-    /// What the holder may do with objects (stored blobs). The action put also allows removing them. Daemons of version
-    /// 0.1 reject such a token
+    /// What the holder may do with objects (stored blobs). The action put also allows removing them
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…")]
     pub objects: Vec<api::ObjectAction>,
     /// Keys of values that the holder may read and watch: exact, or a prefix followed by *. At most 64
@@ -132,26 +117,20 @@ pub struct CreateArgs {
     /// Allow reading the daemon's state, for 'overlay-daemon status'. Only on its Unix socket
     #[arg(long, conflicts_with_all = ["client", "principal"])]
     pub admin: bool,
-    /// For clients that know only version 1 of the protocol: the topics on which --actions are allowed. Each is exact,
-    /// or a prefix followed by *
-    #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", requires = "actions",
-          conflicts_with_all = ["publish", "subscribe", "objects", "read", "write", "admin"])]
-    pub topics: Vec<TopicFilter>,
-    /// What the token allows on --topics
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…", requires = "topics")]
-    pub actions: Vec<ActionName>,
+    /// Refused, with a message that names the replacement
+    #[arg(long, alias = "actions", hide = true, value_parser = refuse_topics)]
+    pub topics: Option<Infallible>,
     /// Lifetime, such as 30m or 24h. At most 8760h
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = lifetime)]
     pub ttl: Duration,
     /// Tenants that the token allows, from spec.auth.tenants
     #[arg(long, value_delimiter = ',', default_value = "0", value_name = "TENANT,…")]
     pub tenant: Vec<TenantId>,
-    /// Only this client, from spec.auth.clients, can use the token. With --topics, you may name any client of the
-    /// namespace [default: every client on a daemon's Unix socket]
+    /// Only this client, from spec.auth.clients, can use the token [default: every client on a daemon's Unix socket]
     #[arg(long, value_name = "NAME", conflicts_with = "principal")]
     pub client: Option<String>,
     /// The token is for applications that use HTTP, through a sidecar of the OverlayNode
-    #[arg(long, conflicts_with_all = ["client", "principal", "admin", "key", "topics"])]
+    #[arg(long, conflicts_with_all = ["client", "principal", "admin", "key"])]
     pub sidecar: bool,
     /// Only certificates with this SPIFFE ID, or one below it, can use the token
     #[arg(long, value_name = "SPIFFE-ID", visible_alias = "holder")]
@@ -165,6 +144,11 @@ pub struct CreateArgs {
     pub trust_domain: String,
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
+}
+
+fn refuse_topics(_: &str) -> Result<Infallible, &'static str> {
+    Err("--topics and --actions no longer exist: pass the topics to --publish and --subscribe, and use --objects and \
+         --admin for the other actions. For a client that spec.auth.clients does not list, pass --principal")
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {

@@ -6,7 +6,6 @@
 mod args;
 mod error;
 mod keys;
-mod version1;
 
 use std::io;
 use std::path::Path;
@@ -120,7 +119,6 @@ fn subject(args: &CreateArgs, mesh: &SpiffeId) -> Result<String, TokenError> {
             .map_err(|error| option("--sidecar", error)),
         (None, None) => Ok(LOCAL_SUBJECT.to_owned()),
         (None, Some(id)) => Ok(id.to_string()),
-        (Some(name), _) if !args.topics.is_empty() => version1::client_identity(mesh, name).map(Into::into),
         (Some(name), _) => match names::client_identity(mesh, name) {
             Ok(id) => Ok(id.into()),
             Err(error) => Err(option("--client", format!("{name}: {error}"))),
@@ -129,12 +127,8 @@ fn subject(args: &CreateArgs, mesh: &SpiffeId) -> Result<String, TokenError> {
 }
 
 fn check_counts(args: &CreateArgs) -> Result<(), TokenError> {
-    let counts = [
-        ("--publish", args.publish.len()),
-        ("--subscribe", args.subscribe.len()),
-        ("--topics", args.topics.len()),
-        ("--tenant", args.tenant.len()),
-    ];
+    let counts =
+        [("--publish", args.publish.len()), ("--subscribe", args.subscribe.len()), ("--tenant", args.tenant.len())];
     for (name, count) in counts {
         if count > MAX_CLAIM_ENTRIES {
             return Err(option(name, format!("has {count} entries, but a token holds at most {MAX_CLAIM_ENTRIES}")));
@@ -147,7 +141,7 @@ fn check_counts(args: &CreateArgs) -> Result<(), TokenError> {
 fn check(args: &CreateArgs, node: &OverlayNode) -> Result<(), TokenError> {
     let id = || names::mesh_id(node);
     let clients: Vec<&str> = node.spec.auth.clients.iter().map(|client| client.name.as_str()).collect();
-    if let Some(name) = args.client.as_deref().filter(|name| args.topics.is_empty() && !clients.contains(name)) {
+    if let Some(name) = args.client.as_deref().filter(|name| !clients.contains(name)) {
         let advice = match &clients[..] {
             _ if name == names::SIDECAR_CLIENT => "for applications that use HTTP, pass --sidecar instead".to_owned(),
             [] => "it has no clients yet, so add this one there".to_owned(),
@@ -193,22 +187,13 @@ fn sign(
         nbf: seconds(now),
         exp: seconds(now + args.ttl),
     };
-    let token = match args.topics.is_empty() {
-        true => token_root.mint(&claims)?,
-        false => token_root.mint(&version1::claims(args, claims)?)?,
-    };
+    let token = token_root.mint(&claims)?;
     if token.len() > MAX_TOKEN_BYTES {
         let length = token.len();
         let message = format!(
             "the token would have {length} bytes, at most {MAX_TOKEN_BYTES} are allowed: use fewer topics or a prefix"
         );
-        let longest = if !args.topics.is_empty() {
-            "--topics"
-        } else if args.publish.len() > args.subscribe.len() {
-            "--publish"
-        } else {
-            "--subscribe"
-        };
+        let longest = if args.publish.len() > args.subscribe.len() { "--publish" } else { "--subscribe" };
         return Err(option(longest, message));
     }
     Ok(token)

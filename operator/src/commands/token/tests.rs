@@ -148,30 +148,11 @@ async fn a_token_can_be_signed_with_a_key_of_ones_own() {
     }
 }
 
-/// The options of the first release create the tokens of the first release.
 #[test]
-fn topics_and_actions_create_a_token_of_version_1() {
-    let create = |line: &[&str]| {
-        let args = parse(&[&["--file", "m.yaml", "--topics", "news,orders.>"], line].concat())?;
-        let token_root = TokenRoot::generate().unwrap();
-        check(&args, &node()).map_err(|error| error.to_string())?;
-        let token = sign(&args, &token_root, ID.parse().unwrap(), UNIX_EPOCH).map_err(|error| error.to_string())?;
-        Ok::<_, String>(token_root.verify_version(&token).unwrap())
-    };
-    let token = create(&["--actions", "publish"]).unwrap();
-    assert_eq!((token.version, token.claims.sub.as_str()), (1, "local"));
-    assert_eq!(token.claims.publish, ["news", "orders.>"].map(|topics| topics.parse().unwrap()));
-    assert!(token.claims.subscribe.is_empty());
-    let of = |line: &[&str]| create(&[&["--actions", "subscribe"], line].concat()).unwrap().claims.sub;
-    assert_eq!(of(&["--client", "anyone"]), "spiffe://example.org/ns/edge/client/anyone");
-    assert_eq!(of(&["--holder", ID]), ID);
-    for (line, part) in [
-        (&[][..], "--actions"),
-        (&["--actions", "publish", "--publish", "a"], "--publish"),
-        (&["--actions", "admin", "--client", "c"], "--actions: admin is only possible on the Unix socket"),
-    ] {
-        let error = create(line).unwrap_err();
-        assert!(error.contains(part), "{line:?}: {error}");
+fn topics_and_actions_are_refused_with_their_replacement() {
+    for line in [["--topics", "news", "--actions", "publish"], ["--actions", "publish", "--publish", "news"]] {
+        let error = parse(&[&["--file", "m.yaml"], &line[..]].concat()).unwrap_err();
+        assert!(error.contains("pass the topics to --publish and --subscribe"), "{line:?}: {error}");
     }
 }
 

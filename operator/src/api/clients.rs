@@ -40,8 +40,8 @@ pub struct Sidecar {
     #[schemars(range(min = 1_024, max = 65_535))]
     pub metrics_port: Option<i32>,
     /// How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other
-    /// bytes, which also applies without this field. Text: in data, and all events have the form of version 0.1. A
-    /// change applies to new pods, and does not restart others.
+    /// bytes, which also applies without this field. Text: in data, as any payload that is valid UTF-8, and every message,
+    /// even a CloudEvent, becomes the data of a new event. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
     /// Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing

@@ -11,6 +11,7 @@
 //! | `pod` to `logging` | the sections of the spec |
 //! | `duration`, `size`, `quantity`, `timestamp` | amounts with units, and times |
 //! | `trust`, `file_status`, `availability`, `status` | the status |
+//! | `old_forms` | the statuses that earlier operators have stored |
 //! | `generation` | whether the status is about the latest spec |
 //! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
 //! | `empty_objects` | defaults that let a server-side apply empty an object |
@@ -45,6 +46,7 @@ mod trust;
 mod file_status;
 mod availability;
 mod status;
+mod old_forms;
 mod generation;
 mod null_switches;
 mod empty_objects;
@@ -80,7 +82,7 @@ pub use service::{ClientService, ServiceType};
 pub use size::{InvalidSize, Size};
 pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
-    ApplicationFiles, ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release,
+    ApplicationFiles, ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus,
     SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, ValuesStatus, Versions,
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};

@@ -23,7 +23,7 @@ use super::status::OverlayNodeStatus;
 use super::transports::Transports;
 use super::values::Values;
 
-/// The most replicas that version 0.1 allowed. Larger meshes need later daemons, and have further rules.
+/// A mesh with more replicas has compact peers files, and further rules.
 pub const MAX_SMALL_MESH: u32 = 100;
 
 /// The desired state of the mesh.
@@ -139,7 +139,7 @@ pub struct OverlayNodeSpec {
     #[serde(default = "default_amnesia")]
     pub amnesia: bool,
     /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable.
-    /// Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16,
+    /// Default: 3. Range: 0 to 1000. More than 100 need a `gossip.fanout` of 4 to 16,
     /// and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these
     /// have the objects of the others, except to 0.
     #[serde(default = "default_replicas")]

@@ -58,11 +58,6 @@ pub struct OverlayNodeStatus {
     /// The column STATUS of kubectl get: the reason of Ready, or that of Degraded while both conditions are true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
-    /// The oldest release among the running daemons. The operator writes the daemons' files and tokens in a form that
-    /// this release can read.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<String>")]
-    pub oldest_daemon: Option<Release>,
     /// The operator's version, and the versions of daemons, sidecars and clients that work with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions: Option<Versions>,
@@ -110,9 +105,9 @@ pub struct OverlayNodeStatus {
 #[serde(rename_all = "camelCase", default)]
 pub struct ValuesStatus {
     /// Whether the mesh has values without a source, which is a program or ConfigMap from which they are written again
-    /// after data loss. With daemons of version 0.3, every value counts as having no source.
+    /// after data loss.
     pub has_keys_without_source: bool,
-    /// The time since which the mesh has lost no write to its key-value store. Daemons of version 0.3 don't report it.
+    /// The time since which the mesh has lost no write to its key-value store.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "time")]
     pub remembers_since: Option<Time>,
@@ -204,20 +199,6 @@ impl OverlayNodeStatus {
     }
 }
 
-/// The release of a daemon. The first two have the same version, and are named by their commits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Release {
-    /// Reads only tokens of version 1, and rejects `overlay.clients`.
-    #[serde(rename = "0.1.0+6432908")]
-    First,
-    /// Reads only tokens of version 2, and accepts every client without `overlay.clients`.
-    #[serde(rename = "0.1.0+d5d25a3")]
-    Second,
-    /// Version 0.2 or later.
-    #[serde(rename = ">=0.2.0", other)]
-    Later,
-}
-
 /// The settings in use, whether set in the spec or by default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -268,9 +249,6 @@ pub struct EffectiveLimits {
     pub lane_depth_frames: i64,
     /// Frames of messages and values that a daemon sends to one peer per second.
     pub burst_frames: i64,
-    /// Has no effect. After a rollback, the operator of the first release cannot read a status without it.
-    #[serde(default)]
-    pub max_hops: i64,
     /// Message ids that a daemon remembers.
     pub dedupe_entries: i64,
 }
@@ -404,8 +382,7 @@ pub struct ApplicationFiles {
     pub volume_mounts: Vec<VolumeMount>,
 }
 
-/// The settings of an application's sidecar. They have their own hash, so that a pod counts as outdated if a policy or
-/// `overlay-operator inject` of an earlier version has left them out.
+/// The settings of an application's sidecar. They have their own hash, so that a pod that lacks them counts as outdated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplicationSidecar {
     /// Identifies the version of the sidecar with these settings.

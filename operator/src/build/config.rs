@@ -17,8 +17,6 @@ use crate::api::{
 const MAX_UNAVAILABLE: u32 = 1;
 /// In a larger mesh, the names of the newcomers might not fit into the ConfigMap with all peers files.
 const MAX_GROWING_REPLICAS: u32 = 256;
-/// What `status.effective` says of a setting that has no effect any more.
-const DEFAULT_MAX_HOPS: u32 = 16;
 
 /// Builds `overlay.toml`, which all daemons of the OverlayNode share.
 #[must_use]
@@ -245,7 +243,6 @@ pub fn effective(node: &OverlayNode, image: Option<String>) -> Effective {
             per_peer_requests_per_second: overlay.per_peer_rps.into(),
             lane_depth_frames: gossip.lane_depth_frames.into(),
             burst_frames: gossip.burst_frames.into(),
-            max_hops: node.spec.gossip.max_hops.unwrap_or(DEFAULT_MAX_HOPS).into(),
             dedupe_entries: gossip.dedupe_entries.into(),
         },
     }

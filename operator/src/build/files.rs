@@ -17,7 +17,6 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_protocol::identity::TenantId;
 use serde_json::{Value, json};
 
-use super::image::is_tagged_before;
 use super::names;
 use super::stateful_set::mount;
 use crate::api::{
@@ -138,9 +137,8 @@ pub(super) fn application_files(
     application: &Application,
     sidecar: &SidecarStatus,
 ) -> ApplicationFiles {
-    let image = sidecar.container.image.as_deref().unwrap_or_default();
-    let files = &supported_by(image, &application.files);
-    let takeovers = supported_takeovers(image, takeovers(node, application));
+    let files = &application.files;
+    let takeovers = takeovers(node, application);
     let configured = application.follower_resources.clone().unwrap_or_default();
     let has_chosen_resources = configured.has_cpu_or_memory();
     let mut container = follower(node, files, sidecar);
@@ -196,43 +194,10 @@ fn are_small(files: &[FileMount]) -> bool {
     files.iter().all(|file| file.max_bytes() <= 1 << 20)
 }
 
-/// Returns the items without the fields that the follower of `image` is too old for. It would refuse to start with
-/// them.
-fn supported_by(image: &str, files: &[FileMount]) -> Vec<FileMount> {
-    let mut files = files.to_vec();
-    for file in &mut files {
-        if is_tagged_before(image, 5) {
-            file.keep_previous = None;
-            file.mode = None;
-            file.signal = None;
-        }
-        if is_tagged_before(image, 6)
-            && let Some(signal) = &mut file.signal
-        {
-            signal.assume_handler = false;
-        }
-    }
-    files
-}
-
-/// Reduces the takeovers to those that `image` supports. Version 0.4 takes over no volume, and 0.5 always starts with
-/// the stable version.
-fn supported_takeovers(image: &str, mut takeovers: Vec<Takeover>) -> Vec<Takeover> {
-    if is_tagged_before(image, 5) {
-        return Vec::new();
-    }
-    if is_tagged_before(image, 6) {
-        for takeover in &mut takeovers {
-            takeover.template_list = None;
-        }
-    }
-    takeovers
-}
-
 /// Describes an item for the status, with a hash of the settings that a pod gets only by a restart.
 ///
-/// Fields of later releases are hashed only if they are set. Otherwise running pods would need a restart after an
-/// upgrade.
+/// Running pods carry these hashes, so a further field is hashed only if it is set. Otherwise they would need a restart
+/// after an upgrade.
 fn file_entry(file: &FileMount) -> FileEntry {
     let mut effects = json!([file.key, file.mount_path, file.notify.as_ref().map(Notify::url), file.max_bytes()]);
     if file.keep_previous.is_some() || file.mode.is_some() {
@@ -366,23 +331,5 @@ mod tests {
         let argument = entries_argument(&[file]);
         assert!(!argument.contains('$'), "{argument}");
         assert_eq!(serde_json::from_str::<Value>(&argument).unwrap()[0]["key"], "$(OVERLAY_URL)$$");
-    }
-
-    #[test]
-    fn only_a_follower_that_knows_the_template_list_gets_it() {
-        let takeover = json!([{ "entry": 0, "configMap": "app", "original": "copy", "templateList": "list" }]);
-        for (image, expected) in [("daemon:0.5.0", false), ("daemon:0.6.0", true), ("daemon@sha256:ab", true)] {
-            let supported = supported_takeovers(image, serde_json::from_value(takeover.clone()).unwrap());
-            assert_eq!(supported[0].template_list.is_some(), expected, "{image}");
-        }
-    }
-
-    #[test]
-    fn only_a_follower_that_knows_assume_handler_gets_it() {
-        let signal = json!({ "name": "HUP", "process": "named", "assumeHandler": true });
-        let files = [serde_json::from_value(json!({ "key": "a", "signal": signal })).unwrap()];
-        for (image, expected) in [("daemon:0.5.0", false), ("daemon:0.6.0", true)] {
-            assert_eq!(entries_argument(&supported_by(image, &files)).contains("assumeHandler"), expected, "{image}");
-        }
     }
 }

@@ -34,15 +34,6 @@ pub fn image(node: &OverlayNode, default: &str) -> String {
     image
 }
 
-/// Whether the tag of `image` names a version before `0.minor`. Other tags and digests say nothing about the version.
-pub(super) fn is_tagged_before(image: &str, minor: u32) -> bool {
-    let (_, tag, _) = split(image);
-    let mut numbers = tag.unwrap_or_default().trim_start_matches('v').split(['.', '-']);
-    let is_zero_major = numbers.next() == Some("0");
-    let own_minor = numbers.next().and_then(|number| number.parse().ok());
-    is_zero_major && own_minor.is_some_and(|own| (1..minor).contains(&own))
-}
-
 /// Splits an image's name into repository, tag and digest.
 fn split(image: &str) -> (&str, Option<&str>, Option<&str>) {
     let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));

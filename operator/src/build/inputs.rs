@@ -10,8 +10,6 @@ pub struct Inputs<'a> {
     pub node: &'a OverlayNode,
     /// The configuration that all pods share.
     pub config: &'a DaemonConfig,
-    /// What daemons of version 0.1 get instead.
-    pub earlier_config: &'a DaemonConfig,
     /// The peers of each pod.
     pub peers: &'a [PeersConfig],
     /// The daemon's image.
@@ -39,8 +37,6 @@ pub struct Credentials {
     pub token_keys: Vec<u8>,
     /// The token that the daemons present to each other.
     pub peer_token: Vec<u8>,
-    /// The same in version 1 and 2 of the tokens.
-    pub peer_token_versions: [Vec<u8>; 2],
     /// The token for clients in the same pod.
     pub local_token: Vec<u8>,
     /// The credentials of clients in other pods.

@@ -20,9 +20,6 @@ pub const TOKEN_KEYS: &str = "token-keys.json";
 pub const TOKEN_ROOT_KEY: &str = "token.key";
 /// Token that a daemon presents to its peers.
 pub const PEER_TOKEN: &str = "peer";
-/// The same in version 1 and 2 of the tokens. Daemons look for these names beside the file that their configuration
-/// names, and present the one that a peer reads.
-pub const PEER_TOKEN_VERSIONS: [&str; 2] = ["peer.v1", "peer.v2"];
 /// Token for clients in the same pod.
 pub const LOCAL_TOKEN: &str = "local";
 /// Token for clients on this machine, in the directory of the daemon's socket.

@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use overlay_protocol::config::{DaemonConfig, NEWER_FILE_SUFFIXES};
+use overlay_protocol::config::DaemonConfig;
 
 use super::clients::client_secrets;
 use super::inputs::{Credentials, Inputs, TlsSecret};
@@ -120,7 +120,6 @@ pub fn pod_template(
     let inputs = Inputs {
         node,
         config,
-        earlier_config: config,
         peers: &[],
         operator_namespace: "",
         image,
@@ -146,8 +145,7 @@ fn token_secret(node: &OverlayNode, credentials: &Credentials) -> Secret {
         (layout::PEER_TOKEN, &credentials.peer_token),
         (layout::LOCAL_TOKEN, &credentials.local_token),
     ];
-    let versions = layout::PEER_TOKEN_VERSIONS.into_iter().zip(&credentials.peer_token_versions);
-    secret(node, names::token_secret(node), "Opaque", data.into_iter().chain(versions))
+    secret(node, names::token_secret(node), "Opaque", data)
 }
 
 fn tls_secret(node: &OverlayNode, credentials: &Credentials) -> Option<Secret> {
@@ -164,20 +162,10 @@ fn tls_secret(node: &OverlayNode, credentials: &Credentials) -> Option<Secret> {
 
 fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     let mut data = BTreeMap::new();
-    let to_toml = |config: &DaemonConfig| config.to_toml().map_err(|error| toml_error(&error));
-    data.insert(names::CONFIG_FILE.to_owned(), to_toml(inputs.earlier_config)?);
-    // Older daemons refuse unknown keys, so newer settings go into files that only newer daemons read.
-    let [since_0_2, since_0_3] = NEWER_FILE_SUFFIXES;
-    let config_for_0_2 = inputs.config.for_version_0_2();
-    if config_for_0_2 != *inputs.earlier_config {
-        data.insert(format!("{}{since_0_2}", names::CONFIG_FILE), to_toml(&config_for_0_2)?);
-    }
-    if *inputs.config != config_for_0_2 {
-        data.insert(format!("{}{since_0_3}", names::CONFIG_FILE), to_toml(inputs.config)?);
-    }
+    data.insert(names::CONFIG_FILE.to_owned(), inputs.config.to_toml().map_err(|error| toml_error(&error))?);
     let is_large = names::replicas(inputs.node) > MAX_SMALL_MESH;
     for peers in inputs.peers {
-        // A file with newcomers has up to twice the peers. Every daemon that knows newcomers reads the compact form.
+        // A file with newcomers has up to twice the peers.
         let is_compact = is_large || !peers.newcomers.is_empty();
         let text = if is_compact { peers.to_compact_toml() } else { peers.to_toml() };
         data.insert(names::peers_file(&peers.name), text.map_err(|e| toml_error(&e))?);

@@ -67,7 +67,6 @@ fn are_files_applied(node: &OverlayNode, entry: &Application, applied: Option<&A
     }
     // An operator before 0.6 has not recorded the list.
     let is_list_applied = if applied.spec.is_empty() { !entry.files.is_empty() } else { applied.spec == entry.files };
-    // Only the takeovers in the status count, because an image before 0.5 gets none.
     is_list_applied && applied.takeovers.iter().all(|takeover| has_same_source(node, entry, takeover))
 }
 

@@ -13,7 +13,6 @@ use overlay_protocol::identity::SpiffeId;
 
 use super::clients::{SidecarUser, sidecar_users};
 use super::files::application_files;
-use super::image::is_tagged_before;
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
 use crate::api::{
@@ -57,7 +56,6 @@ pub fn sidecar(
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, sidecar.port));
     let pull_secrets = node.spec.image_pull_secrets.iter().map(|s| LocalObjectReference { name: s.name.clone() });
     let container = Container {
-        // No argument: a sidecar of version 0.1 would refuse it.
         env: sidecar.metrics_port.map(|port| vec![variable("OVERLAY_METRICS_LISTEN", format!("[::]:{port}"))]),
         image: Some(image.to_owned()),
         image_pull_policy: pull_policy.map(|policy| policy.as_str().to_owned()),
@@ -65,7 +63,7 @@ pub fn sidecar(
             run_as_user: (!cluster_assigns_user).then_some(UID),
             ..restricted_container()
         }),
-        ..container(node, sidecar, identity, &addresses(node, image), listen)
+        ..container(node, sidecar, identity, &addresses(node), listen)
     };
     let [url, token_file] = APPLICATION_VARIABLES;
     let env = vec![
@@ -139,7 +137,7 @@ fn for_users(
     Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
 }
 
-/// The names and values of the variables that tell a sidecar of this choice. Earlier sidecars ignore them.
+/// The names and values of the variables that tell a sidecar of this choice.
 #[must_use]
 pub fn sidecar_variables(form: Option<OctetStream>) -> Vec<(&'static str, &'static str)> {
     match form {
@@ -187,16 +185,12 @@ pub fn sidecar_arguments(
     arguments
 }
 
-/// Where a sidecar with this image finds the daemons. It resolves the names for each connection, and tries all their
+/// Where a sidecar finds the daemons. It resolves the names for each connection, and tries all their
 /// addresses in random order.
 ///
 /// The pods' own addresses let it avoid a daemon that is dead or cut off. The client Service still works while DNS
 /// caches the addresses of replaced pods, and it favours no daemon.
-fn addresses(node: &OverlayNode, image: &str) -> Vec<String> {
-    // These sidecars stay with a daemon that has no peers, so they must reach only ready ones.
-    if is_tagged_before(image, 3) {
-        return vec![names::client_address(node)];
-    }
+fn addresses(node: &OverlayNode) -> Vec<String> {
     vec![names::client_address(node), names::daemons_address(node)]
 }
 
@@ -305,18 +299,6 @@ mod tests {
     }
 
     #[test]
-    fn sidecars_before_0_3_reach_only_ready_daemons() {
-        let mut node = node(json!({ "publish": ["*"] }));
-        node.spec.transports.tcp.port = 7000;
-        for image in ["daemon:0.1.0", "daemon:0.2", "host:5000/daemon:v0.2.1-own", "daemon:0.2.0@sha256:ab"] {
-            assert_eq!(addresses(&node, image), ["mesh.shop.svc:7000"], "{image}");
-        }
-        for image in ["daemon:0.3.0", "daemon:0.20.0", "daemon:1.0.2", "host:5000/daemon", "daemon@sha256:ab"] {
-            assert_eq!(addresses(&node, image), ["mesh.shop.svc:7000", "mesh-peers.shop.svc:7000"], "{image}");
-        }
-    }
-
-    #[test]
     fn cpu_and_memory_are_always_requested() {
         let quantities = |resources: Value| {
             let status = build(json!({ "publish": ["*"], "resources": resources }));
@@ -340,22 +322,16 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_gets_only_the_fields_that_it_knows() {
-        let file = json!({ "key": "a", "mountPath": "/a", "mode": 0o600, "keepPrevious": false });
-        let mut node = node(json!({ "applications": [{ "serviceAccount": "b", "files": [file] }] }));
-        let mut hashes = Vec::new();
-        for (tag, fields, warnings) in [("0.4.0", json!([null, null]), 1), ("0.5.0", json!(["640", false]), 0)] {
-            node.spec.image = serde_json::from_value(json!({ "tag": tag })).unwrap();
-            assert_eq!(crate::build::warnings(&node).len(), warnings, "{tag}");
-
-            let mut previous = build(json!({ "publish": ["a"] }));
-            previous.container.image = Some(format!("daemon:{tag}"));
-            let files = sidecar_with_users_of(&previous, &node).unwrap().applications.remove(0).files.unwrap();
-            let entries: Value = serde_json::from_str(&files.container.command.unwrap()[4]).unwrap();
-            assert_eq!(json!([entries[0]["mode"], entries[0]["keepPrevious"]]), fields);
-            hashes.push(files.entries[0].hash.clone());
-        }
-        assert_ne!(hashes[0], hashes[1], "a pod without the fields needs a restart");
+    fn a_follower_gets_the_fields_of_its_files() {
+        let files = |file| {
+            let spec = json!({ "applications": [{ "serviceAccount": "b", "files": [file] }] });
+            build(spec).applications.remove(0).files.unwrap()
+        };
+        let plain = files(json!({ "key": "a", "mountPath": "/a" }));
+        let private = files(json!({ "key": "a", "mountPath": "/a", "mode": 0o600, "keepPrevious": false }));
+        let entries: Value = serde_json::from_str(&private.container.command.unwrap()[4]).unwrap();
+        assert_eq!(json!([entries[0]["mode"], entries[0]["keepPrevious"]]), json!(["640", false]));
+        assert_ne!(plain.entries[0].hash, private.entries[0].hash, "a pod without the fields needs a restart");
     }
 
     #[test]

@@ -8,8 +8,7 @@ use overlay_protocol::freshness::{FRESH_MS, PING_MS};
 use overlay_protocol::topology;
 
 use super::config::{daemon_config, effective, min_peers, peer_count};
-use super::files::{config_maps, file_mounts, has_files};
-use super::image::{image, is_tagged_before};
+use super::files::{config_maps, file_mounts};
 use super::layout::Layout;
 use super::names;
 use super::objects::pod_template;
@@ -45,22 +44,18 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         too_few_peers(node),
         static_peers::readiness_warning(node),
         rounded_fanout(node),
-        image_without_files(node),
     ];
     found
         .into_iter()
         .flatten()
         .chain(weakened_promises(node))
         .chain(short_idle_timeouts(node))
-        .chain(ignored_file_fields(node))
-        .chain(ignored_assume_handler(node))
         .chain(unfollowed_rollouts(node))
         .chain(null_switches(node))
         .chain(decimal_modes(node))
         .chain(mistyped_keys(node))
         .chain(write_warnings(node))
         .chain(unset_new_templates(node))
-        .chain(ignored_new_templates(node))
         .collect()
 }
 
@@ -120,30 +115,6 @@ fn mistyped_keys(node: &OverlayNode) -> BTreeSet<String> {
     warnings
 }
 
-fn image_without_files(node: &OverlayNode) -> Option<String> {
-    let is_too_old = has_files(node) && is_tagged_before(&image(node, ""), 4);
-    is_too_old.then(|| {
-        "spec.values.configMaps and files need daemons of version 0.4, and pods with files won't start: change spec.image"
-            .to_owned()
-    })
-}
-
-fn ignored_file_fields(node: &OverlayNode) -> Option<String> {
-    let is_new = |file: &FileMount| {
-        file.keep_previous.is_some() || file.mode.is_some() || file.signal.is_some() || file.mount_path.is_none()
-    };
-    let has_fields = file_mounts(node).any(is_new) || config_maps(node).iter().any(|source| source.rollout.is_some());
-    let is_too_old = has_fields && is_tagged_before(&image(node, ""), 5);
-    let warning = "rollout, signal, keepPrevious, mode and files without mountPath need version 0.5: change spec.image";
-    is_too_old.then(|| warning.to_owned())
-}
-
-fn ignored_assume_handler(node: &OverlayNode) -> Option<String> {
-    let is_set = file_mounts(node).flat_map(|file| &file.signal).any(|signal| signal.assume_handler);
-    let is_too_old = is_set && is_tagged_before(&image(node, ""), 6);
-    is_too_old.then(|| "signal.assumeHandler needs version 0.6: change spec.image".to_owned())
-}
-
 /// Only followers can try a new version.
 fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
     let keys = config_maps(node).iter().filter(|source| source.rollout.is_some()).flat_map(|source| &source.key);
@@ -163,12 +134,6 @@ fn unset_new_templates(node: &OverlayNode) -> impl Iterator<Item = String> {
             source.name,
         )
     })
-}
-
-fn ignored_new_templates(node: &OverlayNode) -> Option<String> {
-    let is_set = config_maps(node).iter().flat_map(|source| &source.rollout).any(Rollout::starts_with_latest);
-    let is_too_old = is_set && is_tagged_before(&image(node, ""), 6);
-    is_too_old.then(|| "Latest in rollout.newTemplates needs version 0.6: change spec.image".to_owned())
 }
 
 fn null_switches(node: &OverlayNode) -> impl Iterator<Item = String> {
@@ -392,14 +357,9 @@ mod tests {
 
     #[test]
     fn a_rollout_must_choose_how_new_templates_start() {
-        for (choice, tag, expected) in [
-            (None, "0.6.0", Some("has no newTemplates")),
-            (Some("Latest"), "0.6.0", None),
-            (Some("Stable"), "0.6.0", None),
-            (Some("Latest"), "0.5.0", Some("needs version 0.6")),
-        ] {
+        for (choice, expected) in [(None, Some("has no newTemplates")), (Some("Latest"), None), (Some("Stable"), None)]
+        {
             let spec = json!({
-                "image": { "tag": tag },
                 "values": { "configMaps": [{ "name": "a", "key": "a", "rollout": { "newTemplates": choice } }] },
                 "sidecar": { "applications": [{ "serviceAccount": "b", "files": [{ "key": "a" }] }] },
             });

@@ -75,7 +75,7 @@ enum RotateError {
     #[error("Secret {0}: {cause}", cause = client_error::describe(.1))]
     Request(&'static str, #[source] kube::Error),
     #[error(
-        "Secret {0} does not exist: --namespace must be that of an operator of version 0.2 or later, which creates it with the first OverlayNode"
+        "Secret {0} does not exist: --namespace must be that of the operator, which creates it with the first OverlayNode"
     )]
     Missing(&'static str),
     #[error("Secret {0}: {1}")]
@@ -117,7 +117,6 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
 /// Runs the command for each key, and adds those that it has changed or described to `goals`.
 async fn handle_keys(args: &Args, client: &Client, goals: &mut Vec<Goal>) -> Result<(), RotateError> {
     let api = &Api::namespaced(client.clone(), &args.namespace);
-    // Also proves that the operator rotates: an earlier one would use a new key at once.
     let state = TrustState::parse(&read(api, names::TRUST_SECRET).await?);
     let state = state.map_err(|error| RotateError::Key(names::TRUST_SECRET, error))?;
     let status = state.status();

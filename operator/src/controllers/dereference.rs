@@ -28,7 +28,6 @@ use crate::k8s::kind::ObjectKind;
 use crate::k8s::paging::Pages;
 use crate::k8s::scope::Scope;
 use crate::k8s::{owners, read};
-use crate::trust;
 
 /// Pods per page: a pod may be as large as a megabyte.
 const PODS_PER_PAGE: u32 = 20;
@@ -95,29 +94,6 @@ impl ExistingSecrets {
     pub(crate) fn get(&self, name: &str) -> Option<&Secret> {
         let mut own = [&self.tls, &self.token].into_iter().flatten();
         own.find(|secret| secret.metadata.name.as_deref() == Some(name)).or_else(|| self.clients.get(name))
-    }
-
-    /// The format version of the stored peer token, which a daemon presents to other daemons.
-    ///
-    /// Until a daemon has reported its release, this hints at it: format 1 was written for daemons of release 0.1.
-    /// Renewed tokens also keep the format, because running daemons may depend on it.
-    #[must_use]
-    pub(crate) fn token_version(&self) -> Option<u16> {
-        self.stored_token(build::PEER_TOKEN).map(trust::token_version)
-    }
-
-    /// Whether the token for the daemons' sockets has permissions for the object store, which version 0.1 doesn't know.
-    ///
-    /// This too hints at the release of daemons that have not reported one, by showing which operator wrote the token.
-    #[must_use]
-    pub(crate) fn token_allows_objects(&self) -> bool {
-        self.stored_token(build::LOCAL_TOKEN).is_some_and(trust::allows_objects)
-    }
-
-    /// The token under this key of the Secret NAME-token.
-    fn stored_token(&self, key: &str) -> Option<&str> {
-        let bytes = self.token.as_ref()?.data.as_ref()?.get(key)?;
-        std::str::from_utf8(&bytes.0).ok()
     }
 }
 

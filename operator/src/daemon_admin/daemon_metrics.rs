@@ -53,11 +53,6 @@ impl<'a> DaemonMetrics<'a> {
         values?.into_iter().reduce(u64::saturating_add)
     }
 
-    /// How many series a metric has.
-    pub(crate) fn series(self, name: &str) -> usize {
-        self.samples(name).count()
-    }
-
     /// How many of the daemon's stored objects lack their copy on a second daemon, although the daemon has peers.
     pub(crate) fn unpaired_objects(self) -> u64 {
         self.value("overlay_objects_unpaired").unwrap_or(0)
@@ -82,6 +77,11 @@ impl<'a> DaemonMetrics<'a> {
     }
 }
 
+/// The series that the operator requires, as an idle daemon without peers serves them. The first series of a metric
+/// counts, so a test puts its own lines before these.
+#[cfg(test)]
+pub(crate) const IDLE_DAEMON: &str = include_str!("idle-daemon.prom");
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,7 +93,7 @@ mod tests {
         );
         assert_eq!(metrics.value("sessions"), Some(2));
         assert_eq!(metrics.value_with("sessions", "group=\"c\""), Some(1));
-        assert_eq!((metrics.sum("sessions"), metrics.series("sessions")), (Some(3), 2));
+        assert_eq!(metrics.sum("sessions"), Some(3));
         assert_eq!(metrics.value("end"), Some(1_800_000_000));
         for name in ["session", "odd", "absent"] {
             assert_eq!((metrics.value(name), metrics.sum(name)), (None, None), "{name}");

@@ -70,8 +70,8 @@ impl ClientToken {
     }
 }
 
-/// A token that has no room for the rights to targets does without them, since 0.4 accepted its spec. Its followers then
-/// follow their keys, as they did in that version.
+/// A token that has no room for the rights to targets does without them, so that its spec stays valid. Its followers then
+/// follow their keys, and take no part in rollouts.
 fn fitted(root: &TokenRoot, mut claims: Claims) -> Claims {
     let fits = |claims: &Claims| {
         claims.values.read.len() <= MAX_CLAIM_ENTRIES && root.mint(claims).is_ok_and(|it| it.len() <= MAX_TOKEN_BYTES)

@@ -20,7 +20,7 @@ pub use lifetime::{CA_LIFETIME, LEAF_LIFETIME, Lifetime, TOKEN_LIFETIME, renew_a
 pub use request::{RequestError, RequestedKey};
 pub use rotation::{PublicKey, Rotation, RotationInput};
 pub use token::{TokenRoot, key_set};
-pub use token_pair::{TokenPair, allows_objects, token_version};
+pub use token_pair::TokenPair;
 pub use trial::try_ca;
 pub use zeroize::Zeroizing;
 

@@ -184,7 +184,7 @@ fn daemons_accept_a_token_only_from_its_principal() {
     let ms = u64::try_from(now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
     let lifetime_ms = u64::try_from(TOKEN_LIFETIME.as_millis()).unwrap();
     let peer = peer_claims(&id(), &[TenantId(0)], now());
-    let local = local_claims(&id(), &[TenantId(0)], true, now());
+    let local = local_claims(&id(), &[TenantId(0)], now());
     let certificate = Principal::Certificate(id());
     let by = SignedBy { key: TokenKey([0; 32]), generation: 1 };
     for (case, claims, principal, at, granted) in [

@@ -72,7 +72,7 @@ impl TokenRoot {
         self.jwks.clone()
     }
 
-    /// Signs a token with these claims: [`Claims`], or those of an earlier version.
+    /// Signs a token with these claims.
     ///
     /// # Errors
     /// The library rejects the key.

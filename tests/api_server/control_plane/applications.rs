@@ -76,10 +76,8 @@ pub(crate) fn entries_are_checked_and_removed(world: &World) -> Result<()> {
     apply(", {serviceAccount: b, subscribe: [a], requestsPerSecond: 7}")?;
     let objects = world.children("entries", "mesh")?;
     ensure!(objects.contains_key("Secret/mesh-sidecar.b") && !objects.contains_key("Secret/mesh-sidecar"));
-    let file = |name: &str| objects["ConfigMap/mesh-config"]["data"][name].to_string();
-    ensure!(file("overlay.toml.since-0.2").contains(r"\nrps = 7\n"));
-    let earlier = file("overlay.toml");
-    ensure!(earlier.contains("client/mesh.sidecar.entries.b") && !earlier.contains("application"), "{earlier}");
+    let config = objects["ConfigMap/mesh-config"]["data"]["overlay.toml"].to_string();
+    ensure!(config.contains(r"\nrps = 7\n") && config.contains("client/mesh.sidecar.entries.b"), "{config}");
     ensure!(apply(", {serviceAccount: a, namespace: entries, subscribe: [a]}")?.contains("a is listed twice"));
     ensure!(apply(", {serviceAccount: b, subscribe: [a], requestsPerSecond: 500}")?.contains("add up to 500"));
     apply("")?;

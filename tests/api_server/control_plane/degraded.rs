@@ -54,7 +54,10 @@ fn make_ready(world: &World) -> Result<()> {
 
 /// Runs `case` beside the admin port of a daemon that has the only copy of an object.
 fn with_only_copy(case: impl FnOnce(Ipv4Addr) -> Result<()>) -> Result<()> {
-    const METRICS: &str = "overlay_peers_configured 2\noverlay_peers_connected 2\noverlay_objects_unpaired 1\n";
+    const METRICS: &str = concat!(
+        "overlay_peers_configured 2\noverlay_peers_connected 2\noverlay_objects_unpaired 1\n",
+        include_str!("../../../operator/src/daemon_admin/idle-daemon.prom"),
+    );
     // The port is fixed, so each run takes its own address on loopback.
     let [.., high, low] = std::process::id().to_be_bytes();
     let address = Ipv4Addr::new(127, 201, high, low);

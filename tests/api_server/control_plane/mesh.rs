@@ -81,10 +81,9 @@ pub(crate) fn an_overlay_node_owns_its_objects(world: &World) -> Result<()> {
         (&set["podManagementPolicy"], &set["serviceName"]),
         (&json!("Parallel"), &json!(format!("{name}-peers")))
     );
-    for (secret, keys) in [
-        ("tls", vec!["ca.crt", "tls.crt", "tls.key"]),
-        ("token", vec!["local", "peer", "peer.v1", "peer.v2", "token-keys.json"]),
-    ] {
+    for (secret, keys) in
+        [("tls", vec!["ca.crt", "tls.crt", "tls.key"]), ("token", vec!["local", "peer", "token-keys.json"])]
+    {
         let data = children[&format!("Secret/{name}-{secret}")]["data"].as_object().context("a Secret without data")?;
         assert_eq!(data.keys().collect::<Vec<_>>(), keys);
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::operator::helm;
-use overlay_tests::programs::{recorded, recorded_as_of, releases, repository};
+use overlay_tests::programs::{recorded, releases, repository};
 use serde_json::{Value, json};
 
 use super::world::World;
@@ -27,30 +27,13 @@ pub(crate) fn their_values_render_the_same_chart(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Their daemons reject unknown fields in `overlay.toml`, and their operators a status that lacks one.
-pub(crate) fn they_can_read_what_the_operator_writes(world: &World) -> Result<()> {
+pub(crate) fn their_statuses_are_read(world: &World) -> Result<()> {
     let namespace = "rollback";
     let node = world.apply_node(namespace, "mesh", "{replicas: 0, gossip: {maxHops: 8}}")?;
     let warning = world.admin().event(namespace, "OverlayNode", "mesh", "DoubtfulSpec")?;
     ensure!(warning.contains("maxHops has no effect") && node["status"]["warnings"][0] == warning, "{warning}");
-    let files = &world.admin().must_get(namespace, "configmap", "mesh-config")?["data"];
-    ensure!(
-        files["overlay.toml.since-0.2"].to_string().contains("clients = []"),
-        "today's daemons accept no client: {files}"
-    );
     for release in releases()? {
-        let known = format!("\n{}", fs::read_to_string(recorded_as_of(&release, "overlay.toml")?)?);
-        for (field, _) in files["overlay.toml"].as_str().context("no file")?.lines().filter_map(|l| l.split_once(" = "))
-        {
-            ensure!(known.contains(&format!("\n{field} = ")), "{} doesn't know {field}", release.display());
-        }
         let stored: Value = serde_json::from_str(&fs::read_to_string(release.join("overlaynode.json"))?)?;
-        for part in ["/status/effective", "/status/effective/limits"] {
-            for field in stored.pointer(part).and_then(Value::as_object).context(part)?.keys() {
-                ensure!(node.pointer(&format!("{part}/{field}")).is_some(), "{} needs {field}", release.display());
-            }
-        }
-        // And the other way round.
         let name = format!("of-{}", release.file_name().unwrap_or_default().display()).replace(['.', '+'], "-");
         world.apply_node(namespace, &name, &stored["spec"].to_string())?;
         let status = json!([{ "op": "replace", "path": "/status", "value": stored["status"] }]).to_string();
@@ -105,37 +88,5 @@ pub(crate) fn a_budget_of_an_administrator_stays(world: &World) -> Result<()> {
     ])?;
     let warnings = world.apply_node(namespace, "c", "{replicas: 2}")?["status"]["warnings"].to_string();
     ensure!(warnings.contains("c and late: delete one"), "{warnings}");
-    Ok(())
-}
-
-pub(crate) fn the_first_is_upgraded_as_a_full_mesh(world: &World) -> Result<()> {
-    let namespace = "full-mesh";
-    let apply = |tag| {
-        world.apply_node(namespace, "mesh", &format!("{{replicas: 4, gossip: {{fanout: 2}}, image: {{tag: {tag}}}}}"))
-    };
-    let peers = || {
-        let files = world.admin().must_get(namespace, "configmap", "mesh-config")?;
-        anyhow::Ok(files["data"]["peers-mesh-0.toml"].to_string().matches("[[peer]]").count())
-    };
-    apply("first")?;
-    world.settled(namespace, "mesh")?;
-    let token = fs::read_to_string(repository().join("tests/fixtures/releases/0.1.0+6432908/trust/peer"))?;
-    world.patch(namespace, "secret/mesh-token", &json!({ "stringData": { "peer": token } }))?;
-    apply("today")?;
-    assert_eq!(peers()?, 3);
-    // No daemon runs here that could say so.
-    let upgraded = r#"{"status":{"oldestDaemon":">=0.2.0"}}"#;
-    world.admin().run(&[
-        "patch",
-        "-n",
-        namespace,
-        "overlaynode/mesh",
-        "--subresource=status",
-        "--type=merge",
-        "-p",
-        upgraded,
-    ])?;
-    apply("tomorrow")?;
-    assert_eq!(peers()?, 2);
     Ok(())
 }

@@ -185,7 +185,7 @@ pub(crate) fn clients_come_and_go_with_their_entry(world: &World) -> Result<()> 
     ensure!(secrets("mesh-client-a")?.is_none() && secrets("mesh-client-b")?.is_some());
     assert_eq!(accepted()?, [ids[1].as_str(), &ids[3]]);
     world.apply_node(namespace, "mesh", "{replicas: 0}")?;
-    ensure!(accepted()?.is_empty(), "also daemons of version 0.1 shut out the last client");
+    ensure!(accepted()?.is_empty(), "the daemons shut out the last client");
     Ok(())
 }
 

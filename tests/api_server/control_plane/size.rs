@@ -16,10 +16,6 @@ pub(crate) fn the_largest_mesh_with_the_longest_names_fits(world: &World) -> Res
     let admin = world.admin();
     let node = &format!("overlaynode/{name}");
     let scale = |replicas| admin.try_run(&["scale", "-n", namespace, node, "--replicas", replicas], None);
-    let report_daemons = |version: &str| {
-        let status = format!(r#"{{"status":{{"oldestDaemon":"{version}"}}}}"#);
-        admin.run(&["patch", "-n", namespace, node, "--subresource=status", "--type=merge", "-p", &status])
-    };
     world.namespace(namespace)?;
     admin.run(&["create", "quota", "-n", namespace, "no-pods", "--hard=pods=0"])?;
     for (spec, replicas, refusal) in [
@@ -32,10 +28,6 @@ pub(crate) fn the_largest_mesh_with_the_longest_names_fits(world: &World) -> Res
         let outcome = scale(replicas)?;
         ensure!(!outcome.ok && outcome.stderr.contains(refusal), "{spec}: {}", outcome.stderr);
     }
-    report_daemons("0.1.0+d5d25a3")?;
-    ensure!(scale("101")?.ok);
-    world.condition(namespace, name, "Stalled", ("True", "InvalidSpec"))?;
-    report_daemons(">=0.2.0")?;
     ensure!(scale("1000")?.ok);
     world.observed(namespace, name)?;
     assert_eq!(admin.must_get(namespace, "statefulset", name)?["spec"]["replicas"], 1_000);

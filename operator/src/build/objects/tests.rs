@@ -38,7 +38,6 @@ fn build_with(node: &OverlayNode, leaf: TlsSecret) -> Result<Objects, BuildError
         ca: some("ca"),
         token_keys: some("{}"),
         peer_token: some("peer token"),
-        peer_token_versions: [some("peer token 1"), some("peer token 2")],
         local_token: some("local token"),
         clients: Vec::new(),
     };
@@ -47,7 +46,6 @@ fn build_with(node: &OverlayNode, leaf: TlsSecret) -> Result<Objects, BuildError
         operator_namespace: "overlay-system",
         node,
         config: &config,
-        earlier_config: &config,
         peers: &peers,
         image: &image,
         pull_policy: pull_policy(node, None),
@@ -176,7 +174,7 @@ fn config_map_and_secrets_hold_the_daemons_files() {
         (keys(&tls), tls.type_.as_deref()),
         (vec!["ca.crt".into(), "tls.crt".into(), "tls.key".into()], Some("kubernetes.io/tls"))
     );
-    assert_eq!(keys(&o.token), ["local", "peer", "peer.v1", "peer.v2", "token-keys.json"]);
+    assert_eq!(keys(&o.token), ["local", "peer", "token-keys.json"]);
 }
 
 /// Each pod has its own key. A Secret from a time when the pods shared one loses its key.
@@ -388,7 +386,6 @@ fn files_of(node: &OverlayNode, id: &SpiffeId) -> Result<(BTreeMap<String, Strin
         operator_namespace: "overlay-system",
         node,
         config: &config,
-        earlier_config: &config,
         peers: &peers,
         image: "x",
         pull_policy: None,
@@ -425,7 +422,7 @@ fn the_largest_mesh_with_the_longest_names_fits() {
 }
 
 #[test]
-fn meshes_that_earlier_daemons_can_run_keep_their_format() {
+fn only_a_large_mesh_has_compact_peers_files() {
     for (replicas, start) in [(100, "format = 1\n"), (101, "format = 2\n")] {
         let (files, _) = files_of(&node(|spec| spec.replicas = replicas), &ID.parse().unwrap()).unwrap();
         assert!(files["peers-mesh-0.toml"].starts_with(start), "{replicas}");

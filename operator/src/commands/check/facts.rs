@@ -253,14 +253,7 @@ impl PodFacts {
     pub(super) fn lacks_peers(&self) -> bool {
         let Some(connected) = self.gauge("overlay_peers_connected") else { return false };
         let Some(configured) = self.gauge("overlay_peers_configured") else { return false };
-        if connected >= configured {
-            return false;
-        }
-        // Daemons of version 0.2 go on counting removed peers as configured. So confirm with `overlay_inflight`, which
-        // has a series for each current peer, and one more for all other sessions.
-        let current_peers = self.read_metrics().series("overlay_inflight").checked_sub(1);
-        // Without any such series, the two gauges decide alone.
-        current_peers.is_none_or(|peers| usize::try_from(connected).is_ok_and(|connected| connected < peers))
+        connected < configured
     }
 
     pub(super) fn gauge(&self, name: &str) -> Option<i64> {

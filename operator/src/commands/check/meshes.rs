@@ -170,7 +170,7 @@ fn memory(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&PodFacts], re
         Some((pod.id(), limit.clone(), memory_advice(limit, budget?)?))
     };
     let killed: Vec<_> = pods.iter().filter(|pod| pod.was_out_of_memory).map(|pod| pod.id()).collect();
-    // The operator names such a pod too, unless it is older, or the limit is that of the whole pod.
+    // The operator names such a pod too, unless the limit is that of the whole pod.
     let is_in_status =
         |pod: &&PodFacts| pod.memory_limit.as_ref().is_some_and(|limit| warns_of_memory(status, &pod.name, limit));
     if pods.iter().any(is_in_status) {

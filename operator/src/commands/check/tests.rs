@@ -6,6 +6,7 @@ use super::report::Level::{self, Error, Skipped, Warning};
 use super::request::Unknown;
 use super::*;
 use crate::api::{OverlayNode, Versions, crd_schema};
+use crate::daemon_admin::daemon_metrics::IDLE_DAEMON;
 use crate::k8s::placement::Placement;
 
 fn day(day: i64) -> Timestamp {
@@ -102,7 +103,7 @@ fn serve(facts: &mut Facts, metrics: &str) {
 fn serve_values(facts: &mut Facts, metrics: &str) {
     let healthy =
         "overlay_values 1\noverlay_value_keys_limit 9\noverlay_value_bytes_limit 1048576\noverlay_values_current 1";
-    serve(facts, &format!("{healthy}\n{metrics}"));
+    serve(facts, &format!("{metrics}\n{healthy}\n{IDLE_DAEMON}"));
 }
 
 fn lose_values(facts: &mut Facts) {
@@ -245,12 +246,10 @@ fn each_fault_is_one_finding() {
 }
 
 #[test]
-fn enough_memory_and_a_removed_peer_of_an_older_daemon_are_no_fault() {
+fn enough_memory_is_no_fault() {
     let mut facts = healthy();
     let mut report = Report::default();
     limit_memory(&mut facts, "160Mi");
-    let peers = "overlay_inflight{peer=\"mesh-1\"} 0\noverlay_inflight{peer=\"other\"} 0";
-    serve(&mut facts, &format!("overlay_peers_configured 2\noverlay_peers_connected 1\n{peers}"));
     judge(&facts, &mut report);
     assert!(report.findings().iter().all(|finding| finding.level == Level::Ok), "{report}");
 }

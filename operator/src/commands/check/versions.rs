@@ -18,7 +18,7 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
     // The operator writes its version into the status of every mesh, so any mesh will do.
     let reported = workloads.nodes().find_map(|node| node.status.as_ref()?.versions.as_ref());
     let Some(Versions { operator, compatible }) = reported else {
-        return report.skipped("no mesh has status.versions, which operators write from version 0.2 on");
+        return report.skipped("no mesh has status.versions yet");
     };
     if minor_version(operator) == minor_version(&own) {
         report.ok(format!("operator {operator}, which works with daemons and sidecars {compatible}"));

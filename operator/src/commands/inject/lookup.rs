@@ -86,7 +86,7 @@ impl Offer {
     pub(super) fn is_changed_by(&self, manifest: &Mesh, application: &str) -> bool {
         let Some(changed) = manifest.applied_to(&self.node) else { return false };
         let differs = |node| is_entry_pending(node, &self.sidecar, application);
-        // An operator of an earlier version may ignore a part of the entry. Applying it again would not help.
+        // If the stored entry differs from the offer too, then applying it again would not help.
         differs(&changed) && !differs(&self.node)
     }
 

@@ -7,13 +7,12 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use overlay_protocol::grant::TOKEN_VERSION;
 use overlay_protocol::identity::{SpiffeId, TenantId};
 
 use super::plan::{Daemon, Sidecar};
 use super::runtime_dir::{RuntimeDir, RuntimeDirError, create_storage, replace_private, replace_shared};
 use crate::api::OverlayNode;
-use crate::build::{PEER_TOKEN, PEER_TOKEN_VERSIONS, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};
+use crate::build::{PEER_TOKEN, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};
 use crate::trust::{
     Ca, Client, ClientToken, Lifetime, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at,
 };
@@ -122,10 +121,8 @@ impl Credentials {
     pub(super) fn renew(&mut self, now: SystemTime) -> Result<(), CredentialsError> {
         self.renew_at = now + RETRY_DELAY;
         for TokenFiles { identity, tenants, trust, local } in &self.files {
-            let tokens = TokenPair::mint(&self.root, identity, tenants, (TOKEN_VERSION, true), now)?;
-            for (name, token) in peer_files(&tokens) {
-                replace_private(&trust.join(name), token)?;
-            }
+            let tokens = TokenPair::mint(&self.root, identity, tenants, now)?;
+            replace_private(&trust.join(PEER_TOKEN), &tokens.peer)?;
             replace_private(local, &tokens.local)?;
         }
         for sidecar in &self.sidecars {
@@ -141,12 +138,6 @@ impl Credentials {
 fn sidecar_token(root: &TokenRoot, sidecar: &Sidecar, now: SystemTime) -> Result<Zeroizing<String>, TrustError> {
     let client = Client { id: sidecar.identity.clone(), permissions: Cow::Borrowed(&sidecar.permissions) };
     ClientToken::mint(root, &sidecar.mesh, &sidecar.tenants, &client, Lifetime::DEFAULT, now).map(|token| token.token)
-}
-
-/// The files with the token for peers, in each version.
-fn peer_files(tokens: &TokenPair) -> impl Iterator<Item = (&'static str, &str)> {
-    let versions = PEER_TOKEN_VERSIONS.into_iter().zip(tokens.peer_versions.iter().map(|token| token.as_str()));
-    versions.chain([(PEER_TOKEN, tokens.peer())])
 }
 
 #[cfg(test)]

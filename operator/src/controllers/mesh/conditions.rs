@@ -295,11 +295,6 @@ fn pending_config(facts: &Facts<'_>) -> Option<(Reason, String)> {
     if let Some(failure) = &progress.failure {
         return Some((failure.reason, failure.message.clone()));
     }
-    // The operator writes configuration and tokens in a form that the oldest running daemon can read. The daemons have
-    // just reported another oldest release, so both must be written again.
-    if progress.is_for_other_release {
-        return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
-    }
     let running = format!("{} of {} daemons run the new configuration", progress.current, progress.total);
     if progress.unreachable.is_empty() {
         return Some((Reason::ConfigPending, running));

@@ -36,69 +36,53 @@ const MAX_METRICS_BYTES: usize = 1 << 20;
 pub(crate) const MAX_READYZ_BYTES: usize = 16 * 1024;
 
 /// What a daemon's metrics say about its sessions, objects and values.
-///
-/// The operator relies on metrics because their names have stayed the same since version 0.2, unlike the daemon's other
-/// responses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
-    /// The number of peers with which the daemon has a session. Daemons of version 0.1 don't report it.
-    pub sessions: Option<usize>,
+    /// The number of peers with which the daemon has a session.
+    pub sessions: usize,
     /// The number of peers in its configuration. That includes static peers, which are outside the OverlayNode.
     pub configured_peers: usize,
     /// The number of objects of which it is a keeper, without the former content of values.
     pub kept_objects: usize,
     /// How many of those objects have no other keeper, and would not be written again by the operator.
     pub only_copies: usize,
-    /// None if the daemon's version has no values.
-    pub values: Option<ValueReport>,
+    pub values: ValueReport,
 }
 
 impl Report {
     /// The report of a daemon of `node`. The operator uses reports to decide whether stopping a daemon would lose data.
     /// So the counts of data at risk leave out what the operator would write again from ConfigMaps.
-    pub(super) fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
-        let mut report = Self::parse(metrics);
+    ///
+    /// None if a metric is missing, which counts as no answer. Taking it for 0 could hide the only copy of some data.
+    pub(super) fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Option<Self> {
+        let count = |name| usize::try_from(metrics.value(name)?).ok();
+        let sessions = count("overlay_peers_connected")?;
+        let configured_peers = count("overlay_peers_configured")?;
+        // A *spare* object is only the content of a replaced or deleted value.
+        let spare_objects = count("overlay_objects_spare")?;
+        let all_kept = usize::try_from(metrics.value_with("overlay_objects", r#"role="kept""#)?).ok()?;
+        let kept_objects = all_kept.saturating_sub(spare_objects);
+        let kept_for_values = count("overlay_objects_kept_for_values")?.saturating_sub(spare_objects);
+        // An object is *unpaired* if it lacks its second keeper. Only a daemon that has peers counts such objects.
+        let unpaired_objects = count("overlay_objects_unpaired")?;
         // A daemon knows only which prefixes have a source. So it counts a single key that the operator writes from a
         // ConfigMap as a value without a source. Subtract those keys from that count.
-        report.values = report.values.map(|values| values.with_restored_keys(restored_keys(node)));
+        let values = ValueReport::parse(metrics)?.with_restored_keys(restored_keys(node));
 
         // A daemon without peers has the only copy of its objects, but the operator can restore those that hold
         // ConfigMaps. Metrics count the objects that hold large values, but don't say which value an object belongs to.
         // So these objects are subtracted only if all values are the operator's.
         let is_operator_only_source =
             !config_maps(node).is_empty() && node.spec.values.iter().all(|values| values.sources.is_empty());
-        let has_other_values = report.values.is_none_or(|values| values.has_values_without_source());
-        if report.configured_peers == 0 && is_operator_only_source && !has_other_values {
-            let kept_for_values = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
-            let restorable_objects = kept_for_values.saturating_sub(spare_objects(metrics));
-            report.only_copies = report.only_copies.saturating_sub(usize::try_from(restorable_objects).unwrap_or(0));
-        }
-        report
+        let only_copies = if configured_peers > 0 {
+            unpaired_objects
+        } else if is_operator_only_source && !values.has_values_without_source() {
+            kept_objects.saturating_sub(kept_for_values)
+        } else {
+            kept_objects
+        };
+        Some(Self { sessions, configured_peers, kept_objects, only_copies, values })
     }
-
-    /// The report as the metrics give it, without regard to what the operator can restore.
-    fn parse(metrics: DaemonMetrics<'_>) -> Self {
-        let count = |value: Option<u64>| usize::try_from(value?).ok();
-        let sessions = count(metrics.value("overlay_peers_connected"));
-        let configured_peers = count(metrics.value("overlay_peers_configured"));
-        let all_kept = metrics.value_with("overlay_objects", r#"role="kept""#).unwrap_or(0);
-        let kept_objects = usize::try_from(all_kept.saturating_sub(spare_objects(metrics))).unwrap_or(usize::MAX);
-        let unpaired_objects = usize::try_from(metrics.unpaired_objects()).unwrap_or(usize::MAX);
-        // An object is *unpaired* if it lacks its second keeper. Only a daemon that has peers counts such objects.
-        let is_alone = configured_peers == Some(0);
-        Self {
-            sessions,
-            configured_peers: configured_peers.unwrap_or(0),
-            kept_objects,
-            only_copies: if is_alone { kept_objects } else { unpaired_objects },
-            values: ValueReport::parse(metrics),
-        }
-    }
-}
-
-/// How many kept objects are only the content of replaced or deleted values. Daemons before version 0.7 don't report it.
-fn spare_objects(metrics: DaemonMetrics<'_>) -> u64 {
-    metrics.value("overlay_objects_spare").unwrap_or(0)
 }
 
 /// The result of a query, by pod name. A pod has None if its daemon gave no usable response. A pod whose daemon has not
@@ -111,9 +95,9 @@ pub(crate) async fn reports(node: &OverlayNode, pods: &[&Pod]) -> Responses<Repo
 }
 
 /// Gets `/metrics` from the daemons in `pods`, and keeps what `parse` returns.
-pub(super) async fn metrics<T>(pods: &[&Pod], parse: impl Fn(DaemonMetrics<'_>) -> T) -> Responses<T> {
+pub(super) async fn metrics<T>(pods: &[&Pod], parse: impl Fn(DaemonMetrics<'_>) -> Option<T>) -> Responses<T> {
     let parse = |body: &str| parse(DaemonMetrics(body));
-    query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| (status == StatusCode::OK).then(|| parse(body))).await
+    query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| (status == StatusCode::OK).then(|| parse(body))?).await
 }
 
 /// Gets `/readyz` from the daemons in `pods`, whether they are ready or not. `parse` is given the name of each pod and
@@ -174,6 +158,11 @@ mod tests {
 
     use super::*;
     use crate::api::OverlayNodeStatus;
+    use crate::daemon_admin::daemon_metrics::IDLE_DAEMON;
+
+    fn parse(text: &str) -> Option<Report> {
+        Report::of_daemon(&OverlayNode::new("mesh", Default::default()), DaemonMetrics(text))
+    }
 
     fn report_with_peers(peers: u32) -> Report {
         let text = r#"# TYPE overlay_objects gauge
@@ -183,14 +172,24 @@ overlay_objects_abandoned_total{amnesia="on"} 7
 overlay_objects_unpaired{amnesia="on"} 1
 overlay_peers_configured{amnesia="on"} PEERS
 overlay_peers_connected{amnesia="on"} PEERS"#;
-        Report::parse(DaemonMetrics(&text.replace("PEERS", &peers.to_string())))
+        parse(&format!("{}\n{IDLE_DAEMON}", text.replace("PEERS", &peers.to_string()))).unwrap()
     }
 
     #[test]
     fn a_report_has_the_sessions_and_objects_of_a_daemon() {
-        let expected = Report { sessions: Some(2), configured_peers: 2, kept_objects: 5, only_copies: 1, values: None };
-        assert_eq!(report_with_peers(2), expected);
-        assert_eq!(Report::parse(DaemonMetrics("overlay_peers_connected_other 3\n")), Report::default());
+        let Report { sessions, configured_peers, kept_objects, only_copies, .. } = report_with_peers(2);
+        assert_eq!([sessions, configured_peers, kept_objects, only_copies], [2, 2, 5, 1]);
+    }
+
+    #[test]
+    fn a_daemon_that_lacks_a_metric_has_not_answered() {
+        assert!(parse(IDLE_DAEMON).is_some());
+        let is_about_data = |line: &&str| !line.contains("zone") && !line.contains("throttled");
+        let required: Vec<&str> = IDLE_DAEMON.lines().filter(is_about_data).collect();
+        assert_eq!(required.len(), 20);
+        for line in required {
+            assert_eq!(parse(&IDLE_DAEMON.replace(line, "")), None, "{line}");
+        }
     }
 
     /// A mesh with one ConfigMap, whose status has these states.
@@ -219,10 +218,11 @@ overlay_values 9
 overlay_values_without_source {without_source}
 overlay_value_targets 2
 overlay_value_keys_limit 100
-overlay_value_bytes_limit 100"#
+overlay_value_bytes_limit 100
+{IDLE_DAEMON}"#
         );
-        let report = Report::of_daemon(node, DaemonMetrics(&text));
-        (report.values.unwrap().has_values_without_source(), report.only_copies)
+        let report = Report::of_daemon(node, DaemonMetrics(&text)).unwrap();
+        (report.values.has_values_without_source(), report.only_copies)
     }
 
     #[test]

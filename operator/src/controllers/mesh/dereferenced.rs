@@ -5,10 +5,8 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-use super::rolling::earlier_daemons;
 use super::trust::tls_source::CertificateMode;
-use super::zones::ZoneRule;
-use crate::api::{OverlayNode, Release, TlsSource};
+use crate::api::{OverlayNode, TlsSource};
 use crate::controllers::dereference::Existing;
 use crate::key_secrets::InstallationKeys;
 
@@ -29,7 +27,7 @@ pub(super) struct Dereferenced<'a> {
     /// While the mesh [grows](super::rolling::growth), the ordinal of the first new daemon that has yet to join.
     pub first_newcomer: Option<u32>,
     /// Whether the daemons get the rule for [zones](super::zones).
-    pub zone_rule: ZoneRule<'a>,
+    pub has_zone_rule: bool,
 }
 
 impl Dereferenced<'_> {
@@ -44,10 +42,5 @@ impl Dereferenced<'_> {
     /// StatefulSet shows. The shared key must stay in its Secret until then.
     pub(super) fn certificate_mode(&self) -> CertificateMode {
         CertificateMode::new(self.tls_source, self.stateful_set())
-    }
-
-    /// The oldest release among the running daemons, which must be able to read configuration and tokens.
-    pub(super) fn oldest_release(&self) -> Release {
-        earlier_daemons::oldest(self.node, self.existing)
     }
 }

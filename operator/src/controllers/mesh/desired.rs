@@ -4,17 +4,15 @@
 
 use std::time::{Duration, SystemTime};
 
-use overlay_protocol::config::DaemonConfig;
-
 use super::context::Context;
 use super::dereferenced::Dereferenced;
 use super::facts::Built;
 use super::rolling::config_check::TargetConfig;
-use super::rolling::{earlier_daemons, growth};
-use super::template_record;
+use super::rolling::growth;
 use super::trust::credentials::{MeshProfile, ValidCredentials};
 use super::trust::renewal::credentials_for;
 use super::validate::ValidatedNode;
+use super::{template_record, zones};
 use crate::api::TlsStatus;
 use crate::build::{self, BuildError, Inputs, MeshClient, Objects, labels, names};
 use crate::controllers::problem::{Problem, Reason};
@@ -28,9 +26,6 @@ pub(super) struct DesiredMesh<'a> {
     /// The clients whose Secrets are in the mesh's own namespace.
     clients: Vec<MeshClient<'a>>,
     credentials: ValidCredentials,
-    /// The content of `overlay.toml`, the file that daemons of version 0.1 read. It is `valid.config` without the
-    /// settings that those daemons reject.
-    earlier_config: DaemonConfig,
     /// The delay until the first certificate or token is due for renewal.
     pub renew_after: Duration,
 }
@@ -48,8 +43,7 @@ impl<'a> DesiredMesh<'a> {
         let clients = build::clients(mesh.node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
         let credentials = credentials_for(context, &mesh.existing.secrets, mesh.keys, profile(mesh, valid, &clients))?;
         let renew_after = credentials.renew_at.duration_since(SystemTime::now()).unwrap_or_default();
-        let earlier_config = earlier_daemons::config(mesh.node, mesh.existing, &valid.config);
-        Ok(Self { context, mesh, valid, clients, credentials, earlier_config, renew_after })
+        Ok(Self { context, mesh, valid, clients, credentials, renew_after })
     }
 
     /// The mesh and the clients for which the credentials were issued. The apply step distributes credentials by it.
@@ -62,7 +56,6 @@ impl<'a> DesiredMesh<'a> {
         Inputs {
             node: self.mesh.node,
             config: &self.valid.config,
-            earlier_config: &self.earlier_config,
             peers: &self.valid.peers,
             image: self.mesh.image,
             pull_policy: build::pull_policy(self.mesh.node, self.context.daemon_pull_policy),
@@ -78,7 +71,7 @@ impl<'a> DesiredMesh<'a> {
     /// # Errors
     /// The configuration cannot be written as TOML.
     pub(super) fn target_config(&self) -> Result<TargetConfig, Problem> {
-        TargetConfig::new(&self.inputs(), self.mesh.oldest_release()).map_err(|error| Problem::invalid_spec(&error))
+        TargetConfig::new(&self.inputs()).map_err(|error| Problem::invalid_spec(&error))
     }
 
     /// The settings that the status shows.
@@ -108,7 +101,9 @@ impl<'a> DesiredMesh<'a> {
         let mut objects = build::objects(&self.inputs()).map_err(|error| build_problem(&error))?;
         // The next reconciliation learns from this annotation which of the added daemons have yet to join.
         growth::annotate(&mut objects.stateful_set, self.mesh.first_newcomer);
-        self.mesh.zone_rule.annotate(&mut objects.stateful_set);
+        if self.mesh.has_zone_rule {
+            zones::rule::annotate(&mut objects.stateful_set);
+        }
         template_record::annotate(&mut objects.stateful_set);
         Ok(objects)
     }
@@ -122,8 +117,6 @@ fn profile<'a>(mesh: &Dereferenced<'a>, valid: &'a ValidatedNode, clients: &'a [
         tenants: &valid.config.overlay.tenants,
         mode: mesh.certificate_mode(),
         clients,
-        // Each release of version 0.1 reads only one version of tokens. None for later daemons, which read all.
-        token_version: earlier_daemons::token_version(mesh.oldest_release()),
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) async fn check_daemons(
     let mut config_progress = None;
     let mut next_config_check = None;
     if let SpecState::Applied(applied) = spec
-        && let Some((checked, delay)) = config_checks.check(reader, writer, node, &applied.target, pods).await
+        && let Some((checked, delay)) = config_checks.check(reader, writer, node, &applied.target).await
     {
         config_progress = Some(checked);
         next_config_check = delay;

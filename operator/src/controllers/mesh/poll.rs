@@ -20,6 +20,7 @@ use crate::api::OverlayNode;
 use crate::build::names;
 use crate::controllers::dereference::{PodCounts, Reader};
 use crate::controllers::problem::Problem;
+use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 use crate::daemon_admin::values::{ValueReport, restored_keys};
 use crate::k8s::pods::{is_ready, is_terminating};
 
@@ -35,7 +36,7 @@ const MAX_ASKED: usize = 32;
 pub(crate) struct Answers {
     /// False in the default, which stands for a poll that has failed. No reports then do not mean no daemons.
     pub are_pods_known: bool,
-    /// One report for each daemon that has answered, unless its version is too old to have values.
+    /// One report for each daemon that has answered.
     pub reports: Vec<ValueReport>,
     /// Whether a daemon has started, is not stopping, and does not answer. That daemon may have values, so the mesh's
     /// PodDisruptionBudget then protects unready pods too.
@@ -157,9 +158,16 @@ impl Polls {
 
 /// What is kept of one daemon's metrics.
 struct Response {
-    values: Option<ValueReport>,
-    links: Option<LinkReport>,
+    values: ValueReport,
+    links: LinkReport,
     zone: ZoneReport,
+}
+
+impl Response {
+    fn parse(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Option<Self> {
+        let values = Report::of_daemon(node, metrics)?.values;
+        Some(Self { values, links: LinkReport::parse(metrics)?, zone: ZoneReport::parse(metrics)? })
+    }
 }
 
 /// Asks up to `MAX_ASKED` of the daemons in `pods`.
@@ -168,13 +176,8 @@ struct Response {
 async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mut LinkHistory) -> Answers {
     // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
-    let responses = daemons::metrics(&asked, |metrics| Response {
-        values: Report::of_daemon(node, metrics).values,
-        links: LinkReport::parse(metrics),
-        zone: ZoneReport::parse(metrics),
-    })
-    .await;
-    let reports = responses.values().flatten().filter_map(|response| response.values).collect();
+    let responses = daemons::metrics(&asked, |metrics| Response::parse(node, metrics)).await;
+    let reports = responses.values().flatten().map(|response| response.values).collect();
     let zone_reports = responses
         .iter()
         .map(|(name, response)| (name.clone(), response.as_ref().map(|response| response.zone)))
@@ -193,8 +196,8 @@ async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mu
     };
     for (name, response) in responses.into_iter().filter(|(name, _)| running.contains(name)) {
         snapshot.has_silent_daemon |= response.is_none();
-        if let Some(links) = response.and_then(|response| response.links) {
-            snapshot.reports.insert(name, links);
+        if let Some(response) = response {
+            snapshot.reports.insert(name, response.links);
         }
     }
     let is_static = |name: &str| node.spec.peers.static_peers.iter().any(|peer| peer.name == name);

@@ -93,16 +93,11 @@ fn summary(status: &OverlayNodeStatus) -> Option<String> {
     Some(shown.reason.clone())
 }
 
-/// Sets the counts of pods, and the oldest release among the running daemons.
+/// Sets the counts of pods.
 fn set_daemons(status: &mut OverlayNodeStatus, daemons: &DaemonFacts) {
     status.replicas = daemons.pods.existing;
     status.ready_replicas = daemons.pods.ready;
     status.updated_replicas = daemons.pods.updated;
-    // Without an answer from the daemons, the last known release stays: the operator writes the daemons' files and
-    // tokens in a form that this release can read.
-    if let Some(oldest) = daemons.config_progress.as_ref().and_then(|progress| progress.oldest) {
-        status.oldest_daemon = Some(oldest);
-    }
 }
 
 /// Sets what is lost, and whether the loss of a zone would be survived. Must run after the conditions.

@@ -103,7 +103,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
     let reader = &context.reader;
     let set = reader.stateful_set(node).await?;
     partial.pods.counts = set.as_deref().map(PodCounts::of).unwrap_or_default();
-    partial.has_zone_rule = set.as_deref().is_some_and(|set| zones::ZoneRule::stored(set) != zones::ZoneRule::Off);
+    partial.has_zone_rule = set.as_deref().is_some_and(zones::rule::stored);
     // The daemons are polled first, because the status needs the answers of a held mesh too.
     partial.answers = context.polls.answers(reader, &context.node_zones, node, partial.pods.counts).await?;
     let existing = reader.existing(node, set).await?;
@@ -138,8 +138,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
         image: &template.decision.image,
         tls_source,
         cluster_assigns_user: template.cluster_assigns_user,
-        first_newcomer: growth::first_newcomer(reader, scaled, set, &template.decision.image).await?,
-        zone_rule: zones::ZoneRule::next(scaled, set, &template.decision.image, &partial.answers.zones),
+        first_newcomer: growth::first_newcomer(reader, scaled, set).await?,
+        has_zone_rule: zones::rule::next(scaled, set, &partial.answers.zones),
     };
 
     // Validate and build, without any request.

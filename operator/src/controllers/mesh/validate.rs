@@ -7,9 +7,7 @@ use overlay_protocol::config::{self, DaemonConfig, PeersConfig};
 use overlay_protocol::identity::SpiffeId;
 
 use super::dereferenced::Dereferenced;
-use super::rolling::earlier_daemons;
 use super::trust::tls_source::uses_pod_identities;
-use super::zones::ZoneRule;
 use crate::api::{OverlayNode, TlsSource};
 use crate::build::{self, Layout, names};
 use crate::controllers::problem::Problem;
@@ -24,30 +22,21 @@ pub(super) struct ValidatedNode {
     pub peers: Vec<PeersConfig>,
 }
 
-/// Validates the spec of `mesh`, and adapts the configuration to the daemons that run.
+/// Validates the spec of `mesh`, and builds the daemons' configuration.
 ///
 /// # Errors
 /// Daemons would reject the configuration.
 pub(super) fn validate(mesh: &Dereferenced<'_>, trust_domain: &str) -> Result<ValidatedNode, Problem> {
-    // A large mesh has its peers files in a compact format, which daemons of version 0.1 can't read. So `check_size`
-    // refuses a large mesh while they run. `oldest` may only be inferred, and the current size helps to rule out a
-    // wrong inference.
-    let set = mesh.stateful_set();
-    let oldest = mesh.oldest_release();
-    let current_replicas = set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
-    earlier_daemons::check_size(oldest, mesh.node, current_replicas)?;
-    let fully_connected = earlier_daemons::fully_connected(oldest, mesh.node);
-    let node = fully_connected.as_ref().unwrap_or(mesh.node);
-
     // The spec can't tell which identity to expect of a peer. After a switch from one shared certificate to a
     // certificate for each pod, old pods present the mesh's shared identity until they are replaced. Peers that expect
     // a pod's own identity would reject them, while peers that expect the shared identity accept both kinds. The
     // StatefulSet shows whether that rolling update is over. During a later rolling update, the peers files in the
     // ConfigMap show that the switch was completed before.
+    let set = mesh.stateful_set();
     let pod_identities = uses_pod_identities(mesh.certificate_mode(), set, mesh.existing.config_map.as_deref());
-    let mut valid = configure(node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)?;
+    let mut valid = configure(mesh.node, trust_domain, mesh.tls_source, pod_identities, mesh.first_newcomer)?;
     for file in &mut valid.peers {
-        file.exclude_own_zone = mesh.zone_rule != ZoneRule::Off;
+        file.exclude_own_zone = mesh.has_zone_rule;
     }
     Ok(valid)
 }

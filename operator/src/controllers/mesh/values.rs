@@ -59,12 +59,12 @@ fn next_status(previous: ValuesStatus, reports: &[ValueReport], now: Timestamp) 
     }
 
     // The earliest time counts: while one complete daemon still has the old data, that data is not lost.
-    let remembers_since = complete.iter().filter_map(|report| from_unix_time(report.remembers_since?)).min();
+    let remembers_since = complete.iter().filter_map(|report| from_unix_time(report.remembers_since)).min();
     // When the mesh lost its data, if that has happened since `previous`.
     let emptied_at = match (&previous.remembers_since, &remembers_since) {
         (Some(before), Some(since)) => (since > before).then(|| since.clone()),
-        // One of the times is missing, because daemons of version 0.3 don't report it, or this is the first status. A
-        // key that is deleted or expires leaves a tombstone, so a mesh with neither has started empty.
+        // No complete daemon has answered before, so there is no time to compare with. A key that is deleted or
+        // expires leaves a tombstone, so a mesh with neither has started empty.
         _ if reports.iter().all(|report| report.entries() == 0) => Some(whole_seconds(now)),
         _ => None,
     };
@@ -108,13 +108,13 @@ mod tests {
     #[test]
     fn a_loss_is_reported_only_if_values_without_a_source_are_forgotten() {
         let full = ValueReport::healthy();
-        let sourced = ValueReport { without_source: Some(0), ..full };
+        let sourced = ValueReport { without_source: 0, ..full };
         let deleted = ValueReport { values: 0, tombstones: 10, ..sourced };
-        let restarted = ValueReport { values: 0, remembers_since: Some(2_000), ..sourced };
-        let loading = ValueReport { remembers_since: Some(0), is_current: false, ..restarted };
-        let rewritten = ValueReport { remembers_since: Some(2_000), ..full };
-        let old = ValueReport::of_version_0_3;
-        let cases: [(Polls<'_>, Option<i64>, &str); 11] = [
+        let restarted = ValueReport { values: 0, remembers_since: 2_000, ..sourced };
+        let loading = ValueReport { remembers_since: 0, is_current: false, ..restarted };
+        let rewritten = ValueReport { remembers_since: 2_000, ..full };
+        let behind = ValueReport { is_current: false, ..full };
+        let cases: [(Polls<'_>, Option<i64>, &str); 9] = [
             (&[&[full], &[], &[loading], &[restarted], &[rewritten]], Some(2_000), "all daemons have restarted"),
             (&[&[full], &[rewritten]], Some(2_000), "some writes ended with their daemons"),
             (&[&[full], &[full, loading], &[full, full]], None, "a rolling restart"),
@@ -122,10 +122,8 @@ mod tests {
             (&[&[full], &[deleted]], None, "the keys were deleted"),
             (&[&[full], &[deleted], &[restarted]], None, "they were deleted before the restart"),
             (&[&[sourced], &[restarted]], None, "their source brings them back"),
-            (&[&[old(full)], &[old(restarted)]], Some(3_000), "daemons of version 0.3 have restarted"),
-            (&[&[old(full)], &[old(deleted)]], None, "their keys were deleted"),
-            (&[&[old(full)], &[old(full), full], &[full]], None, "they are upgraded"),
-            (&[&[old(full)], &[restarted]], Some(3_000), "they are upgraded all at once"),
+            (&[&[behind], &[restarted]], Some(3_000), "they restarted before any was complete"),
+            (&[&[behind], &[deleted]], None, "their keys were deleted before any was complete"),
         ];
         for (polls, lost_at, case) in cases {
             let expected = lost_at.map(|at| Trouble::Lost(Timestamp::from_second(at).unwrap()));

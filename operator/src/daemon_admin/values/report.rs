@@ -9,16 +9,15 @@ use overlay_protocol::values::ValueStats;
 use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 
-/// What a daemon says about its values. Options are None for daemons of version 0.3, which don't say that.
+/// What a daemon says about its values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ValueReport {
     // Counts of keys.
     /// Keys that have a value.
     pub values: u64,
     /// The part of `values` that no source covers.
-    pub without_source: Option<u64>,
-    /// The part of `without_source` that are targets, which the operator writes again. 0 before version 0.6. Targets
-    /// stay in `without_source`, since an upgrade compares that count between daemons of different versions.
+    pub without_source: u64,
+    /// The part of `without_source` that are targets, which the operator writes again.
     pub targets: u64,
     /// Deleted keys that the daemon still remembers.
     pub tombstones: u64,
@@ -27,13 +26,13 @@ pub(crate) struct ValueReport {
     /// The memory of values and tombstones.
     pub bytes: u64,
     /// The part of `bytes` that tombstones take.
-    pub tombstone_bytes: Option<u64>,
+    pub tombstone_bytes: u64,
     pub max_keys: u64,
     pub max_bytes: u64,
 
     // Health.
     /// The Unix time in seconds since which the mesh has lost no write. 0 while the daemon loads its peers' values.
-    pub remembers_since: Option<u64>,
+    pub remembers_since: u64,
     /// Prefixes that wait for their source.
     pub unknown_sources: u64,
     /// Keys whose large content is lost.
@@ -62,35 +61,34 @@ fn is_in_mesh(config_map: &ConfigMapStatus) -> bool {
 }
 
 impl ValueReport {
-    /// None for a daemon that has no values, because it is older than version 0.3.
+    /// None if a metric is missing. Taking it for 0 could hide the only copy of a value.
     pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
-        let count = |name| metrics.value(name).unwrap_or(0);
         Some(Self {
             values: metrics.value("overlay_values")?,
-            without_source: metrics.value("overlay_values_without_source"),
-            targets: count("overlay_value_targets"),
-            tombstones: count("overlay_value_tombstones"),
-            bytes: count("overlay_value_bytes"),
-            tombstone_bytes: metrics.value("overlay_value_tombstone_bytes"),
+            without_source: metrics.value("overlay_values_without_source")?,
+            targets: metrics.value("overlay_value_targets")?,
+            tombstones: metrics.value("overlay_value_tombstones")?,
+            bytes: metrics.value("overlay_value_bytes")?,
+            tombstone_bytes: metrics.value("overlay_value_tombstone_bytes")?,
             max_keys: metrics.value("overlay_value_keys_limit")?,
             max_bytes: metrics.value("overlay_value_bytes_limit")?,
-            remembers_since: metrics.value("overlay_values_remembers_since_seconds"),
-            unknown_sources: count("overlay_value_unknown_sources"),
-            lost_contents: count("overlay_values_lost_contents"),
-            is_current: count("overlay_values_current") == 1,
-            has_dropped: count("overlay_values_full") == 1,
-            has_wrong_clock: count("overlay_values_wrong_clock") == 1,
+            remembers_since: metrics.value("overlay_values_remembers_since_seconds")?,
+            unknown_sources: metrics.value("overlay_value_unknown_sources")?,
+            lost_contents: metrics.value("overlay_values_lost_contents")?,
+            is_current: metrics.value("overlay_values_current")? == 1,
+            has_dropped: metrics.value("overlay_values_full")? == 1,
+            has_wrong_clock: metrics.value("overlay_values_wrong_clock")? == 1,
         })
     }
 
-    /// Whether the daemon has values that no source brings back. Any value of a daemon of version 0.3 may be one.
+    /// Whether the daemon has values that no source brings back.
     pub(crate) fn has_values_without_source(&self) -> bool {
-        self.without_source.unwrap_or(self.values) > self.targets
+        self.without_source > self.targets
     }
 
     /// The same report, in which `restored` more keys have a source. See [`restored_keys`].
     pub(crate) fn with_restored_keys(self, restored: u64) -> Self {
-        Self { without_source: self.without_source.map(|count| count.saturating_sub(restored)), ..self }
+        Self { without_source: self.without_source.saturating_sub(restored), ..self }
     }
 
     /// Keys with a value or a tombstone.
@@ -100,8 +98,7 @@ impl ValueReport {
 
     /// Whether the daemon has got the values of its peers since it started.
     pub(crate) fn has_loaded(&self) -> bool {
-        // Version 0.3 does not report this, so it is inferred.
-        self.remembers_since.map_or(self.is_current || self.has_dropped, |since| since > 0)
+        self.remembers_since > 0
     }
 
     /// Whether the daemon has all values of the mesh, as far as it can tell.
@@ -112,10 +109,9 @@ impl ValueReport {
     /// Whether a new key can be refused for lack of capacity. `sources` is the number of sources in the spec.
     pub(super) fn is_full(&self, sources: u64) -> bool {
         let stats = ValueStats {
-            // Daemons of version 0.3 can't evict tombstones.
-            values: if self.tombstone_bytes.is_some() { self.values } else { self.entries() },
+            values: self.values,
             bytes: self.bytes,
-            tombstone_bytes: self.tombstone_bytes.unwrap_or(0),
+            tombstone_bytes: self.tombstone_bytes,
             max_keys: self.max_keys,
             max_bytes: self.max_bytes,
             unknown_sources: self.unknown_sources,
@@ -132,19 +128,14 @@ impl ValueReport {
     pub(crate) fn healthy() -> Self {
         Self {
             values: 10,
-            without_source: Some(10),
+            without_source: 10,
             bytes: 2_000,
-            tombstone_bytes: Some(0),
+            tombstone_bytes: 0,
             max_keys: 100_000,
             max_bytes: 8 << 20,
-            remembers_since: Some(1_000),
+            remembers_since: 1_000,
             is_current: true,
             ..Self::default()
         }
-    }
-
-    /// The same from a daemon of version 0.3.
-    pub(crate) fn of_version_0_3(self) -> Self {
-        Self { without_source: None, tombstone_bytes: None, remembers_since: None, ..self }
     }
 }

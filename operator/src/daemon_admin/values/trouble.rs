@@ -140,8 +140,8 @@ mod tests {
         let node = OverlayNode::new("mesh", serde_json::from_str(r#"{"values": {"sources": ["a/*"]}}"#).unwrap());
         let healthy = ValueReport::healthy();
         let of_tombstones =
-            ValueReport { tombstones: 100_000, bytes: 8 << 20, tombstone_bytes: Some((8 << 20) - 2_000), ..healthy };
-        let loading = ValueReport { unknown_sources: 1, remembers_since: Some(0), is_current: false, ..healthy };
+            ValueReport { tombstones: 100_000, bytes: 8 << 20, tombstone_bytes: (8 << 20) - 2_000, ..healthy };
+        let loading = ValueReport { unknown_sources: 1, remembers_since: 0, is_current: false, ..healthy };
         for (report, expected, case) in [
             (healthy, None, "all is well"),
             (ValueReport { bytes: (8 << 20) - 50_000, ..healthy }, Some(Trouble::Full), "only small values fit"),
@@ -149,11 +149,9 @@ mod tests {
             (ValueReport { values: 99_998, ..healthy }, None, "one key is left"),
             (ValueReport { has_dropped: true, ..healthy }, Some(Trouble::Full), "it has dropped values"),
             (of_tombstones, None, "tombstones can be evicted"),
-            (of_tombstones.of_version_0_3(), Some(Trouble::Full), "they don't in version 0.3"),
             (ValueReport { has_wrong_clock: true, ..healthy }, Some(Trouble::WrongClock), "its clock is wrong"),
             (ValueReport { unknown_sources: 1, ..healthy }, Some(Trouble::SourceUnknown), "no fill yet"),
             (loading, None, "it has not got the fill from its peers yet"),
-            (loading.of_version_0_3(), None, "the same in version 0.3"),
             (ValueReport { lost_contents: 1, ..healthy }, Some(Trouble::ContentLost), "an object is gone"),
         ] {
             assert_eq!(troubles(&node, &[healthy, report], None, Timestamp::UNIX_EPOCH), expected.as_slice(), "{case}");

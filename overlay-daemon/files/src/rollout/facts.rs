@@ -146,7 +146,7 @@ pub enum Phase {
 pub enum PodReport {
     /// It has no report.
     Missing,
-    /// It obeys no targets, as in version 0.4.
+    /// It obeys no targets, because its token has no room for the right to read them.
     Incapable,
     /// It has not applied the new version, perhaps for this reason.
     Pending(Option<String>),

@@ -84,7 +84,9 @@ pub(super) fn obstacle(cohort: &Cohort<'_>) -> String {
     } else if running.iter().any(|pod| pod.report != PodReport::Incapable) {
         format!("too few pods of {workload} report: read the log of their container overlay-files")
     } else if !running.is_empty() {
-        format!("the pods of {workload} are older than version 0.5 or have too many rights: restart them")
+        format!(
+            "the pods of {workload} have too many rights to take part in a rollout: give them fewer, and restart them"
+        )
     } else if cohort.pods().all(|pod| pod.phase == Phase::Lost) {
         format!("the pods of {workload} have lost their nodes")
     } else {

@@ -27,7 +27,8 @@ pub(super) struct Trial {
     /// How often the canaries of each cohort were replaced in this step.
     #[serde(default)]
     pub(super) losses: BTreeMap<Template, u32>,
-    /// Unused. Without it, an operator of version 0.5 would take the state for damaged after a downgrade.
+    /// Unused. Without it, an operator of version 0.11 would take the state for damaged after a rollback.
+    #[serde(default)]
     replacements: u32,
     /// The pods of unlisted templates that are still starting, and have another version than this one.
     #[serde(default)]

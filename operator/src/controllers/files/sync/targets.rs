@@ -133,8 +133,7 @@ impl TargetWriter {
     async fn write(&self, draft: Option<&Draft>) -> Result<(), TargetError> {
         let Some(draft) = draft else { return Ok(()) };
         // The mesh orders writes by a version. Get that version before asking the API server, so that a delayed write
-        // loses to the next write. A daemon of release 0.3 offers no version. It has no followers that obey targets, so
-        // nothing is written.
+        // loses to the next write. So without a version, nothing is written.
         let Some(write_version) = self.values.begin_set(&self.target_key).await? else { return Ok(()) };
         let metadata = self.api.get_metadata(&self.feed.name).await?.metadata;
         if self.feed.stamp(&metadata).as_ref() != Some(&draft.stamp) {

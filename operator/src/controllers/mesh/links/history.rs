@@ -68,8 +68,6 @@ pub(crate) struct LinkHistory {
     awaited: BTreeMap<(LinkTrouble, String), Instant>,
     /// Since when no report has hinted at a trouble.
     clean_since: BTreeMap<LinkTrouble, Instant>,
-    /// Each daemon's count of throttled messages.
-    throttled: BTreeMap<String, u64>,
     /// Since when each poll has lacked an answer.
     silent_since: Option<Instant>,
 }
@@ -91,7 +89,7 @@ impl LinkHistory {
             let mut lasting = Vec::new();
             let mut is_clean = true;
             for (name, report) in &snapshot.reports {
-                let evidence = self.evidence(trouble, name, report, snapshot);
+                let evidence = evidence(trouble, name, report, snapshot);
                 is_clean &= evidence == Evidence::No;
                 if evidence == Evidence::Yes {
                     let key = (trouble, name.clone());
@@ -118,7 +116,6 @@ impl LinkHistory {
                 verdicts.0.insert(trouble, Verdict::Absent);
             }
         }
-        self.throttled = snapshot.reports.iter().map(|(name, report)| (name.clone(), report.throttled)).collect();
         verdicts
     }
 
@@ -126,38 +123,26 @@ impl LinkHistory {
     pub(crate) fn awaits_daemon(&self) -> bool {
         !self.awaited.is_empty()
     }
+}
 
-    fn evidence(&self, trouble: LinkTrouble, name: &str, report: &LinkReport, snapshot: &Snapshot) -> Evidence {
-        let has_broken_link = snapshot.broken_links(report) > 0;
-        match trouble {
-            LinkTrouble::Partitioned if has_broken_link && report.connected == 0 => Evidence::Yes,
-            // To a daemon, two pending pods look like a partition.
-            LinkTrouble::Partitioned if report.is_in_partition => {
-                if has_broken_link || snapshot.absent.is_empty() {
-                    Evidence::Yes
-                } else {
-                    Evidence::No
-                }
-            }
-            // In a rolling restart, each poll may find another new pod that has yet to connect. Such a pod is unready.
-            LinkTrouble::LinksMissing if has_broken_link && snapshot.unready.contains(name) => Evidence::Unclear,
-            LinkTrouble::LinksMissing if snapshot.broken_links(report) > snapshot.joining_peers(report) => {
+fn evidence(trouble: LinkTrouble, name: &str, report: &LinkReport, snapshot: &Snapshot) -> Evidence {
+    let has_broken_link = snapshot.broken_links(report) > 0;
+    match trouble {
+        LinkTrouble::Partitioned if has_broken_link && report.connected == 0 => Evidence::Yes,
+        // To a daemon, two pending pods look like a partition.
+        LinkTrouble::Partitioned if report.is_in_partition => {
+            if has_broken_link || snapshot.absent.is_empty() {
                 Evidence::Yes
+            } else {
+                Evidence::No
             }
-            LinkTrouble::Lagging if report.is_behind => Evidence::Yes,
-            LinkTrouble::Throttled if report.throttled_time.is_some_and(|ratio| ratio > BURST_TIME_RATIO) => {
-                Evidence::Yes
-            }
-            // A daemon of version 0.7 only counts its rejections.
-            LinkTrouble::Throttled if report.throttled_time.is_none() && report.throttled > 0 => {
-                match self.throttled.get(name) {
-                    Some(before) if *before == report.throttled => Evidence::No,
-                    Some(_) => Evidence::Yes,
-                    None => Evidence::Unclear,
-                }
-            }
-            _ => Evidence::No,
         }
+        // In a rolling restart, each poll may find another new pod that has yet to connect. Such a pod is unready.
+        LinkTrouble::LinksMissing if has_broken_link && snapshot.unready.contains(name) => Evidence::Unclear,
+        LinkTrouble::LinksMissing if snapshot.broken_links(report) > snapshot.joining_peers(report) => Evidence::Yes,
+        LinkTrouble::Lagging if report.is_behind => Evidence::Yes,
+        LinkTrouble::Throttled if report.throttled_time > BURST_TIME_RATIO => Evidence::Yes,
+        _ => Evidence::No,
     }
 }
 

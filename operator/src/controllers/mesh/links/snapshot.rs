@@ -25,14 +25,12 @@ pub(crate) struct LinkReport {
     pub(super) is_in_partition: bool,
     /// It lacks messages that it has heard of.
     pub(super) is_behind: bool,
-    /// The messages that it has rejected because of full links. 0 before version 0.7.
-    pub(super) throttled: u64,
-    /// The part of the last minute in which it has throttled, or had a link at the cap. None before version 0.8.
-    pub(super) throttled_time: Option<f64>,
+    /// The part of the last minute in which it has throttled, or had a link at the cap.
+    pub(super) throttled_time: f64,
 }
 
 impl LinkReport {
-    /// None for a daemon of version 0.1, which doesn't count its peers.
+    /// None if a metric is missing.
     pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
         let has_cause = |cause: Cause| {
             metrics.value_with("overlay_not_current", &format!("reason=\"{}\"", cause.label())) == Some(1)
@@ -44,8 +42,7 @@ impl LinkReport {
             connected: metrics.value("overlay_peers_connected")?.try_into().ok()?,
             is_in_partition: has_cause(Cause::Partition),
             is_behind: has_cause(Cause::Behind),
-            throttled: metrics.sum("overlay_gossip_throttled_total").unwrap_or(0),
-            throttled_time: metrics.ratio("overlay_gossip_throttled_time_ratio"),
+            throttled_time: metrics.ratio("overlay_gossip_throttled_time_ratio")?,
         })
     }
 

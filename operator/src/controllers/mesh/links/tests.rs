@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::api::OverlayNodeStatus;
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+use crate::daemon_admin::daemon_metrics::{DaemonMetrics, IDLE_DAEMON};
 
 const PARTITION: &str = r#"overlay_not_current{reason="partition",amnesia="on"} 1"#;
 
@@ -13,7 +13,7 @@ const PARTITION: &str = r#"overlay_not_current{reason="partition",amnesia="on"} 
 fn mesh(names: &str, connected: &[usize], more: &str) -> Snapshot {
     let mut snapshot = Snapshot::default();
     for (name, connected) in names.split(' ').zip(connected) {
-        let mut text = format!("overlay_peers_connected {connected}\n{more}\n");
+        let mut text = format!("overlay_peers_connected {connected}\n{more}\n{IDLE_DAEMON}");
         for peer in names.split(' ').filter(|peer| *peer != name).chain(["other"]) {
             text += &format!("overlay_inflight{{peer=\"{peer}\",amnesia=\"on\"}} 0\n");
         }
@@ -72,28 +72,14 @@ fn starts_and_restarts_are_quiet() {
 }
 
 #[test]
-fn throttling_is_reported_while_its_count_rises() {
-    let polls = [1, 2, 3, 4].map(|count| mesh("a b", &[1], &format!("overlay_gossip_throttled_total {count}")));
-    let reported = after(&polls.each_ref(), &[]);
+fn throttling_is_reported_while_it_takes_most_of_the_time() {
+    let [bursts, lasting] =
+        [0.3, 0.6].map(|ratio| mesh("a b", &[1], &format!("overlay_gossip_throttled_time_ratio {ratio}")));
+    assert!(after(&[&bursts; 4], &[]).is_empty());
+    let reported = after(&[&lasting; 3], &[]);
     assert!(reported[0].contains("spec.gossip.burstFrames"));
-    assert_eq!(after(&[&polls[3]], &reported), reported, "one poll can't tell");
-    assert_eq!(after(&[&polls[3]; 3], &reported), reported, "another burst may follow");
-    assert!(after(&[&polls[3]; 4], &reported).is_empty());
-}
-
-#[test]
-fn the_time_of_throttling_decides_if_a_daemon_tells_it() {
-    for (ratio, rejections, warnings) in [(1.0, 0, 1), (0.6, 9, 1), (0.3, 900, 0)] {
-        let polls = [1, 2, 3, 4].map(|poll| {
-            let total = poll * rejections;
-            mesh(
-                "a b",
-                &[1],
-                &format!("overlay_gossip_throttled_total {total}\noverlay_gossip_throttled_time_ratio {ratio}"),
-            )
-        });
-        assert_eq!(after(&polls.each_ref(), &[]).len(), warnings, "{ratio}");
-    }
+    assert_eq!(after(&[&bursts; 2], &reported), reported, "another burst may follow");
+    assert!(after(&[&bursts; 3], &reported).is_empty());
 }
 
 #[test]

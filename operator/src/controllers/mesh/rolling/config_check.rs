@@ -4,10 +4,6 @@
 //! about once a minute, and Kubernetes doesn't say when it has. So the operator changes an annotation of each pod, which
 //! makes the kubelet refresh its volumes at once. It then compares the hashes in each daemon's `/readyz` with those of
 //! the files that it wrote, the *target*.
-//!
-//! The check also finds out which [`Release`] the daemons run: see `earlier_daemons`. An image's name doesn't tell its
-//! release, but the daemon's hash does. The status keeps the result, and the next reconciliation builds the target for
-//! that release.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,9 +13,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde::Deserialize;
 
-use crate::api::{OverlayNode, Release};
+use crate::api::OverlayNode;
 use crate::build::{Inputs, labels, names};
-use crate::controllers::dereference::{PodCounts, Reader};
+use crate::controllers::dereference::Reader;
 use crate::controllers::mesh::daemons;
 use crate::controllers::problem::Problem;
 use crate::controllers::writer::Writer;
@@ -36,21 +32,9 @@ const LONGEST_DELAY: Duration = Duration::from_secs(30);
 pub(crate) struct TargetConfig {
     /// The hash of the configuration that all daemons share.
     config: String,
-    earlier: EarlierHashes,
-    /// The oldest release that the files and tokens were written for.
-    oldest: Release,
     /// The hash of each daemon's peers file, which lists the daemons that it connects to. The key is the daemon's name,
     /// which is also that of its pod.
     peers: BTreeMap<String, String>,
-}
-
-/// The hashes that daemons of earlier releases report for the shared configuration. They differ, because a daemon
-/// hashes only the settings that it knows.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct EarlierHashes {
-    first_release: String,
-    second_release: String,
-    version_0_2: String,
 }
 
 /// What a daemon's `/readyz` reports about its configuration.
@@ -60,15 +44,13 @@ struct RunningConfig<'a> {
     config: Cow<'a, str>,
     #[serde(borrow)]
     peers: Cow<'a, str>,
-    /// Daemons of version 0.1 don't report their version.
-    version: Option<String>,
 }
 
 /// Whether one daemon runs the target configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DaemonState {
-    /// The daemon runs the target, and its hash shows that it is of this release.
-    Current(Release),
+    /// The daemon runs the target.
+    Current,
     /// The daemon reports another configuration or peers file.
     Outdated,
     /// The daemon's container has started, but gives no valid response.
@@ -80,29 +62,19 @@ impl TargetConfig {
     ///
     /// # Errors
     /// One of them cannot be written as TOML.
-    pub(crate) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
-        let earlier = EarlierHashes {
-            first_release: inputs.earlier_config.first_release_hash()?,
-            second_release: inputs.earlier_config.hash()?,
-            version_0_2: inputs.config.for_version_0_2().hash()?,
-        };
+    pub(crate) fn new(inputs: &Inputs<'_>) -> Result<Self, toml::ser::Error> {
         let config = inputs.config.hash()?;
         let mut peers = BTreeMap::new();
         for file in inputs.peers {
             peers.insert(file.name.clone(), file.hash()?);
         }
-        Ok(Self { config, earlier, oldest, peers })
+        Ok(Self { config, peers })
     }
 
     /// A target without daemons.
     #[cfg(test)]
     pub(crate) fn empty() -> Self {
-        Self {
-            config: String::new(),
-            earlier: EarlierHashes::default(),
-            oldest: Release::Later,
-            peers: BTreeMap::new(),
-        }
+        Self { config: String::new(), peers: BTreeMap::new() }
     }
 
     #[must_use]
@@ -116,10 +88,6 @@ impl TargetConfig {
     pub(crate) fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.config.as_bytes());
-        hasher.update(self.earlier.first_release.as_bytes());
-        hasher.update(self.earlier.second_release.as_bytes());
-        // The first release gets other tokens, which have to reach the pods too.
-        hasher.update(&[u8::from(self.oldest == Release::First)]);
         for (name, hash) in &self.peers {
             // The input is unambiguous, because a zero byte ends the name and hashes have a fixed length.
             hasher.update(name.as_bytes());
@@ -135,23 +103,8 @@ impl TargetConfig {
     fn state_of(&self, name: &str, readyz: &str) -> Option<DaemonState> {
         let running: RunningConfig<'_> = serde_json::from_str(readyz).ok()?;
         let has_peers_file = self.peers.get(name).is_some_and(|hash| running.peers == *hash);
-        match self.matching_release(&running) {
-            Some(release) if has_peers_file => Some(DaemonState::Current(release)),
-            _ => Some(DaemonState::Outdated),
-        }
-    }
-
-    /// The release of a daemon that runs the target's shared configuration. None if it runs another configuration.
-    fn matching_release(&self, running: &RunningConfig<'_>) -> Option<Release> {
-        let hash: &str = &running.config;
-        match &running.version {
-            Some(_) if hash == self.config => Some(Release::Later),
-            // Version 0.2 doesn't know the settings for values, so its hash lacks them.
-            Some(version) if version.starts_with("0.2.") && hash == self.earlier.version_0_2 => Some(Release::Later),
-            None if hash == self.earlier.first_release => Some(Release::First),
-            None if hash == self.earlier.second_release => Some(Release::Second),
-            _ => None,
-        }
+        let is_current = has_peers_file && running.config == self.config;
+        Some(if is_current { DaemonState::Current } else { DaemonState::Outdated })
     }
 }
 
@@ -162,10 +115,6 @@ pub(crate) struct ConfigProgress {
     pub total: usize,
     /// The names of the running pods whose daemon does not respond.
     pub unreachable: Vec<String>,
-    /// The oldest release that runs, if the responses show it.
-    pub oldest: Option<Release>,
-    /// The target was built for another release than `oldest`, and has to be built again.
-    pub is_for_other_release: bool,
     /// Why no daemon could be asked. `current` then says nothing.
     pub failure: Option<Problem>,
 }
@@ -174,7 +123,7 @@ impl ConfigProgress {
     /// Whether all daemons run their target configuration.
     #[must_use]
     pub(crate) fn is_complete(&self) -> bool {
-        self.current == self.total && !self.is_for_other_release
+        self.current == self.total
     }
 }
 
@@ -199,13 +148,10 @@ impl ConfigChecks {
         writer: &Writer,
         node: &OverlayNode,
         target: &TargetConfig,
-        pods: PodCounts,
     ) -> Option<(ConfigProgress, Option<Duration>)> {
         let status = node.status.as_ref();
         let confirmed_hash = status.and_then(|status| status.running_hash.as_ref());
-        // During a rolling update, the check must run even with a confirmed hash, because the new pods may be of
-        // another release than the status says.
-        if pods.is_at_rest && confirmed_hash == Some(&target.hash()) {
+        if confirmed_hash == Some(&target.hash()) {
             self.backoff.reset(node);
             return None;
         }
@@ -266,29 +212,16 @@ async fn refresh_and_query(writer: &Writer, pods: &[Pod], target: &TargetConfig)
     states
 }
 
-/// Counts the daemons that run the target, and finds their oldest release. A daemon that is missing from `states` has
-/// no started pod. It counts only in `total`, like an outdated daemon.
+/// Counts the daemons that run the target. A daemon that is missing from `states` has no started pod.
+/// It counts only in `total`, like an outdated daemon.
 fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> ConfigProgress {
     let mut progress = ConfigProgress { total: target.peers.len(), ..ConfigProgress::default() };
-    let mut releases = Vec::new();
     for name in target.peers.keys() {
         match states.get(name) {
-            Some(DaemonState::Current(release)) => {
-                progress.current += 1;
-                releases.push(*release);
-            }
+            Some(DaemonState::Current) => progress.current += 1,
             Some(DaemonState::Unreachable) => progress.unreachable.push(name.clone()),
             Some(DaemonState::Outdated) | None => {}
         }
-    }
-
-    let Some(oldest) = releases.into_iter().min() else { return progress };
-    // One response proves that an old release runs, but it takes all responses to prove that it no longer does. Older
-    // releases compare as smaller.
-    let is_proven = oldest <= target.oldest || progress.current == progress.total;
-    if is_proven {
-        progress.oldest = Some(oldest);
-        progress.is_for_other_release = oldest != target.oldest;
     }
     progress
 }

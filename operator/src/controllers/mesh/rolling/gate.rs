@@ -76,8 +76,12 @@ impl<'a> Gate<'a> {
     /// Checks that no stopping daemon has the only copy of an object. A live daemon that doesn't answer may have one.
     fn check_objects(&self, stopping: &Range<usize>) -> Option<Wait> {
         for member in stopping.clone().filter_map(|ordinal| self.live_member(ordinal)) {
-            let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
-            if report.only_copies > 0 {
+            if member.is_silent {
+                return Some(Wait::Answer(member.name.clone()));
+            }
+            if let Some(report) = member.report
+                && report.only_copies > 0
+            {
                 return Some(Wait::Objects { name: member.name.clone(), count: report.only_copies });
             }
         }
@@ -107,9 +111,11 @@ impl<'a> Gate<'a> {
     /// have no session with this daemon, so none is required.
     fn check_remaining_daemon(&self, ordinal: usize, stopping: &Range<usize>, static_peers: usize) -> Option<Wait> {
         let member = self.members.get(ordinal)?;
-        let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
-        // Daemons of version 0.1 don't report sessions. Waiting for that would block their upgrade for ever.
-        let sessions = report.sessions?;
+        if member.is_silent {
+            return Some(Wait::Answer(member.name.clone()));
+        }
+        // A daemon that was not asked has yet to start, and depends on no peer.
+        let sessions = member.sessions()?;
         let static_peers_of_stopping = if self.is_removal { 0 } else { static_peers };
         let expects_session =
             |peer: &usize| !stopping.contains(peer) || self.has_all_sessions(*peer, static_peers_of_stopping);
@@ -117,7 +123,7 @@ impl<'a> Gate<'a> {
         (sessions < peers).then(|| Wait::Sessions { name: member.name.clone(), sessions, peers })
     }
 
-    /// Whether a daemon has a session with each live peer. This is assumed of one that doesn't report its sessions.
+    /// Whether a daemon has a session with each live peer. This is assumed of one without a report.
     fn has_all_sessions(&self, ordinal: usize, static_peers: usize) -> bool {
         let peers = static_peers + self.live_peers(ordinal).count();
         let sessions = self.members.get(ordinal).and_then(Member::sessions);
@@ -133,9 +139,8 @@ impl<'a> Gate<'a> {
         let mut most = 0;
         for (ordinal, member) in self.members.iter().enumerate() {
             let Some(report) = member.report else { continue };
-            let Some(sessions) = report.sessions else { continue };
             let Some(mesh_peers) = self.topology.get(ordinal) else { continue };
-            let unexplained_sessions = sessions.saturating_sub(self.live_peers(ordinal).count());
+            let unexplained_sessions = report.sessions.saturating_sub(self.live_peers(ordinal).count());
             // A daemon can't have sessions with more static peers than its configuration lists.
             let configured_static_peers = report.configured_peers.saturating_sub(mesh_peers.len());
             most = most.max(unexplained_sessions.min(configured_static_peers));

@@ -21,22 +21,14 @@ use crate::api::OverlayNode;
 use crate::build::{has_room_for_newcomers, names};
 use crate::controllers::dereference::Reader;
 use crate::controllers::mesh::daemons;
-use crate::controllers::mesh::{stateful_set, template_record};
+use crate::controllers::mesh::stateful_set;
 use crate::controllers::problem::Problem;
 use crate::k8s::pods::is_ready;
 
 /// The annotation of a StatefulSet with the lowest ordinal of a newcomer.
 const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";
-/// Daemons before this version reject a peers file that names newcomers.
-const NEWCOMERS_SINCE: Version = Version { major: 0, minor: 4 };
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Version {
-    major: u32,
-    minor: u32,
-}
-
-/// The lowest ordinal of a newcomer, if the mesh has any. `image` is the image that is about to be applied.
+/// The lowest ordinal of a newcomer, if the mesh has any.
 ///
 /// # Errors
 /// The pods cannot be listed.
@@ -44,14 +36,9 @@ pub(crate) async fn first_newcomer(
     reader: &Reader,
     node: &OverlayNode,
     set: Option<&StatefulSet>,
-    image: &str,
 ) -> Result<Option<u32>, Problem> {
     // A new mesh has no running daemons to keep current.
     let Some(set) = set else { return Ok(None) };
-    // The daemons in another image may be too old to know newcomers, and none of them can be asked yet.
-    if template_record::image(set) != Some(image) {
-        return Ok(None);
-    }
     let current = u32::try_from(stateful_set::replicas(set)).unwrap_or(u32::MAX);
     let target = names::replicas(node);
     let annotated = stored_first_newcomer(set);
@@ -69,37 +56,12 @@ pub(crate) async fn first_newcomer(
         let ready: BTreeSet<String> = pods.iter().filter(|pod| is_ready(pod)).map(Pod::name_any).collect();
         return Ok((first..target).find(|ordinal| !ready.contains(&format!("{name}-{ordinal}"))));
     }
-    // The growth begins. Ordinals start at 0, so the first added daemon has the ordinal `current`.
-    let may_name_newcomers = may_name_newcomers(set, &pods).await;
-    Ok(may_name_newcomers.then_some(current))
-}
-
-/// Whether all pods have the same template, and their daemons accept a peers file that names newcomers.
-async fn may_name_newcomers(set: &StatefulSet, pods: &[Pod]) -> bool {
-    let pods: Vec<&Pod> = pods.iter().collect();
-    let responses = daemons::readyz(&pods, |_, body| Some(knows_newcomers(body))).await;
-    // Pods that have not answered are left out.
-    let answers: Vec<bool> = responses.into_values().flatten().collect();
-    // If no daemon runs, there are no readers to keep current, and nobody could meet the newcomers.
-    if answers.is_empty() {
-        return false;
-    }
-    // During a rolling update there are two templates, and an answer says nothing about daemons of the other one.
-    let is_fully_updated = set.status.as_ref().is_some_and(|status| status.current_revision == status.update_revision);
-    is_fully_updated && answers.iter().all(|knows_newcomers| *knows_newcomers)
-}
-
-/// Whether the daemon that gave this response to `/readyz` reads the field `newcomers` of a peers file.
-fn knows_newcomers(readyz: &str) -> bool {
-    version_in(readyz).is_some_and(|version| version >= NEWCOMERS_SINCE)
-}
-
-fn version_in(readyz: &str) -> Option<Version> {
-    let response: serde_json::Value = serde_json::from_str(readyz).ok()?;
-    let mut numbers = response.get("version")?.as_str()?.split('.');
-    let major = numbers.next()?.parse().ok()?;
-    let minor = numbers.next()?.parse().ok()?;
-    Some(Version { major, minor })
+    // The growth begins. If no daemon answers, there are no readers to keep current, and nobody could meet the newcomers.
+    let asked: Vec<&Pod> = pods.iter().collect();
+    let responses = daemons::readyz(&asked, |_, _| Some(())).await;
+    let has_running_daemon = responses.values().any(Option::is_some);
+    // Ordinals start at 0, so the first added daemon has the ordinal `current`.
+    Ok(has_running_daemon.then_some(current))
 }
 
 /// Stores the lowest ordinal of a newcomer for the next reconciliation.
@@ -119,15 +81,6 @@ pub(super) fn stored_first_newcomer(set: &StatefulSet) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn daemons_know_newcomers_from_version_0_4_on() {
-        for (version, knows) in [("0.3.0", false), ("0.4.0-rc.1", true), ("0.10.2", true), ("1.0.0", true)] {
-            assert_eq!(knows_newcomers(&format!(r#"{{"version": "{version}"}}"#)), knows, "{version}");
-        }
-        assert!(!knows_newcomers(r#"{"ready": true}"#));
-        assert!(!knows_newcomers("ok"));
-    }
 
     #[test]
     fn newcomers_are_named_only_if_their_names_and_the_earlier_peers_fit() {

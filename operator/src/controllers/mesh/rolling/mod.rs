@@ -23,7 +23,6 @@
 //! | `growth`, `scale` | How does the mesh grow and shrink? |
 //! | `restart` | Which pod is replaced next? |
 //! | `upgrade` | Which mesh gets a new default image next? |
-//! | `earlier_daemons` | What do daemons of version 0.1 need? |
 //! | `config_check` | Do the daemons run the configuration that was written for them? |
 
 mod survey;
@@ -36,7 +35,6 @@ pub(crate) mod growth;
 pub(crate) mod scale;
 pub(crate) mod restart;
 pub(crate) mod upgrade;
-pub(crate) mod earlier_daemons;
 pub(crate) mod config_check;
 
 #[cfg(test)]

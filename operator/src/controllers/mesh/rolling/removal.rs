@@ -51,8 +51,7 @@ impl Removal<'_> {
 
     /// Checks that all static peers run, and have dropped the removed daemons.
     fn check_static_peers(&self) -> Option<Wait> {
-        // Daemons of version 0.1 don't report sessions, and don't look for partitions either.
-        if self.static_peers.is_empty() || self.members.iter().all(|member| member.sessions().is_none()) {
+        if self.static_peers.is_empty() {
             return None;
         }
         let names: Vec<&str> = self.static_peers.iter().map(|peer| peer.name.as_str()).collect();
@@ -81,7 +80,7 @@ impl Removal<'_> {
         let Some(report) = self.report_with_latest_peers(ordinal) else { return 0 };
         let may_be_connected = |peer: &&Member| (peer.is_alive() || peer.will_settle()) && peer.sessions() != Some(0);
         let replicas = self.peers(ordinal).filter_map(|peer| self.members.get(peer)).filter(may_be_connected);
-        report.sessions.unwrap_or(0).saturating_sub(replicas.count())
+        report.sessions.saturating_sub(replicas.count())
     }
 
     /// With an earlier peers file, a daemon may count a peer that has been removed since.

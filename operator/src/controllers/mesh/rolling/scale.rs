@@ -129,7 +129,7 @@ impl ScaleDown<'_> {
         if let Some(risk) = self.value_gate().check_stop(&(0..self.current)) {
             return self.stay(Notes::waiting(highest_alive, &Wait::Values(risk)));
         }
-        if let Some(silent) = self.mesh().iter().find(|member| member.is_alive() && member.is_silent()) {
+        if let Some(silent) = self.mesh().iter().find(|member| member.is_alive() && member.is_silent) {
             return self.stay(Notes::waiting(highest_alive, &Wait::Answer(silent.name.clone())));
         }
         self.stop_at_once()

@@ -53,17 +53,20 @@ pub(super) struct Member {
     /// Kubernetes has marked the pod as unready, although its kubelet last said that the daemon is ready. That happens
     /// when the kubelet stops reporting: the control plane then updates the pod's condition, but not its containers.
     pub is_on_lost_node: bool,
-    /// None if the daemon was asked and did not answer. A daemon that was not asked has an empty report. That is the
-    /// case if its pod is missing, if its container has not started, or if its pod is terminating and is not the last
-    /// one.
+    /// The daemon was asked for its report, and did not answer. It is not asked if its pod is missing, if its container
+    /// has not started, or if its pod is terminating and is not the last one.
+    pub is_silent: bool,
+    /// None if the daemon is silent, or was not asked.
     pub report: Option<Report>,
 }
 
 impl Member {
-    fn new(name: String, pod: Option<Pod>, report: Option<Report>, now: Timestamp) -> Self {
+    /// `response` is the daemon's entry in [`daemons::Responses`].
+    fn new(name: String, pod: Option<Pod>, response: Option<Option<Report>>, now: Timestamp) -> Self {
         let is_recent = |time: Timestamp| now.duration_since(time) < TRANSITION_TIMEOUT;
+        let is_silent = response == Some(None);
         // A missing or terminating pod counts as starting, because Kubernetes waits for its replacement.
-        let without_pod = Self { name, is_starting: true, report, ..Self::default() };
+        let without_pod = Self { name, is_starting: true, is_silent, report: response.flatten(), ..Self::default() };
         let Some(pod) = pod else { return without_pod };
         // `deletionTimestamp` is the end of the grace period. It may be in the future, which counts as recent too.
         if let Some(deadline) = &pod.metadata.deletion_timestamp {
@@ -92,13 +95,8 @@ impl Member {
     ///
     /// A daemon that doesn't answer may only be busy, so it counts as alive unless its node is lost too.
     pub(super) fn is_alive(&self) -> bool {
-        let is_gone = self.is_on_lost_node && self.is_silent();
+        let is_gone = self.is_on_lost_node && self.is_silent;
         self.is_running && !is_gone
-    }
-
-    /// Whether the daemon was asked for its report and did not answer.
-    pub(super) fn is_silent(&self) -> bool {
-        self.report.is_none()
     }
 
     pub(super) fn is_in_transition(&self) -> bool {
@@ -110,10 +108,9 @@ impl Member {
         matches!(self.transition, Some(Transition::Created | Transition::Terminating))
     }
 
-    /// The number of peers with which the daemon has a session. None if the daemon is silent, was not asked, or is of
-    /// version 0.1.
+    /// The number of peers with which the daemon has a session. None if the daemon is silent, or was not asked.
     pub(super) fn sessions(&self) -> Option<usize> {
-        self.report?.sessions
+        Some(self.report?.sessions)
     }
 
     /// Whether the daemon is known to keep any object.
@@ -126,10 +123,9 @@ impl Member {
         self.report.is_some_and(|report| report.only_copies > 0)
     }
 
-    /// What the daemon says about its values. None if the daemon is silent, was not asked, or is too old to have
-    /// values.
+    /// What the daemon says about its values. None if the daemon is silent, or was not asked.
     pub(super) fn values(&self) -> Option<ValueReport> {
-        self.report?.values
+        Some(self.report?.values)
     }
 
     /// The hash of the settings that the daemon reads only when it starts, such as its tenants.
@@ -164,9 +160,8 @@ pub(super) async fn members(reader: &Reader, node: &OverlayNode, replicas: usize
     for ordinal in 0..replicas.max(ordinals_in_use) {
         let pod_name = format!("{name}-{ordinal}");
         let pod = pods_by_ordinal.remove(&ordinal);
-        // `reports` has no entry for a daemon that was not asked, and the entry None for a silent one.
-        let report = reports.remove(&pod_name).unwrap_or(Some(Report::default()));
-        members.push(Member::new(pod_name, pod, report, now));
+        let response = reports.remove(&pod_name);
+        members.push(Member::new(pod_name, pod, response, now));
     }
     Ok(members)
 }

@@ -24,12 +24,13 @@ enum PodState {
     OnLostNode,
 }
 
-/// A pod and its daemon. Unless a test says more, the daemon answers, has neither objects nor values, and doesn't report
-/// its sessions.
+/// A pod and its daemon. Unless a test says more, a running daemon answers, has neither objects nor values, and has a
+/// session with each other one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Daemon {
     state: PodState,
     report: Report,
+    sessions: Option<usize>,
     is_silent: bool,
     restart_hash: &'static str,
     pub is_updated: bool,
@@ -69,7 +70,8 @@ pub(super) fn on_lost_node() -> Daemon {
 
 impl Daemon {
     fn new(state: PodState) -> Self {
-        Self { state, report: Report::default(), is_silent: false, restart_hash: "original", is_updated: false }
+        let report = Report { values: values::empty(), ..Report::default() };
+        Self { state, report, sessions: None, is_silent: false, restart_hash: "original", is_updated: false }
     }
 
     /// The daemon doesn't answer the operator.
@@ -79,7 +81,7 @@ impl Daemon {
     }
 
     pub(super) fn sessions(mut self, count: usize) -> Self {
-        self.report.sessions = Some(count);
+        self.sessions = Some(count);
         self
     }
 
@@ -103,7 +105,7 @@ impl Daemon {
 
     /// See [`values`] for common reports.
     pub(super) fn values(mut self, values: ValueReport) -> Self {
-        self.report.values = Some(values);
+        self.report.values = values;
         self
     }
 
@@ -119,11 +121,19 @@ impl Daemon {
         self
     }
 
-    fn into_member(self, name: String) -> Member {
+    fn is_running(&self) -> bool {
+        matches!(self.state, PodState::Ready | PodState::Unready | PodState::Starting)
+    }
+
+    /// `running` is the number of running daemons in the mesh.
+    fn into_member(self, name: String, running: usize) -> Member {
         let mut pod = Pod::default();
         pod.annotations_mut().insert(labels::RESTART_HASH.to_owned(), self.restart_hash.to_owned());
-        let report = (!self.is_silent).then_some(self.report);
-        let base = Member { name, pod: Some(pod), report, ..Member::default() };
+        let sessions = self.sessions.unwrap_or(running.saturating_sub(1));
+        // The last daemon is asked even while it terminates.
+        let is_asked = self.is_running() || (self.state == PodState::Terminating && running == 0);
+        let report = (is_asked && !self.is_silent).then_some(Report { sessions, ..self.report });
+        let base = Member { name, pod: Some(pod), is_silent: self.is_silent, report, ..Member::default() };
         match self.state {
             PodState::Ready => Member { is_running: true, is_ready: true, ..base },
             PodState::Unready => Member { is_running: true, ..base },
@@ -142,7 +152,8 @@ impl Daemon {
 
 /// The members `m-0`, `m-1` and so on.
 pub(super) fn mesh(daemons: &[Daemon]) -> Vec<Member> {
-    daemons.iter().enumerate().map(|(ordinal, daemon)| daemon.into_member(format!("m-{ordinal}"))).collect()
+    let running = daemons.iter().filter(|daemon| daemon.is_running()).count();
+    daemons.iter().enumerate().map(|(ordinal, daemon)| daemon.into_member(format!("m-{ordinal}"), running)).collect()
 }
 
 /// The settings of a mesh with an empty spec.
@@ -159,11 +170,11 @@ pub(super) mod values {
     }
 
     pub(crate) fn all_but_one() -> ValueReport {
-        ValueReport { values: 9, without_source: Some(9), ..all() }
+        ValueReport { values: 9, without_source: 9, ..all() }
     }
 
     pub(crate) fn with_source() -> ValueReport {
-        ValueReport { without_source: Some(0), ..all() }
+        ValueReport { without_source: 0, ..all() }
     }
 
     pub(crate) fn above_the_limits() -> ValueReport {
@@ -171,11 +182,11 @@ pub(super) mod values {
     }
 
     pub(crate) fn empty() -> ValueReport {
-        ValueReport { values: 0, without_source: Some(0), ..all() }
+        ValueReport { values: 0, without_source: 0, ..all() }
     }
 
     pub(crate) fn loading() -> ValueReport {
-        ValueReport { remembers_since: Some(0), is_current: false, ..empty() }
+        ValueReport { remembers_since: 0, is_current: false, ..empty() }
     }
 
     pub(crate) fn not_current() -> ValueReport {

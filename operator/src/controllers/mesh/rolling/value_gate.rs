@@ -68,8 +68,7 @@ impl Risk {
                 "raise spec.replicas, declare their source in spec.values.sources, or delete them".to_owned()
             }
             Self::NoOtherCopy { .. } => {
-                "see whether the others run and are current, and keep spec.auth.tenants and an image that has values"
-                    .to_owned()
+                "see whether the others run and are current, and keep spec.auth.tenants".to_owned()
             }
             Self::DroppedElsewhere { .. } => "raise spec.values.memory and spec.values.maxKeys".to_owned(),
             Self::NoReadyCopy { .. } => "end the overload, or add replicas".to_owned(),
@@ -224,11 +223,7 @@ fn has_values_of(other: &Member, holder: &Member) -> bool {
     if holder_is_connected && have_same_settings && other_values.values > 0 {
         return true;
     }
-    match (other_values.without_source, holder_values.without_source) {
-        (Some(other_count), Some(holder_count)) => other_count >= holder_count,
-        // A daemon of version 0.3 reports only its total.
-        _ => other_values.values >= holder_values.values,
-    }
+    other_values.without_source >= holder_values.without_source
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::controllers::mesh::links::{LinkHistory, LinkReport, Snapshot, Verdict
 use crate::controllers::mesh::rolling::config_check::{ConfigProgress, TargetConfig};
 use crate::controllers::mesh::values::ValueState;
 use crate::controllers::problem::{Problem, Reason};
-use crate::daemon_admin::daemon_metrics::DaemonMetrics;
+use crate::daemon_admin::daemon_metrics::{DaemonMetrics, IDLE_DAEMON};
 use crate::daemon_admin::values::Trouble;
 
 mod losses;
@@ -326,7 +326,7 @@ fn files_have_their_own_condition_and_leave_the_others_alone() {
 }
 
 fn partitioned() -> Verdicts {
-    let report = LinkReport::parse(DaemonMetrics("overlay_peers_connected 0\noverlay_inflight{peer=\"far\"} 0"));
+    let report = LinkReport::parse(DaemonMetrics(&format!("{IDLE_DAEMON}overlay_inflight{{peer=\"far\"}} 0")));
     let snapshot = Snapshot { reports: [("mesh-0".into(), report.unwrap())].into(), ..Snapshot::default() };
     let mut history = LinkHistory::default();
     let start = tokio::time::Instant::now();

@@ -8,8 +8,6 @@
 //! token* on a daemon's Unix socket. Both are in the Secret NAME-token, where NAME is the OverlayNode's name. If the
 //! daemons share a certificate, that is in NAME-tls. Each sidecar's or other client's credentials have a Secret of
 //! their own.
-//!
-//! The *version* of a token is its format, 1 or 2: see `rolling::earlier_daemons`.
 
 pub(crate) mod clients;
 mod profile;
@@ -18,7 +16,6 @@ mod stored;
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
-use overlay_protocol::grant::TOKEN_VERSION;
 use serde_json::Value;
 
 pub(crate) use self::profile::MeshProfile;
@@ -56,12 +53,10 @@ pub(crate) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
     let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, profile, now));
-    let version = profile.token_version.or(existing.token_version()).unwrap_or(TOKEN_VERSION);
-    let reusable = reusable.filter(|tokens| tokens.pair.version == version);
     let are_tokens_new = reusable.is_none();
     let tokens = match reusable {
         Some(tokens) => tokens,
-        None => Tokens::issue(keys, profile, version, now)?,
+        None => Tokens::issue(keys, profile, now)?,
     };
 
     // Only a shared certificate is issued here. Otherwise each pod requests its own.
@@ -106,8 +101,7 @@ pub(crate) fn reuse_or_issue(
             },
             ca: keys.ca_bundle.clone().into(),
             token_keys: tokens.verification_keys.into(),
-            peer_token: tokens.pair.peer().as_bytes().to_vec(),
-            peer_token_versions: tokens.pair.peer_versions.each_ref().map(|token| token.as_bytes().to_vec()),
+            peer_token: tokens.pair.peer.as_bytes().to_vec(),
             local_token: tokens.pair.local.as_bytes().to_vec(),
             clients: clients.into_iter().map(|client| client.credentials).collect(),
         },
@@ -130,19 +124,8 @@ struct Tokens {
 
 impl Tokens {
     /// Signs new peer and local tokens for the daemons.
-    fn issue(
-        keys: &InstallationKeys,
-        profile: MeshProfile<'_>,
-        version: u16,
-        now: SystemTime,
-    ) -> Result<Self, TrustError> {
-        let pair = TokenPair::mint(
-            &keys.tokens,
-            profile.id,
-            profile.tenants,
-            (version, profile.allows_objects_and_values()),
-            now,
-        )?;
+    fn issue(keys: &InstallationKeys, profile: MeshProfile<'_>, now: SystemTime) -> Result<Self, TrustError> {
+        let pair = TokenPair::mint(&keys.tokens, profile.id, profile.tenants, now)?;
         Ok(Self { pair, verification_keys: keys.token_keys.clone() })
     }
 }
@@ -163,13 +146,8 @@ fn reusable_tokens(
     }
     let peer = text(secret, build::PEER_TOKEN)?;
     let local = text(secret, build::LOCAL_TOKEN)?;
-    // The Secret has the peer token in both versions, and a daemon presents the one that its peer reads. `peer` repeats
-    // one of them, for daemons of release 0.1. It must be the one in the pair's own version, `pair.peer()`.
-    let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
-    let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, profile.id, profile.tenants)?;
-    // Release 0.1 rejects permissions for objects and values, so tokens change when such daemons come or go.
-    let has_same_permissions = pair.allows_objects_and_values == profile.allows_objects_and_values();
-    let is_reusable = now < pair.renew_at && pair.peer() == peer && has_same_permissions;
+    let pair = TokenPair::parse(&keys.tokens, peer, local, profile.id, profile.tenants)?;
+    let is_reusable = now < pair.renew_at;
     is_reusable.then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
 }
 

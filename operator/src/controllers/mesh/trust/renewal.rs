@@ -21,7 +21,6 @@ use crate::controllers::apply::apply_changes;
 use crate::controllers::dereference::{ExistingSecrets, PodCounts};
 use crate::controllers::diff::DesiredObject;
 use crate::controllers::mesh::context::Context;
-use crate::controllers::mesh::rolling::earlier_daemons;
 use crate::controllers::problem::{Problem, Reason};
 use crate::k8s::kind::ObjectKind;
 use crate::k8s::owners::is_controlled_by;
@@ -81,9 +80,8 @@ pub(crate) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let uid = node.uid().unwrap_or_default();
     let mode = CertificateMode::new(source, set);
-    let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
     // `clients` is filled in below for `credentials_for`. `distribute` doesn't read that field.
-    let profile = MeshProfile { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
+    let profile = MeshProfile { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[] };
 
     // First, the Secrets in the mesh's namespace. Only clients that were applied before are renewed, and a client whose
     // token cannot be signed must not block the others.

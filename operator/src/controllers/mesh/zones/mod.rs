@@ -8,7 +8,7 @@
 //! | `node_zones` | In which zone is each Kubernetes node? |
 //! | `survey` | Where do the daemons run, and do they know their zones? |
 //! | `spread` | Which daemons fail together, and what remains without them? |
-//! | `switch` | Is the rule on? |
+//! | `rule` | Is the rule on? |
 //! | `verdict` | Would the mesh survive, and if not, what must the user change? |
 //! | `warning` | Does a mesh in three zones fall short? |
 //! | `protection` | What does the status say, and has the protection ended? |
@@ -16,7 +16,7 @@
 mod node_zones;
 mod survey;
 mod spread;
-mod switch;
+pub(super) mod rule;
 mod verdict;
 mod warning;
 mod protection;
@@ -27,4 +27,3 @@ mod tests;
 pub(crate) use node_zones::NodeZones;
 pub(super) use protection::{ZoneFacts, update_status};
 pub(super) use survey::{ZoneReport, ZoneSurvey};
-pub(super) use switch::ZoneRule;

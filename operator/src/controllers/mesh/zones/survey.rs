@@ -7,8 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::node_zones::NodeZones;
-use crate::build::labels;
-use crate::controllers::mesh::daemons::{Responses, container_status};
+use crate::controllers::mesh::daemons::Responses;
 use crate::daemon_admin::daemon_metrics::DaemonMetrics;
 use crate::k8s::placement::Placement;
 use crate::k8s::pods::{is_ready, is_terminating};
@@ -19,20 +18,16 @@ pub(super) const MIN_REPLICAS: usize = 4;
 /// What a daemon says about its zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ZoneReport {
-    /// It is older than version 0.8, and would reject a peers file with the rule.
-    Unsupported,
     /// Its pod had no zone when it started.
     Unknown,
     Known,
 }
 
 impl ZoneReport {
-    pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Self {
-        match metrics.value("overlay_zone_known") {
-            None => Self::Unsupported,
-            Some(0) => Self::Unknown,
-            Some(_) => Self::Known,
-        }
+    /// None if the metric is missing.
+    pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
+        let is_known = metrics.value("overlay_zone_known")? != 0;
+        Some(if is_known { Self::Known } else { Self::Unknown })
     }
 }
 
@@ -45,12 +40,8 @@ pub(super) struct Daemon {
     pub has_zone_label: bool,
     /// When its pod was created.
     pub created: Option<Timestamp>,
-    /// The revision of its pod's template.
-    pub revision: String,
     /// Whether its pod is ready, and it has answered if it was asked.
     pub is_reachable: bool,
-    /// Whether its container has restarted, and is not ready.
-    pub is_crashing: bool,
     /// None if it has not answered. In a large mesh, only a sample is asked.
     pub report: Option<ZoneReport>,
 }
@@ -64,9 +55,7 @@ impl Daemon {
             has_zone_label: zone.is_some(),
             zone,
             created: pod.creation_timestamp().map(|time| time.0),
-            revision: pod.labels().get(labels::POD_REVISION).cloned().unwrap_or_default(),
             is_reachable: is_ready(pod) && !is_terminating(pod) && !is_silent,
-            is_crashing: container_status(pod).is_some_and(|container| container.restart_count > 0 && !container.ready),
             report: response.flatten(),
         })
     }
@@ -111,14 +100,5 @@ impl ZoneSurvey {
                 None => self.lacks_node_zones = true,
             }
         }
-    }
-
-    pub(super) fn has_older_daemon(&self) -> bool {
-        self.daemons.values().any(|daemon| daemon.report == Some(ZoneReport::Unsupported))
-    }
-
-    /// Whether a daemon of this revision has shown that its image supports the rule.
-    pub(super) fn is_supported_by(&self, revision: &str) -> bool {
-        self.daemons.values().any(|daemon| daemon.revision == revision && daemon.report == Some(ZoneReport::Known))
     }
 }

@@ -18,8 +18,6 @@ fn at(second: i64) -> Timestamp {
 struct Mesh {
     node: OverlayNode,
     survey: ZoneSurvey,
-    image: &'static str,
-    latest_revision: &'static str,
     runs_spec: bool,
 }
 
@@ -36,14 +34,12 @@ impl Mesh {
                 zone: Some(zone.to_string()),
                 has_zone_label: true,
                 created: Some(at(0)),
-                revision: "1".to_owned(),
                 is_reachable: true,
-                is_crashing: false,
                 report: Some(ZoneReport::Known),
             };
             survey.daemons.insert(format!("mesh-{ordinal}"), daemon);
         }
-        let mut mesh = Self { node, survey, image: "running", latest_revision: "1", runs_spec: true };
+        let mut mesh = Self { node, survey, runs_spec: true };
         change(&mut mesh);
         mesh
     }
@@ -66,14 +62,10 @@ impl Mesh {
     }
 
     fn is_on(&self, was_on: bool) -> bool {
-        let pod = json!({ "containers": [{ "name": "overlay-daemon", "image": "running" }] });
-        let set =
-            json!({ "spec": { "template": { "spec": pod } }, "status": { "updateRevision": self.latest_revision } });
-        let mut set: StatefulSet = serde_json::from_value(set).unwrap();
-        if was_on {
-            ZoneRule::On { proven_image: "running" }.annotate(&mut set);
-        }
-        ZoneRule::next(&self.node, Some(&set), self.image, &self.survey) != ZoneRule::Off
+        // The operator of 0.11 stores an image in the annotation.
+        let annotations = was_on.then(|| json!({ "overlay.rustyonions.io/exclude-own-zone": "overlay-daemon:0.11.0" }));
+        let set: StatefulSet = serde_json::from_value(json!({ "metadata": { "annotations": annotations } })).unwrap();
+        rule::next(&self.node, Some(&set), &self.survey)
     }
 }
 
@@ -89,21 +81,6 @@ fn one_node_in_each_zone(mesh: &mut Mesh) {
     for daemon in mesh.survey.daemons.values_mut() {
         daemon.node = daemon.zone.clone().unwrap();
     }
-}
-
-fn crashing(mesh: &mut Mesh) {
-    mesh.first().is_reachable = false;
-    mesh.first().is_crashing = true;
-}
-
-fn new_image_in_outage(mesh: &mut Mesh) {
-    mesh.image = "other";
-    mesh.first().is_reachable = false;
-}
-
-fn new_image_crashing(mesh: &mut Mesh) {
-    mesh.image = "other";
-    crashing(mesh);
 }
 
 fn shrinking_in_outage(mesh: &mut Mesh) {
@@ -129,7 +106,7 @@ fn the_rule_is_on_where_all_daemons_can_follow_it_and_stays_as_it_is_in_an_outag
     const ON: [bool; 2] = [true, true];
     const OFF: [bool; 2] = [false, false];
     const UNCHANGED: [bool; 2] = [false, true];
-    let cases: [(&str, &str, Change, [bool; 2]); 20] = [
+    let cases: [(&str, &str, Change, [bool; 2]); 14] = [
         ("three zones", "abcab", |_| {}, ON),
         ("unequal zones", "aaabc", |_| {}, ON),
         ("one was not asked", "abcab", |mesh| mesh.first().report = None, ON),
@@ -139,15 +116,9 @@ fn the_rule_is_on_where_all_daemons_can_follow_it_and_stays_as_it_is_in_an_outag
         ("it shrinks to two zones", "ababc", |mesh| mesh.node.spec.replicas = 4, OFF),
         ("no labels", "abcab", before_1_35, OFF),
         ("a label came late", "abcab", |mesh| mesh.first().report = Some(ZoneReport::Unknown), OFF),
-        ("an older daemon", "abcab", |mesh| mesh.first().report = Some(ZoneReport::Unsupported), OFF),
-        ("another image", "abcab", |mesh| mesh.image = "other", OFF),
-        ("no pod of the new template yet", "abcab", |mesh| mesh.latest_revision = "2", UNCHANGED),
         ("a partition", "ababa", |mesh| mesh.survey.is_partitioned = true, UNCHANGED),
         ("one is unreachable", "ababa", |mesh| mesh.first().is_reachable = false, UNCHANGED),
         ("the others share a zone", "aaaaa", |mesh| mesh.node.spec.replicas = 6, OFF),
-        ("the old image crashes", "abcab", crashing, UNCHANGED),
-        ("another image in an outage", "abcab", new_image_in_outage, UNCHANGED),
-        ("that image crashes", "abcab", new_image_crashing, OFF),
         ("it shrinks by a lost pod", "ababc", shrinking_in_outage, UNCHANGED),
         ("one is pending", "ababa", |mesh| mesh.node.spec.replicas = 6, UNCHANGED),
     ];
@@ -159,14 +130,13 @@ fn the_rule_is_on_where_all_daemons_can_follow_it_and_stays_as_it_is_in_an_outag
 
 #[test]
 fn a_mesh_in_three_zones_is_told_what_to_change_unless_it_survives() {
-    let cases: [(&str, Change, Option<&str>); 10] = [
+    let cases: [(&str, Change, Option<&str>); 9] = [
         ("abcab", |_| {}, None),
         ("ababa", before_1_35, None),
         ("abc", before_1_35, None),
         ("abcd", before_1_35, None),
         ("abcab", one_node_in_each_zone, None),
         ("abcab", before_1_35, Some("Kubernetes 1.35")),
-        ("abcab", |mesh| mesh.first().report = Some(ZoneReport::Unsupported), Some("upgrade them")),
         ("aaabc", |mesh| mesh.node.spec.gossip.fanout = 2, Some("two other zones: raise spec.gossip.fanout")),
         ("abcabc", alternating_ring, Some("only through a: raise spec.gossip.fanout")),
         ("aaabc", |mesh| mesh.node.spec.readiness.min_peers = 2, Some("without a: lower spec.readiness.minPeers to 1")),

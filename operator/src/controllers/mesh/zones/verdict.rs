@@ -25,8 +25,6 @@ pub(super) enum Weakness {
         "its daemons run in fewer than three zones: restart them while three zones have nodes, by a new value in spec.podMetadata.annotations"
     )]
     NotSpread,
-    #[error("daemons before version 0.8 ignore zones: upgrade them, or run one daemon in each zone")]
-    OlderDaemon,
     #[error("the node of {0} has no zone: label it with topology.kubernetes.io/zone, and then delete that pod")]
     NodeWithoutZone(String),
     #[error(
@@ -78,7 +76,7 @@ pub(super) fn judge(node: &OverlayNode, survey: &ZoneSurvey, has_rule: bool) -> 
         return Verdict::Unknown(Doubt::NoAnswer);
     }
     let Some(spread) = spread else { return Verdict::Unprotected(Weakness::NotSpread) };
-    match find_weakness(node, survey, &spread) {
+    match find_weakness(node, &spread) {
         Some(weakness) => Verdict::Unprotected(weakness),
         None if lacks_zone => Verdict::Unknown(Doubt::NoZone),
         None if spread.needs_rule() && !has_rule => Verdict::Unknown(Doubt::AwaitsRule),
@@ -87,12 +85,9 @@ pub(super) fn judge(node: &OverlayNode, survey: &ZoneSurvey, has_rule: bool) -> 
 }
 
 /// The weakness of a mesh that spans three zones.
-pub(super) fn find_weakness(node: &OverlayNode, survey: &ZoneSurvey, spread: &Spread<'_>) -> Option<Weakness> {
+pub(super) fn find_weakness(node: &OverlayNode, spread: &Spread<'_>) -> Option<Weakness> {
     // What keeps the rule off?
     if spread.needs_rule() {
-        if survey.has_older_daemon() {
-            return Some(Weakness::OlderDaemon);
-        }
         if let Some((ordinal, daemon)) = (0..).zip(spread.daemons).find(|(_, daemon)| !daemon.knows_zone()) {
             let name = names::daemon(node, ordinal);
             return Some(if daemon.zone.is_some() {

@@ -14,7 +14,7 @@ pub(super) fn warning(node: &OverlayNode, survey: &ZoneSurvey) -> Option<String>
     }
     match replicas(node, survey) {
         Some(daemons) if !survey.lacks_node_zones => {
-            let weakness = find_weakness(node, survey, &Spread::new(node, &daemons)?)?;
+            let weakness = find_weakness(node, &Spread::new(node, &daemons)?)?;
             Some(format!("{}, because {weakness}", Headline::ZoneWeakness))
         }
         _ => Headline::ZoneWeakness.find(node.status.as_ref()).map(str::to_owned),

@@ -3,22 +3,19 @@ use crate::controllers::mesh::daemons::MAX_READYZ_BYTES;
 
 /// A target whose daemons have these names and these hashes of their peers files.
 fn target(peers: &[(&str, &str)]) -> TargetConfig {
-    let earlier =
-        EarlierHashes { first_release: "first".into(), second_release: "second".into(), version_0_2: "second".into() };
     let peers = peers.iter().map(|(name, hash)| (name.to_string(), hash.to_string())).collect();
-    TargetConfig { config: "c".into(), earlier, oldest: Release::Later, peers }
+    TargetConfig { config: "c".into(), peers }
 }
 
 #[test]
 fn the_progress_counts_current_and_unreachable_daemons() {
-    use DaemonState::{Outdated, Unreachable};
-    const CURRENT: DaemonState = DaemonState::Current(Release::Later);
+    use DaemonState::{Current, Outdated, Unreachable};
     let target = target(&[("m-0", "p0"), ("m-1", "p1"), ("m-2", "p2")]);
     for (states, current, unreachable) in [
         (vec![], 0, vec![]),
-        (vec![("m-0", CURRENT), ("m-1", CURRENT), ("m-2", CURRENT)], 3, vec![]),
-        (vec![("m-0", Outdated), ("m-1", Outdated), ("m-2", CURRENT)], 1, vec![]),
-        (vec![("m-0", CURRENT), ("m-1", Unreachable), ("m-9", Unreachable)], 1, vec!["m-1".to_owned()]),
+        (vec![("m-0", Current), ("m-1", Current), ("m-2", Current)], 3, vec![]),
+        (vec![("m-0", Outdated), ("m-1", Outdated), ("m-2", Current)], 1, vec![]),
+        (vec![("m-0", Current), ("m-1", Unreachable), ("m-9", Unreachable)], 1, vec!["m-1".to_owned()]),
     ] {
         let states = states.into_iter().map(|(name, state)| (name.to_owned(), state)).collect();
         let progress = summarize(&target, &states);
@@ -28,37 +25,15 @@ fn the_progress_counts_current_and_unreachable_daemons() {
     }
 }
 
-#[test]
-fn one_answer_shows_an_older_release_and_all_show_a_newer_one() {
-    use Release::{First, Later, Second};
-    for (assumed, answers, oldest, is_complete) in [
-        (Later, vec![First], Some(First), false),
-        (Later, vec![Later, Second], Some(Second), false),
-        (First, vec![Later], None, false),
-        (First, vec![Later, First], Some(First), true),
-        (First, vec![Later, Later], Some(Later), false),
-    ] {
-        let target = TargetConfig { oldest: assumed, ..target(&[("m-0", "p0"), ("m-1", "p1")]) };
-        let states = target.peers.keys().cloned().zip(answers.into_iter().map(DaemonState::Current)).collect();
-        let progress = summarize(&target, &states);
-        assert_eq!(progress.oldest, oldest);
-        assert_eq!(progress.is_complete(), is_complete);
-    }
-}
-
 /// A pod may run any image, so its response may be anything.
 #[tokio::test]
 async fn only_a_matching_response_counts_as_current() {
     let target = target(&[("m-0", "p0")]);
     let long = format!("{{\"config\":\"{}\",\"peers\":\"p0\"}}", "c".repeat(2 * MAX_READYZ_BYTES));
     for (body, expected) in [
-        (
-            "{\"ready\":true,\"config\":\"c\",\"peers\":\"p0\",\"version\":\"0.2.0\"}",
-            DaemonState::Current(Release::Later),
-        ),
-        ("{\"config\":\"first\",\"peers\":\"p0\"}", DaemonState::Current(Release::First)),
-        ("{\"config\":\"second\",\"peers\":\"p0\"}", DaemonState::Current(Release::Second)),
-        ("{\"config\":\"second\",\"peers\":\"other\"}", DaemonState::Outdated),
+        (r#"{"ready":true,"config":"c","peers":"p0"}"#, DaemonState::Current),
+        (r#"{"config":"other","peers":"p0"}"#, DaemonState::Outdated),
+        (r#"{"config":"c","peers":"other"}"#, DaemonState::Outdated),
         ("{\"config\":\"c\"}", DaemonState::Unreachable),
         ("hello", DaemonState::Unreachable),
         (long.as_str(), DaemonState::Unreachable),

@@ -41,11 +41,6 @@ fn a_daemon_without_sessions_is_stopped_because_that_may_repair_the_mesh() {
 }
 
 #[test]
-fn daemons_of_version_0_1_are_stopped_although_they_report_no_sessions() {
-    assert_eq!(wait([ready(); 3]), None);
-}
-
-#[test]
 fn a_daemon_is_not_stopped_while_it_or_a_peer_is_silent() {
     assert_eq!(wait([connected(), ready().silent(), connected()]), Some(Wait::Answer("m-1".into())));
     assert_eq!(wait([ready().silent(), connected(), connected()]), Some(Wait::Answer("m-0".into())));

@@ -216,7 +216,7 @@ impl Restart<'_> {
             return true;
         }
         // A silent daemon may have only copies without saying so.
-        let are_objects_safe = !pod.member.is_silent() && !pod.member.has_only_copies();
+        let are_objects_safe = !pod.member.is_silent && !pod.member.has_only_copies();
         are_objects_safe && self.value_gate().check_replacement(pod.ordinal).is_none()
     }
 
@@ -269,7 +269,7 @@ impl Restart<'_> {
         }
         let has_only_copies = self.members.iter().any(Member::has_only_copies);
         // A silent daemon is no reason to block evictions, but it may be the one for which they were blocked.
-        let has_silent_daemon = self.members.iter().any(|member| member.is_alive() && member.is_silent());
+        let has_silent_daemon = self.members.iter().any(|member| member.is_alive() && member.is_silent);
         let stays_blocked = self.blocked_evictions && has_silent_daemon;
         EvictionRisks { objects: has_only_copies || stays_blocked, values: self.value_gate().check_evictions() }
     }

@@ -193,8 +193,6 @@ fn a_step_waits_until_static_peers_run_and_have_dropped_the_removed_daemons() {
     WITH_STATIC_PEER.goes_on(&with_sessions(5, [5, 5, 5, 4, 4]));
     // A removed daemon is cut off.
     WITH_STATIC_PEER.goes_on(&with_sessions(5, [4, 4, 4, 3, 0]));
-    // Daemons of version 0.1.
-    WITH_STATIC_PEER.goes_on(&[ready(); 5]);
     // The static peer is off, and the spec no longer has it.
     TO_THREE.goes_on(&with_sessions(5, [4; 5]));
 

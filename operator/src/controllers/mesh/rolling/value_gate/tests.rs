@@ -28,15 +28,12 @@ fn a_single_daemon_is_replaced_only_if_it_has_no_values_without_a_source() {
     assert_eq!(risk(&[single.values(values::all())]), no_other_daemon);
     assert_eq!(risk(&[single.values(values::with_source())]), None);
     assert_eq!(risk(&[single.values(values::empty())]), None);
-    // Version 0.3 doesn't say whether its values have a source.
-    assert_eq!(risk(&[single.values(values::all().of_version_0_3())]), no_other_daemon);
 }
 
 #[test]
 fn a_daemon_with_values_is_replaced_while_another_has_them_all() {
     let holder = ready().sessions(1).values(values::all());
     assert_eq!(risk(&[holder, holder]), None);
-    assert_eq!(risk(&[holder.values(values::all().of_version_0_3()), holder]), None);
     assert_eq!(risk(&[holder, unready().sessions(1).values(values::all())]), None);
     // The latest write is still on its way to the other daemon.
     assert_eq!(risk(&[holder, ready().sessions(1).values(values::all_but_one())]), None);
@@ -50,8 +47,7 @@ fn a_daemon_with_values_is_not_replaced_while_the_other_may_lack_some() {
     assert_eq!(risk(&[holder, other.values(values::not_current())]), no_other_copy());
     assert_eq!(risk(&[holder, other.values(values::empty())]), no_other_copy());
     assert_eq!(risk(&[holder.sessions(0), down()]), no_other_copy());
-    // The version of the other daemon has no values.
-    assert_eq!(risk(&[holder, other]), no_other_copy());
+    assert_eq!(risk(&[holder, other.silent()]), no_other_copy());
 }
 
 #[test]

@@ -3,7 +3,6 @@
 //! A client is a program in another pod, such as a sidecar. Its Secret has a certificate that proves its identity, and
 //! a token that lists its permissions. Each of the two is reused until it is invalid or due for renewal.
 
-use std::borrow::Cow;
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -36,13 +35,6 @@ pub(crate) fn reuse_or_issue(
     MeshClient { secret, client, lifetime }: &MeshClient<'_>,
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
-    // Daemons of version 0.1 would reject the whole token for permissions that they don't know.
-    let mut permissions = client.permissions.clone().into_owned();
-    if !profile.allows_objects_and_values() {
-        permissions.objects = Default::default();
-        permissions.values = Default::default();
-    }
-    let client = &crate::trust::Client { id: client.id.clone(), permissions: Cow::Owned(permissions) };
     let lifetime = match lifetime {
         Some(length) => Lifetime::bounded(*length, LeafInfo::parse(keys.ca.cert_pem())?.not_after),
         None => Lifetime::DEFAULT,

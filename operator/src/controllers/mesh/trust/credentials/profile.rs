@@ -19,19 +19,4 @@ pub(crate) struct MeshProfile<'a> {
     pub mode: CertificateMode,
     /// The clients in other pods, which get credentials together with the daemons. Each has a Secret of its own.
     pub clients: &'a [MeshClient<'a>],
-    /// The token format to issue. It is set only if the mesh has a daemon of version 0.1: each of the two releases of
-    /// 0.1 reads only one format, while later daemons read all.
-    ///
-    /// With None, new tokens keep the format of those in the mesh's Secret, because running daemons may depend on it.
-    /// A new mesh gets the current format.
-    pub token_version: Option<u16>,
-}
-
-impl MeshProfile<'_> {
-    /// Whether tokens may grant permissions for the object store and the key-value store. Daemons of version 0.1 reject
-    /// a token that does.
-    pub(super) fn allows_objects_and_values(self) -> bool {
-        // `token_version` is set exactly if the mesh has such a daemon.
-        self.token_version.is_none()
-    }
 }

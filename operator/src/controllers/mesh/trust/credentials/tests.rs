@@ -32,14 +32,7 @@ impl Fixture {
     }
 
     fn profile(&self) -> MeshProfile<'_> {
-        MeshProfile {
-            uid: "uid",
-            id: &self.id,
-            tenants: TENANTS,
-            mode: CertificateMode::Shared,
-            clients: &[],
-            token_version: None,
-        }
+        MeshProfile { uid: "uid", id: &self.id, tenants: TENANTS, mode: CertificateMode::Shared, clients: &[] }
     }
 
     /// Secrets with credentials issued at `now`.
@@ -50,14 +43,7 @@ impl Fixture {
             data: Some(data.into_iter().map(|(k, b)| (k.to_owned(), ByteString(b))).collect::<BTreeMap<_, _>>()),
             ..Default::default()
         };
-        let [version1, current] = c.peer_token_versions;
-        let tokens = vec![
-            ("token-keys.json", c.token_keys),
-            ("peer", c.peer_token),
-            ("peer.v1", version1),
-            ("peer.v2", current),
-            ("local", c.local_token),
-        ];
+        let tokens = vec![("token-keys.json", c.token_keys), ("peer", c.peer_token), ("local", c.local_token)];
         ExistingSecrets {
             tls: Some(secret(vec![("tls.crt", certificate), ("tls.key", key), ("ca.crt", c.ca)])),
             token: Some(secret(tokens)),
@@ -114,29 +100,25 @@ fn renewal_is_due_after_a_third_of_the_lifetime() {
     }
 }
 
-/// Running pods may be of a release that reads only tokens of version 1.
+/// In a mesh that began on version 0.1, operators up to 0.11 have kept the tokens in version 1.
 #[test]
-fn tokens_are_renewed_in_the_version_that_running_pods_read() {
+fn tokens_of_version_1_are_replaced_at_once() {
     let fixture = Fixture::new();
-    let version = |token: &[u8]| {
-        fixture.keys.tokens.verify_version(std::str::from_utf8(token).unwrap()).map(|token| token.version).unwrap()
-    };
-    for before in [1, 2] {
-        let pair = TokenPair::mint(&fixture.keys.tokens, &fixture.id, TENANTS, (before, false), fixture.now).unwrap();
+    let root = &fixture.keys.tokens;
+    let read = |token: &[u8]| root.verify_version(str::from_utf8(token).unwrap()).unwrap();
+    for (key, actions) in [("peer", &["publish"][..]), ("local", &["publish", "subscribe", "get", "put", "admin"])] {
         let mut secrets = fixture.secrets();
-        overwrite(&mut secrets.token, "peer", Some(pair.peer().into()));
-        overwrite(&mut secrets.token, "local", Some(pair.local.as_bytes().to_vec()));
-        // As an earlier release left the Secret.
-        for key in ["peer.v1", "peer.v2"] {
-            overwrite(&mut secrets.token, key, None);
-        }
-        for now in [fixture.now, fixture.now + TOKEN_LIFETIME / 3] {
-            let valid = reuse_or_issue(&secrets, &fixture.keys, fixture.profile(), now).unwrap();
-            let c = valid.credentials;
-            assert_eq!((valid.issued_tokens, version(&c.peer_token), version(&c.local_token)), (1, before, before));
-            assert_eq!(c.peer_token_versions.each_ref().map(|token| version(token)), [1, 2]);
-            assert!(c.peer_token == c.peer_token_versions[usize::from(before) - 1]);
-        }
+        let current = read(&data(&secrets.token, key)).claims;
+        let mut claims = serde_json::to_value(&current).unwrap();
+        let members = claims.as_object_mut().unwrap();
+        members.retain(|name, _| !["publish", "subscribe", "objects", "admin"].contains(&name.as_str()));
+        members.extend([("topics".to_owned(), ["*"].into()), ("actions".to_owned(), actions.into())]);
+        let stored = root.mint(&claims).unwrap().as_bytes().to_vec();
+        assert_eq!((read(&stored).version, read(&stored).claims), (1, current), "only the version differs");
+        overwrite(&mut secrets.token, key, Some(stored));
+
+        let issued = reuse_or_issue(&secrets, &fixture.keys, fixture.profile(), fixture.now).unwrap().credentials;
+        assert_eq!([read(&issued.peer_token).version, read(&issued.local_token).version], [2, 2], "{key}");
     }
 }
 
@@ -294,25 +276,4 @@ fn a_client_with_too_many_topics_is_named() {
     let profile = MeshProfile { clients: &clients, ..fixture.profile() };
     let error = reuse_or_issue(&ExistingSecrets::default(), &fixture.keys, profile, fixture.now).err().unwrap();
     assert!(error.to_string().contains("client/mesh.sidecar would have"), "{error}");
-}
-
-/// Daemons of version 0.1 reject a token with a claim that they don't know, also for messages.
-#[test]
-fn tokens_allow_objects_and_values_only_once_all_daemons_know_them() {
-    let fixture = Fixture::new();
-    let permissions: &Permissions =
-        &serde_json::from_str(r#"{"objects": ["get"], "values": {"read": ["*"]}}"#).unwrap();
-    let clients = [MeshClient {
-        secret: "app".to_owned(),
-        client: Client { id: fixture.id.clone(), permissions: Cow::Borrowed(permissions) },
-        lifetime: None,
-    }];
-    for token_version in [Some(1), Some(2), None] {
-        let profile = MeshProfile { clients: &clients, token_version, ..fixture.profile() };
-        let issued = reuse_or_issue(&fixture.secrets(), &fixture.keys, profile, fixture.now).unwrap().credentials;
-        for token in [&issued.local_token, &issued.clients[0].token] {
-            let claims = fixture.keys.tokens.verify(str::from_utf8(token).unwrap()).unwrap();
-            assert_eq!([claims.objects.get, !claims.values.read.is_empty()], [token_version.is_none(); 2]);
-        }
-    }
 }

@@ -12,14 +12,8 @@ impl OverlayNode {
         self.status.as_ref().is_some_and(|status| status.observed_generation == self.metadata.generation)
     }
 
-    /// Whether the latest spec is applied. For an operator of version 0.1, which does not say so, this is inferred.
+    /// Whether the latest spec is applied.
     pub(crate) fn is_spec_applied(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.last_applied() == self.metadata.generation)
-    }
-
-    /// Whether `status.appliedGeneration` names the latest spec. Use this for features that version 0.1 ignores, such
-    /// as files.
-    pub(crate) fn is_spec_explicitly_applied(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.applied_generation == self.metadata.generation)
     }
 

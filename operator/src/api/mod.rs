@@ -10,7 +10,7 @@
 //! | `spec` | the resource, and the top level of its spec |
 //! | `pod` to `logging` | the sections of the spec |
 //! | `duration`, `size`, `quantity`, `timestamp` | amounts with units, and times |
-//! | `trust`, `file_status`, `availability`, `status` | the status |
+//! | `trust`, `file_status`, `availability`, `findings`, `status` | the status |
 //! | `old_forms` | the statuses that earlier operators have stored |
 //! | `generation` | whether the status is about the latest spec |
 //! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
@@ -45,6 +45,7 @@ mod timestamp;
 mod trust;
 mod file_status;
 mod availability;
+mod findings;
 mod status;
 mod old_forms;
 mod generation;
@@ -62,6 +63,7 @@ pub use file_status::{
     SignalSender, Takeover,
 };
 pub use files::{ConfigMapSource, FileMount, Notify, Signal, SignalName};
+pub use findings::{Finding, FindingKind};
 pub use gossip::{Dedupe, Gossip};
 pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};

@@ -1,6 +1,100 @@
-//! The statuses that earlier operators have stored.
+//! Reads the statuses that earlier operators have stored.
+//!
+//! [`convert`] runs whenever a status is parsed, so that all other code sees only today's form. The chart's admission
+//! policy reads the raw status, and has its own rules in `_pending.tpl`.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
+
+use super::availability::DaemonLoss;
+use super::files::FileMount;
+use super::findings::{Finding, FindingKind};
+use super::status::{ApplicationFiles, OverlayNodeStatus, UNOBSERVED};
+
+/// How the message of a partition begins in the condition `Degraded`, up to version 0.11.
+const PARTITION_HEADLINE: &str = "the mesh is partitioned";
+/// How the other findings begin, up to version 0.11. Each is a warning, or a part of the condition `ValuesReady`.
+const HEADLINES: [(FindingKind, &str); 10] = [
+    (FindingKind::LinksMissing, "links are missing"),
+    (FindingKind::DaemonsLagging, "daemons lag"),
+    (FindingKind::GossipThrottled, "publishers are throttled"),
+    (FindingKind::ZoneWeakness, "the mesh would not survive the loss of a zone"),
+    (FindingKind::ZoneProtectionEnded, "the mesh no longer survives the loss of a zone"),
+    (FindingKind::ValuesFull, "the room for values is full"),
+    (FindingKind::WrongClock, "a daemon refuses values"),
+    (FindingKind::SourceUnknown, "a prefix of spec.values.sources"),
+    (FindingKind::ContentLost, "the content of a large value is lost"),
+    (FindingKind::ValuesLost, "values that were written before"),
+];
+
+/// Fills in the members that the writer of `status` did not have.
+pub(super) fn convert(status: &mut OverlayNodeStatus) {
+    if status.is_placeholder() {
+        return;
+    }
+    infer_applied_generation(status);
+    infer_loss(status);
+    // The version of the writer can't decide this: the CRD of 0.11 prunes the findings of a later operator too.
+    if status.findings.is_empty() {
+        status.findings = findings_in_messages(status);
+    }
+}
+
+fn infer_applied_generation(status: &mut OverlayNodeStatus) {
+    // Before 0.6, an operator copies the generation of the CRD's default status.
+    status.applied_generation.take_if(|generation| *generation == UNOBSERVED);
+    // Version 0.1 only says which generation it has seen. It is the only one that writes no `versions`.
+    if status.applied_generation.is_none() && status.versions.is_none() && !status.is("Stalled") {
+        status.applied_generation = status.observed_generation;
+    }
+}
+
+/// Before 0.9, only the condition `Degraded` reports a loss, and no operator counts the established daemons.
+fn infer_loss(status: &mut OverlayNodeStatus) {
+    if status.established_replicas.is_some() {
+        return;
+    }
+    let degraded = status.condition("Degraded");
+    let has_loss = degraded.is_some_and(|degraded| degraded.status == "True" && degraded.reason != "Partitioned");
+    if has_loss {
+        status.loss = Some(DaemonLoss { pods: Vec::new(), spec_was_ready: true });
+    }
+    if has_loss || status.is("Ready") {
+        status.established_replicas = Some(status.replicas);
+    }
+}
+
+/// Up to 0.11, a status has its findings only as messages.
+fn findings_in_messages(status: &OverlayNodeStatus) -> Vec<Finding> {
+    let message_of = |kind| status.condition(kind).map_or("", |condition| condition.message.as_str());
+    let mut findings = Vec::new();
+    // A partition follows the message about lost daemons, if there is one.
+    let degraded = message_of("Degraded");
+    if let Some(message) = degraded.find(PARTITION_HEADLINE).and_then(|start| degraded.get(start..)) {
+        findings.push(finding(FindingKind::Partitioned, message));
+    }
+    let messages = status.warnings.iter().map(String::as_str).chain(message_of("ValuesReady").split("; "));
+    for (kind, headline) in HEADLINES {
+        if let Some(message) = messages.clone().find(|message| message.starts_with(headline)) {
+            findings.push(finding(kind, message));
+        }
+    }
+    findings
+}
+
+fn finding(kind: FindingKind, message: &str) -> Finding {
+    match message.rsplit_once(": ") {
+        Some((problem, remedy)) => Finding { kind, problem: problem.to_owned(), remedy: Some(remedy.to_owned()) },
+        None => Finding { kind, problem: message.to_owned(), remedy: None },
+    }
+}
+
+impl ApplicationFiles {
+    /// The list of files that was last applied. None if an operator before 0.6 has applied it: those don't record the
+    /// list, and [`convert`] can't restore it from the rest of the status.
+    pub(crate) fn recorded_list(&self) -> Option<&[FileMount]> {
+        (!self.spec.is_empty()).then_some(&self.spec)
+    }
+}
 
 /// Adds the members that only the operator of 0.11 writes to the schema of the `status`.
 ///
@@ -22,3 +116,6 @@ fn declare(status: &mut JSONSchemaProps, parents: &[&str], name: &str, type_: &s
     };
     object.properties.get_or_insert_default().insert(name.to_owned(), member);
 }
+
+#[cfg(test)]
+mod tests;

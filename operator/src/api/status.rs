@@ -3,11 +3,13 @@
 use k8s_openapi::api::core::v1::{Container, EnvVar, LocalObjectReference, ResourceRequirements, Volume, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::availability::{DaemonLoss, ZoneStatus};
 use super::file_status::{ConfigMapStatus, FileEntry, FileStatus, SignalSender, Takeover};
 use super::files::FileMount;
+use super::findings::{Finding, FindingKind};
+use super::old_forms;
 use super::security::KeyExchange;
 use super::timestamp::time;
 use super::trust::TrustStatus;
@@ -17,7 +19,9 @@ pub(super) const UNOBSERVED: i64 = -1;
 
 /// The observed state of an OverlayNode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+// With `remote`, serde derives inherent functions, which the implementations of its traits below call.
+#[serde(remote = "Self", rename_all = "camelCase", default)]
+#[schemars(rename = "OverlayNodeStatus")]
 pub struct OverlayNodeStatus {
     /// The generation of the spec that this status describes, or -1 until an operator has seen the OverlayNode.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -68,6 +72,10 @@ pub struct OverlayNodeStatus {
     /// Warnings about things that do not stop the mesh, but are probably mistakes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The lasting troubles of the mesh's links, zones and values. Each also appears as a message, in a warning or a
+    /// condition.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
     /// The settings in use, including defaults that depend on the profile or the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effective: Option<Effective>,
@@ -98,6 +106,21 @@ pub struct OverlayNodeStatus {
     /// The Lease of the operator that keeps configMaps and files up to date, as NAMESPACE/NAME.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operator_lease: Option<String>,
+}
+
+impl Serialize for OverlayNodeStatus {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+/// Every reader gets today's form, whichever operator has written the status.
+impl<'de> Deserialize<'de> for OverlayNodeStatus {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut status = Self::deserialize(deserializer)?;
+        old_forms::convert(&mut status);
+        Ok(status)
+    }
 }
 
 /// The values of a mesh.
@@ -171,19 +194,10 @@ impl OverlayNodeStatus {
         self.observed_generation == Some(UNOBSERVED)
     }
 
-    /// The generation that was last applied. An operator of version 0.1 only tells which one it has seen.
+    /// The finding of this kind.
     #[must_use]
-    pub fn last_applied(&self) -> Option<i64> {
-        if self.is_placeholder() {
-            return None;
-        }
-        // An operator before 0.6 copies the placeholder's generation.
-        let applied = self.applied_generation.filter(|generation| *generation != UNOBSERVED);
-        let is_of_version_0_1 = self.versions.is_none();
-        if applied.is_none() && is_of_version_0_1 && !self.is("Stalled") {
-            return self.observed_generation;
-        }
-        applied
+    pub fn finding(&self, kind: FindingKind) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.kind == kind)
     }
 
     /// The condition of this type.

@@ -78,12 +78,12 @@ pub fn with_last_valid_files(node: &OverlayNode) -> Cow<'_, OverlayNode> {
         if invalid.is_empty() {
             continue;
         }
-        match last_applied(node, application) {
-            // An operator before 0.6 has not recorded them, so the spec stays invalid as a whole.
-            Some(previous) if previous.spec.is_empty() => {}
-            Some(previous) => {
-                application.files.clone_from(&previous.spec);
-                kept_files.extend(&previous.spec);
+        match last_applied(node, application).map(ApplicationFiles::recorded_list) {
+            // Without the previous list, the spec stays invalid as a whole.
+            Some(None) => {}
+            Some(Some(previous)) => {
+                application.files = previous.to_vec();
+                kept_files.extend(previous);
             }
             None => application.files.retain(|file| !invalid.contains(&file.key)),
         }

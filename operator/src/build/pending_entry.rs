@@ -65,8 +65,7 @@ fn are_files_applied(node: &OverlayNode, entry: &Application, applied: Option<&A
     if invalid_count > 0 {
         return true;
     }
-    // An operator before 0.6 has not recorded the list.
-    let is_list_applied = if applied.spec.is_empty() { !entry.files.is_empty() } else { applied.spec == entry.files };
+    let is_list_applied = applied.recorded_list().map_or(!entry.files.is_empty(), |list| list == entry.files);
     is_list_applied && applied.takeovers.iter().all(|takeover| has_same_source(node, entry, takeover))
 }
 

@@ -156,7 +156,7 @@ impl Reason {
             Self::UpToDate => "UpToDate",
             Self::NotStalled => "NotStalled",
             Self::Available => "Available",
-            Self::Values(trouble) => trouble.reason(),
+            Self::Values(trouble) => trouble.kind().as_str(),
             Self::FilesApplied => "Applied",
             Self::FilesPending => "Pending",
             Self::FilesNotWritten => "NotWritten",

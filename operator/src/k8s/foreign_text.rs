@@ -34,6 +34,10 @@ pub(crate) fn clean(message: &str) -> String {
 pub(crate) fn clean_messages(status: &mut OverlayNodeStatus) {
     let mut messages: Vec<&mut String> = status.warnings.iter_mut().collect();
     messages.extend(status.conditions.iter_mut().map(|condition| &mut condition.message));
+    for finding in &mut status.findings {
+        messages.push(&mut finding.problem);
+        messages.extend(&mut finding.remedy);
+    }
     for config_map in &mut status.config_maps {
         messages.extend(&mut config_map.message);
         messages.extend(config_map.rollout.as_mut().and_then(|rollout| rollout.message.as_mut()));
@@ -85,6 +89,7 @@ mod tests {
             let rollout = json!({ "state": "RolledBack", "settings": {}, "message": text });
             let status = json!({
                 "warnings": [text],
+                "findings": [{ "kind": "LinksMissing", "problem": text, "remedy": text }],
                 "conditions": [{ "type": "Ready", "status": "True", "reason": "A", "lastTransitionTime": time, "message": text }],
                 "configMaps": [{ "name": "a", "target": "a\u{ffff}", "state": "Failed", "message": text, "rollout": rollout }],
                 "files": [{

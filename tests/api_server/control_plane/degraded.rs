@@ -1,14 +1,10 @@
 //! Which missing daemons make a mesh `Degraded`. The cases set the status of pods, as the kubelet would.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-
 use anyhow::{Result, ensure};
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
+use super::fake_daemon::{FakeDaemon, set_status};
 use super::trust;
 use super::world::{World, find_condition};
 
@@ -16,14 +12,6 @@ const NAMESPACE: &str = "degraded";
 
 fn is(node: &Value, kind: &str) -> bool {
     find_condition(node, kind).is_some_and(|condition| condition["status"] == "True")
-}
-
-fn set_status(world: &World, object: &str, status: &Value) -> Result<()> {
-    let patch = json!({ "status": status }).to_string();
-    world
-        .admin()
-        .run(&["patch", "-n", NAMESPACE, object, "--subresource=status", "--type=merge", "-p", &patch])
-        .map(drop)
 }
 
 fn pod(world: &World, ordinal: usize) -> Result<Value> {
@@ -35,7 +23,7 @@ fn confirm_config(world: &World) -> Result<()> {
     let pod = pod(world, 0)?;
     let annotation = pod["metadata"]["annotations"]["overlay.rustyonions.io/config-hash"].as_str();
     let Some((hash, _)) = annotation.and_then(|text| text.split_once('.')) else { return Ok(()) };
-    set_status(world, "overlaynode/mesh", &json!({ "runningHash": hash }))
+    set_status(world, NAMESPACE, "overlaynode/mesh", &json!({ "runningHash": hash }))
 }
 
 fn make_ready(world: &World) -> Result<()> {
@@ -52,40 +40,13 @@ fn make_ready(world: &World) -> Result<()> {
     })
 }
 
-/// Runs `case` beside the admin port of a daemon that has the only copy of an object.
-fn with_only_copy(case: impl FnOnce(Ipv4Addr) -> Result<()>) -> Result<()> {
-    const METRICS: &str = concat!(
-        "overlay_peers_configured 2\noverlay_peers_connected 2\noverlay_objects_unpaired 1\n",
-        include_str!("../../../operator/src/daemon_admin/idle-daemon.prom"),
-    );
-    // The port is fixed, so each run takes its own address on loopback.
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let address = Ipv4Addr::new(127, 201, high, low);
-    let listener = TcpListener::bind((address, 9600))?;
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            for mut stream in listener.incoming().flatten().take_while(|_| !is_over.load(Ordering::SeqCst)) {
-                if BufReader::new(&stream).lines().map_while(Result::ok).any(|line| line.is_empty()) {
-                    write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{METRICS}", METRICS.len()).ok();
-                }
-            }
-        });
-        let result = case(address);
-        is_over.store(true, Ordering::SeqCst);
-        TcpStream::connect(listener.local_addr()?)?;
-        result
-    })
-}
-
 /// The operator raises the partition to protect that copy, which is no restart.
 pub(crate) fn after_a_crash_beside_an_only_copy(world: &World) -> Result<()> {
     world.apply_node(NAMESPACE, "mesh", "{replicas: 3, tls: {source: SelfManaged}}")?;
     make_ready(world)?;
-    with_only_copy(|address| {
-        let daemon = json!({ "name": "overlay-daemon", "started": true, "state": { "running": {} } });
-        set_status(world, "pod/mesh-0", &json!({ "podIP": address, "containerStatuses": [daemon] }))?;
-        set_status(world, "pod/mesh-2", &json!({ "conditions": [{ "type": "Ready", "status": "False" }] }))?;
+    let metrics = "overlay_peers_configured 2\noverlay_peers_connected 2\noverlay_objects_unpaired 1";
+    FakeDaemon { version: env!("CARGO_PKG_VERSION"), metrics }.run(world, NAMESPACE, "mesh-0", || {
+        set_status(world, NAMESPACE, "pod/mesh-2", &json!({ "conditions": [{ "type": "Ready", "status": "False" }] }))?;
         wait::until_true("a raised partition", || {
             let set = world.admin().must_get(NAMESPACE, "statefulset", "mesh")?;
             Ok(set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] == 3)

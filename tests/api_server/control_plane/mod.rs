@@ -14,6 +14,7 @@ mod degraded;
 mod deploy;
 mod empty_objects;
 mod entry_edits;
+mod fake_daemon;
 mod faults;
 mod files;
 mod first_lists;
@@ -206,6 +207,11 @@ const CASES: &[Case<World>] = &[
     ("operations_meshes_are_upgraded_in_turn", operations::meshes_are_upgraded_in_turn),
     ("releases_their_values_render_the_same_chart", releases::their_values_render_the_same_chart),
     ("releases_their_statuses_are_read", releases::their_statuses_are_read),
+    ("releases_findings_outlast_the_crd_of_0_11", releases::findings_outlast_the_crd_of_0_11),
+    (
+        "releases_secrets_and_configuration_of_0_1_are_converted",
+        releases::secrets_and_configuration_of_0_1_are_converted,
+    ),
     ("releases_a_budget_of_an_administrator_stays", releases::a_budget_of_an_administrator_stays),
     ("installation_metrics_name_a_mesh_that_is_not_ready", installation::metrics_name_a_mesh_that_is_not_ready),
     ("installation_a_second_one_does_not_run", installation::a_second_one_does_not_run),

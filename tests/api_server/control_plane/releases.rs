@@ -4,11 +4,15 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use overlay_tests::operator::helm;
 use overlay_tests::programs::{recorded, releases, repository};
+use overlay_tests::wait;
 use serde_json::{Value, json};
 
-use super::world::World;
+use super::fake_daemon::FakeDaemon;
+use super::world::{World, find_condition};
 
 /// `helm upgrade --reuse-values` puts the values of the earlier chart in the place of today's.
 pub(crate) fn their_values_render_the_same_chart(world: &World) -> Result<()> {
@@ -58,6 +62,115 @@ pub(crate) fn their_statuses_are_read(world: &World) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// A rollback replaces the CRD while this operator still runs. On a control plane of its own, because all meshes share it.
+pub(crate) fn findings_outlast_the_crd_of_0_11(_: &World) -> Result<()> {
+    const CRD: &str = "crd/overlaynodes.overlay.rustyonions.io";
+    const FINDINGS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/findings";
+    let world = &World::start()?;
+    let namespace = "findings";
+    // Each edit makes the operator poll the daemon, and write the status.
+    let edit =
+        |level: &str| world.apply_node(namespace, "mesh", &format!("{{replicas: 1, logging: {{level: {level}}}}}"));
+    let kinds = |node: &Value| -> Vec<Value> {
+        node["status"]["findings"].as_array().into_iter().flatten().map(|finding| finding["kind"].clone()).collect()
+    };
+    let daemon = |metrics| FakeDaemon { version: env!("CARGO_PKG_VERSION"), metrics };
+    edit("info")?;
+    world.settled(namespace, "mesh")?;
+    daemon("overlay_values_full 1").run(world, namespace, "mesh-0", || {
+        let node = edit("debug")?;
+        ensure!(kinds(&node) == ["ValuesFull"], "{}", node["status"]);
+        Ok(())
+    })?;
+
+    let crd: Value = serde_json::from_str(&world.admin().run(&["get", CRD, "-o", "json"])?)?;
+    let patch_crd =
+        |change: Value| world.admin().run(&["patch", CRD, "--type=json", "-p", &json!([change]).to_string()]);
+    patch_crd(json!({ "op": "remove", "path": FINDINGS }))?;
+    world.node_where(namespace, "mesh", "pruned findings", |node| kinds(node).is_empty())?;
+    daemon("overlay_values_full 1\noverlay_values_wrong_clock 1").run(world, namespace, "mesh-0", || {
+        let node = edit("warn")?;
+        let message = find_condition(&node, "ValuesReady").context("no condition")?["message"].to_string();
+        ensure!(message.contains("is full") && message.contains("its clock"), "{message}");
+        Ok(())
+    })?;
+
+    // No daemon answers any more, so only the messages have the findings.
+    patch_crd(json!({ "op": "add", "path": FINDINGS, "value": crd.pointer(FINDINGS) }))?;
+    let mut levels = ["error", "info"].into_iter().cycle();
+    wait::until_true("both findings", || {
+        Ok(kinds(&edit(levels.next().unwrap_or_default())?) == ["ValuesFull", "WrongClock"])
+    })
+}
+
+/// The operator of 0.11 has kept such a mesh in the forms of 0.1, and added further files beside them.
+pub(crate) fn secrets_and_configuration_of_0_1_are_converted(world: &World) -> Result<()> {
+    for (namespace, release) in [("first-release", "0.1.0+6432908"), ("second-release", "0.1.0+d5d25a3")] {
+        let folder = repository().join("tests/fixtures/releases").join(release);
+        let recorded = |file: &str| fs::read_to_string(folder.join(file));
+        let apply = |spec: &str| {
+            world.apply_node(namespace, "mesh", &format!("{{replicas: 0, tls: {{source: SelfManaged}}, {spec}}}"))?;
+            world.children(namespace, "mesh")
+        };
+        // The recorded configuration has only the tenant 0.
+        let tenants = "auth: {tenants: ['0', '00000000-0000-0000-0000-000000000005']}";
+        apply(tenants)?;
+        let objects = apply(&format!("{tenants}, paused: true"))?;
+
+        let config = recorded("overlay.toml")?;
+        let config = json!({ "overlay.toml": config, "overlay.toml.since-0.2": config });
+        store_as_operator(world, &objects["ConfigMap/mesh-config"], config)?;
+        let encoded = |file: &str| recorded(file).map(|text| STANDARD.encode(text));
+        let tls = json!({
+            "ca.crt": encoded("trust/ca.crt")?, "tls.crt": encoded("trust/tls.crt")?, "tls.key": encoded("trust/tls.key")?,
+        });
+        store_as_operator(world, &objects["Secret/mesh-tls"], tls.clone())?;
+        let peer = encoded("trust/peer")?;
+        let tokens = json!({
+            "token-keys.json": encoded("trust/token-keys.json")?, "local": encoded("token")?,
+            "peer": peer, "peer.v1": peer, "peer.v2": peer,
+        });
+        store_as_operator(world, &objects["Secret/mesh-token"], tokens)?;
+
+        // A paused mesh keeps its configuration, and gets credentials that fit it.
+        let paused = apply(&format!("{tenants}, paused: true, logging: {{level: debug}}"))?;
+        assert_eq!(keys(&paused["ConfigMap/mesh-config"]), ["overlay.toml", "overlay.toml.since-0.2"]);
+        assert_eq!(keys(&paused["Secret/mesh-token"]), ["local", "peer", "token-keys.json"]);
+        ensure!(paused["Secret/mesh-tls"]["data"]["tls.crt"] != tls["tls.crt"], "{release} keeps its certificate");
+        for key in ["local", "peer"] {
+            let claims = claims(&paused["Secret/mesh-token"]["data"][key])?;
+            let is_version_2 = claims["publish"] == json!(["*"]) && claims["actions"].is_null();
+            ensure!(is_version_2 && claims["tenants"] == json!(["0"]), "{release}, {key}: {claims}");
+        }
+
+        let resumed = apply(tenants)?;
+        assert_eq!(resumed["ConfigMap/mesh-config"]["data"], objects["ConfigMap/mesh-config"]["data"]);
+        assert_eq!(keys(&resumed["ConfigMap/mesh-config"]), ["overlay.toml"]);
+        world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"])?;
+    }
+    Ok(())
+}
+
+/// Gives `object` this `data`, as an earlier operator would have applied it.
+fn store_as_operator(world: &World, object: &Value, data: Value) -> Result<()> {
+    let mut object = object.clone();
+    object["data"] = data;
+    object["metadata"]["managedFields"] = Value::Null;
+    object["metadata"]["resourceVersion"] = Value::Null;
+    let apply = ["apply", "--server-side", "--field-manager=overlay-operator", "-f", "-"];
+    world.admin().run_with(&apply, Some(&object.to_string())).map(drop)
+}
+
+fn keys(object: &Value) -> Vec<&String> {
+    object["data"].as_object().into_iter().flat_map(|data| data.keys()).collect()
+}
+
+/// The claims of a token in the data of a Secret.
+fn claims(data: &Value) -> Result<Value> {
+    let token = String::from_utf8(STANDARD.decode(data.as_str().context("no token")?)?)?;
+    Ok(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1).context("no claims")?)?)?)
 }
 
 /// The first release created none, so people have their own. A second one would block every drain.

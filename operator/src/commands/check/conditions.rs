@@ -1,4 +1,4 @@
-//! Turns the conditions of an OverlayNode into findings.
+//! Reports the conditions and the findings in the status of an OverlayNode.
 //!
 //! A condition's reason decides the level and the remedy. For example, `Progressing` is a warning until it has lasted
 //! too long, whereas `CrashLooping` is an error at once. An operator of another version may write a reason that this
@@ -53,18 +53,17 @@ pub(super) fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Ti
     }
 }
 
-/// Reports a partition, during which `Ready` may be true.
-pub(super) fn partition(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Report) {
-    if let Some(degraded) = status.condition("Degraded")
-        && Reason::parse(&degraded.reason) == Some(Reason::Partitioned)
-    {
-        let remedy = "check DNS, network policies and spec.peers.static";
-        report.warning(format!("{}: {}", names::mesh_id(node), degraded.message), remedy);
+/// Reports the findings about links and zones, during which `Ready` may be true.
+pub(super) fn findings(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Report) {
+    for finding in status.findings.iter().filter(|finding| !finding.kind.is_about_values()) {
+        // A partition lacks a remedy if nothing points to its cause.
+        let remedy = finding.remedy.as_deref().unwrap_or("check DNS, network policies and spec.peers.static");
+        report.warning(format!("{}: {}", names::mesh_id(node), finding.problem), remedy);
     }
 }
 
 /// What the user can do about a condition that is not true.
-pub(super) fn remedy(node: &OverlayNode, condition: &Condition) -> String {
+fn remedy(node: &OverlayNode, condition: &Condition) -> String {
     let reason = &condition.reason;
     let namespace = names::namespace(node);
     let pods = format!("-n {namespace} -l {}={}", labels::NAME, names::name(node));

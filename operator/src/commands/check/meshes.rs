@@ -5,14 +5,14 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::conditions::{FREE_STUCK_PODS, conditions, partition, remedy};
+use super::conditions::{FREE_STUCK_PODS, conditions, findings};
 use super::facts::{Facts, PodFacts, Workloads};
 use super::report::{Report, short_list};
 use super::status_warning::{StatusWarning, warns_of_memory};
-use crate::api::{OverlayNode, OverlayNodeStatus, equal_quantities};
+use crate::api::{Finding, OverlayNode, OverlayNodeStatus, equal_quantities};
 use crate::build::{memory_advice, names, too_little_memory};
 use crate::controllers::problem::Reason;
-use crate::daemon_admin::values::{self, ValueReport};
+use crate::daemon_admin::values::{self, Trouble, ValueReport};
 
 /// Checks every mesh, and reports the daemons that belong to none.
 pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {
@@ -75,8 +75,9 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<PodFacts>>, repo
     let Some(status) = &node.status else { return };
 
     conditions(node, status, facts.now, report);
-    partition(node, status, report);
-    for warning in &status.warnings {
+    findings(node, status, report);
+    let of_findings: Vec<String> = status.findings.iter().map(Finding::to_string).collect();
+    for warning in status.warnings.iter().filter(|warning| !of_findings.contains(warning)) {
         let StatusWarning { problem, remedy } = StatusWarning::parse(warning);
         report.warning(format!("{id}: {problem}"), remedy.unwrap_or("change the spec"));
     }
@@ -129,7 +130,7 @@ fn confirm_readiness(node: &OverlayNode, status: &OverlayNodeStatus, pods: &[&Po
 /// Reports problems of the mesh's key-value store, such as a lack of capacity.
 ///
 /// The daemons' metrics are more recent than the status, so they count if any daemon has *loaded* its values, that is,
-/// has got those of its peers since it started. Otherwise the condition `ValuesReady` is repeated. Only the status has
+/// has got those of its peers since it started. Otherwise the findings of the status count. Only the status has
 /// the time of a past loss.
 fn value_troubles(
     node: &OverlayNode,
@@ -139,17 +140,14 @@ fn value_troubles(
     report: &mut Report,
 ) {
     let reports: Vec<ValueReport> = pods.iter().filter_map(|pod| pod.values()).collect();
-    if reports.iter().any(ValueReport::has_loaded) {
+    let findings: Vec<Finding> = if reports.iter().any(ValueReport::has_loaded) {
         let lost_at = status.values.as_ref().and_then(|values| Some(values.lost_at.as_ref()?.0));
-        for trouble in values::troubles(node, &reports, lost_at, now) {
-            report.warning(
-                format!("{}: {}: {}", names::mesh_id(node), trouble.reason(), trouble.effect()),
-                trouble.remedy(),
-            );
-        }
-    } else if let Some(condition) = status.condition(values::CONDITION).filter(|condition| condition.status != "True") {
-        let message = format!("{}: {}: {}", names::mesh_id(node), condition.reason, condition.message);
-        report.warning(message, remedy(node, condition));
+        values::troubles(node, &reports, lost_at, now).into_iter().map(Trouble::finding).collect()
+    } else {
+        status.findings.iter().filter(|finding| finding.kind.is_about_values()).cloned().collect()
+    };
+    for Finding { kind, problem, remedy } in findings {
+        report.warning(format!("{}: {}: {problem}", names::mesh_id(node), kind.as_str()), remedy.unwrap_or_default());
     }
 }
 

@@ -1,6 +1,6 @@
-//! Reads the warnings in the status of an OverlayNode. No other module of `check` depends on their text.
+//! Reads the warnings in the status of an OverlayNode that have no typed finding. No other module of `check` depends on their text.
 //!
-//! The CRD has each warning as one string, and the cluster's operator may be older than this command. Operators write
+//! The CRD has each warning as one string. The operator writes
 //! `PROBLEM: REMEDY`, or only the problem. The problem may contain colons too, so the remedy begins after the last
 //! colon that a space follows. A remedy must therefore not contain such a colon.
 

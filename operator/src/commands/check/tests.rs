@@ -111,10 +111,22 @@ fn lose_values(facts: &mut Facts) {
     node(facts).status.as_mut().unwrap().values = from_value(json!({ "lostAt": day(1).to_string() })).unwrap();
 }
 
-/// Only the status tells, as for somebody who may not ask the daemons.
 fn report_full(facts: &mut Facts) {
-    let full = json!({ "type": "ValuesReady", "status": "False", "reason": "ValuesFull", "lastTransitionTime": day(1).to_string() });
-    node(facts).status.as_mut().unwrap().conditions.push(from_value(full).unwrap());
+    let findings = json!([{ "kind": "ValuesFull", "problem": "it is full", "remedy": "delete values" }]);
+    node(facts).status.as_mut().unwrap().findings = from_value(findings).unwrap();
+}
+
+/// The status has the finding, and the warning that is rendered from it.
+fn report_lag(facts: &mut Facts) {
+    let findings = json!([{ "kind": "DaemonsLagging", "problem": "they lag", "remedy": "see this: and that" }]);
+    let status = node(facts).status.as_mut().unwrap();
+    status.findings = from_value(findings).unwrap();
+    status.warnings = vec![status.findings[0].to_string()];
+}
+
+fn report_partition(facts: &mut Facts) {
+    let findings = json!([{ "kind": "Partitioned", "problem": "it is cut" }]);
+    node(facts).status.as_mut().unwrap().findings = from_value(findings).unwrap();
 }
 
 /// A pod has refused a version. `message` says why no other pod can tell more.
@@ -214,6 +226,8 @@ fn each_fault_is_one_finding() {
         (|f| serve_values(f, "overlay_values_lost_contents 1"), Warning, "large value is lost"),
         (lose_values, Warning, "before 1970-01-02T00:00:00Z may be lost"),
         (report_full, Warning, "shop/mesh: ValuesFull"),
+        (report_lag, Warning, "shop/mesh: they lag"),
+        (report_partition, Warning, "shop/mesh: it is cut"),
         (|f| daemon(f).metrics = None, Skipped, "pods/proxy"),
         (|f| lose_node(f, false), Skipped, "may be down: shop/mesh-1 on node node-1 in zone a"),
         (|f| lose_node(f, true), Error, "Terminating: shop/mesh-1 on node node-1 in zone a"),

@@ -81,7 +81,7 @@ impl Goal<'_> {
         }
         // The applications' files are listed in `status.sidecar`, which appears only when the first daemon is ready.
         let are_files_listed = status.sidecar.is_some() || build::file_mounts(node).next().is_none();
-        let is_applied = node.is_spec_explicitly_applied() && are_files_listed;
+        let is_applied = node.is_spec_applied() && are_files_listed;
         if statuses.is_empty() || (!is_applied && !node.spec.paused) {
             let reason =
                 format!("the spec of OverlayNode {mesh} is not in force yet: `kubectl get overlaynode` says why");

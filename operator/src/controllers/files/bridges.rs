@@ -221,5 +221,5 @@ fn initial_status(node: &OverlayNode, plan: &Plan, previous: &FilesStatus) -> Fi
     // `unknown` has an entry for each ConfigMap and each key of the plan. `previous` must have as many.
     let is_complete =
         previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();
-    if node.is_spec_explicitly_applied() && is_complete { previous.clone() } else { unknown }
+    if node.is_spec_applied() && is_complete { previous.clone() } else { unknown }
 }

@@ -19,7 +19,7 @@ use super::degradation::{self, has_lost_daemons_since_ready};
 use super::facts::{Facts, SpecState};
 use super::links::LinkTrouble;
 use super::values::ValueState;
-use crate::api::{ConfigMapState, FileState, OverlayNodeStatus, TlsSource, UpgradePhase};
+use crate::api::{ConfigMapState, FileState, Finding, OverlayNodeStatus, TlsSource, UpgradePhase};
 use crate::controllers::files::FilesStatus;
 use crate::controllers::problem::{Problem, Reason, truncate};
 use crate::daemon_admin::values::{self, Trouble};
@@ -58,11 +58,8 @@ pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
 /// The troubles of the key-value store that the previous status doesn't have. The caller publishes an event for each.
 #[must_use]
 pub(super) fn new_troubles(facts: &Facts<'_>) -> Vec<Trouble> {
-    // The condition's message lists the troubles, so they are parsed back from there.
-    let previous = find(facts.previous, values::CONDITION);
-    let reported = previous.map(|condition| Trouble::from_message(&condition.message)).unwrap_or_default();
-    let troubles = facts.values.iter().flat_map(|values| &values.troubles);
-    troubles.filter(|trouble| !reported.contains(trouble)).copied().collect()
+    let troubles = facts.values.iter().flat_map(|values| &values.troubles).copied();
+    troubles.filter(|trouble| facts.previous.is_none_or(|previous| !trouble.is_in(previous))).collect()
 }
 
 /// The new state of a condition.
@@ -170,7 +167,7 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
         }
         Assessment::yes(reason, message)
     } else if let Some(partition) = partition {
-        Assessment::yes(Reason::Partitioned, partition)
+        Assessment::yes(Reason::Partitioned, partition.to_string())
     } else if let Some(problem) = facts.spec.problem() {
         Assessment::no(problem.reason, "")
     } else if are_all_pods_ready_and_updated(facts) {
@@ -222,7 +219,7 @@ fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
         return find(facts.previous, values::CONDITION).cloned();
     };
     let assessment = match troubles.first() {
-        Some(first) => Assessment::no(Reason::Values(*first), Trouble::message(troubles)),
+        Some(first) => Assessment::no(Reason::Values(*first), Finding::join(&facts.value_findings())),
         None => Assessment::yes(Reason::Available, ""),
     };
     Some(condition(facts, values::CONDITION, assessment))
@@ -258,8 +255,9 @@ fn values_note(facts: &Facts<'_>) -> String {
 
 /// Mentions the troubles between daemons in the message of `Ready`. Of a warning, it has only the first words.
 fn with_link_troubles(facts: &Facts<'_>, mut ready: Assessment) -> Assessment {
-    for (trouble, message) in facts.link_troubles() {
-        let note = if trouble == LinkTrouble::Partitioned { message } else { trouble.headline().as_str() };
+    for (trouble, finding) in facts.link_troubles() {
+        let note =
+            if trouble == LinkTrouble::Partitioned { finding.to_string() } else { trouble.headline().to_owned() };
         ready.message = format!("{}; {note}", ready.message);
     }
     ready

@@ -8,22 +8,21 @@
 
 use super::diagnose::{Absence, MissingDaemon};
 use super::facts::Facts;
-use crate::api::{DaemonLoss, OverlayNodeStatus};
-use crate::controllers::problem::Reason;
+use crate::api::DaemonLoss;
 
 /// The loss that the new status reports.
 pub(super) fn loss(facts: &Facts<'_>) -> Option<DaemonLoss> {
     let spec_was_ready = has_lost_daemons_since_ready(facts);
-    let previous = facts.previous.and_then(reported_loss);
+    let previous = facts.previous.and_then(|previous| previous.loss.as_ref());
 
     // Without the pods, only the counts can end a loss.
     let Some(missing) = &facts.daemons.missing else {
         let goes_on = previous.is_some() && !facts.daemons.pods.are_exactly_ready(facts.daemons.replicas);
-        let pods = previous.map(|loss| loss.pods).unwrap_or_default();
+        let pods = previous.map(|loss| loss.pods.clone()).unwrap_or_default();
         return (spec_was_ready || goes_on).then_some(DaemonLoss { pods, spec_was_ready });
     };
 
-    let was_lost = |daemon: &MissingDaemon| match &previous {
+    let was_lost = |daemon: &MissingDaemon| match previous {
         None => false,
         // That loss had not been diagnosed yet.
         Some(loss) if loss.pods.is_empty() => is_established(facts, daemon),
@@ -44,7 +43,7 @@ pub(super) fn is_at_rest_since_ready(facts: &Facts<'_>) -> bool {
     let Some(previous) = facts.previous else { return false };
     let is_same_spec = previous.condition("Ready").is_some_and(|ready| ready.observed_generation == facts.generation);
     // `Ready` turns false in the first reconciliation after a loss. From then on, the loss remembers it.
-    let was_ready = previous.is("Ready") || reported_loss(previous).is_some_and(|loss| loss.spec_was_ready);
+    let was_ready = previous.is("Ready") || previous.loss.as_ref().is_some_and(|loss| loss.spec_was_ready);
     is_same_spec && was_ready && facts.daemons.pods.is_at_rest
 }
 
@@ -54,23 +53,8 @@ pub(super) fn established_replicas(facts: &Facts<'_>) -> i32 {
     if facts.daemons.pods.ready >= replicas {
         return replicas;
     }
-    let Some(previous) = facts.previous else { return 0 };
-    let before = match previous.established_replicas {
-        Some(established) => established,
-        // Operators before version 0.9 don't write it.
-        None if previous.is("Ready") || reported_loss(previous).is_some() => previous.replicas,
-        None => 0,
-    };
+    let before = facts.previous.and_then(|previous| previous.established_replicas).unwrap_or(0);
     before.min(replicas)
-}
-
-/// The loss in a stored status. Operators before version 0.9 report one only by the condition.
-fn reported_loss(status: &OverlayNodeStatus) -> Option<DaemonLoss> {
-    let degraded = status.condition("Degraded")?;
-    if degraded.status != "True" || degraded.reason == Reason::Partitioned.as_str() {
-        return None;
-    }
-    Some(status.loss.clone().unwrap_or(DaemonLoss { pods: Vec::new(), spec_was_ready: true }))
 }
 
 fn is_established(facts: &Facts<'_>, daemon: &MissingDaemon) -> bool {

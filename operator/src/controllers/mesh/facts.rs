@@ -15,7 +15,7 @@ use super::rolling::config_check::{ConfigProgress, TargetConfig};
 use super::trust::distributed::Distributed;
 use super::values::ValueState;
 use super::zones::ZoneFacts;
-use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
+use crate::api::{Effective, Finding, OverlayNodeStatus, SidecarStatus, TlsStatus, Upgrade};
 use crate::controllers::dereference::PodCounts;
 use crate::controllers::files::FilesStatus;
 use crate::controllers::problem::Problem;
@@ -41,9 +41,18 @@ pub(super) struct Facts<'a> {
 }
 
 impl Facts<'_> {
-    /// The troubles between daemons that the new status reports, with their messages.
-    pub(super) fn link_troubles(&self) -> BTreeMap<LinkTrouble, &str> {
+    /// The troubles between daemons that the new status reports, with their findings.
+    pub(super) fn link_troubles(&self) -> BTreeMap<LinkTrouble, &Finding> {
         self.links.troubles(self.previous)
+    }
+
+    /// The findings about the key-value store. While no daemon can tell, those of the previous status stay.
+    pub(super) fn value_findings(&self) -> Vec<Finding> {
+        if let Some(values) = &self.values {
+            return values.troubles.iter().map(|trouble| trouble.finding()).collect();
+        }
+        let previous = self.previous.iter().flat_map(|previous| &previous.findings);
+        previous.filter(|finding| finding.kind.is_about_values()).cloned().collect()
     }
 }
 

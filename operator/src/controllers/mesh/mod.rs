@@ -26,7 +26,6 @@
 //! | `stateful_set` | reads the replicas, partition and revision of a StatefulSet |
 //! | `template_record` | records the pod template that the operator wrote |
 //! | `daemons`, `poll` | ask the daemons about their state, on demand and regularly |
-//! | `headline` | finds the messages about links and zones in a stored status |
 //! | `values`, `links` | judge the key-value store, and the links between daemons, by the answers |
 //! | `zones` | lets a mesh survive the loss of a zone, or says why it would not |
 //! | `memory_limits` | warns of daemons whose containers are smaller than the spec says |
@@ -53,7 +52,6 @@ mod stateful_set;
 mod template_record;
 mod daemons;
 mod poll;
-mod headline;
 mod values;
 mod links;
 mod zones;

@@ -15,7 +15,7 @@ use super::poll::Answers;
 use super::rolling::upgrade;
 use super::status::{Warning, WarningKind, status, status_and_warnings};
 use super::values::{self, ValueState};
-use crate::api::{OverlayNode, Upgrade};
+use crate::api::{OverlayNode, OverlayNodeStatus, Upgrade};
 use crate::build::{self, CopiedSecrets, names};
 use crate::controllers::events::{Events, Notice};
 use crate::controllers::files::FilesStatus;
@@ -23,6 +23,8 @@ use crate::k8s::time::whole_seconds;
 
 /// The most warnings in the status about invalid items of an application's `files`.
 const MAX_NAMED_FILES: usize = 16;
+/// How the API server refuses an apply if the CRD lacks `status.findings`. The response has no other sign of that.
+const UNDECLARED_FINDINGS: &str = ".status.findings: field not declared in schema";
 
 /// Writes the status if it differs from the stored one, and then publishes the events.
 ///
@@ -62,17 +64,30 @@ pub(super) async fn write_status(
         return Ok(());
     }
 
-    context.writer.apply_status(node, &status).await?;
+    apply_status(context, node, status).await?;
     publish_news(&context.writer.events, node, &facts, &warnings).await;
     Ok(())
+}
+
+/// Writes `status`, without its typed findings if the CRD is that of 0.11, as during a rollback.
+///
+/// Otherwise the status would stop changing just when the mesh is in trouble. The messages still have every finding.
+async fn apply_status(context: &Context, node: &OverlayNode, mut status: OverlayNodeStatus) -> Result<(), kube::Error> {
+    match context.writer.apply_status(node, &status).await {
+        Err(kube::Error::Api(refusal)) if refusal.message.contains(UNDECLARED_FINDINGS) => {
+            status.findings.clear();
+            context.writer.apply_status(node, &status).await
+        }
+        other => other,
+    }
 }
 
 /// Publishes new warnings, new troubles of links and values, news about files, and a change of the condition `Ready`.
 async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, warnings: &[Warning]) {
     let object = node.object_ref(&());
-    for (trouble, message) in facts.link_troubles() {
-        if trouble.headline().find(facts.previous).is_none() {
-            events.publish(&object, notice(EventType::Warning, trouble.reason(), message)).await;
+    for finding in facts.link_troubles().into_values() {
+        if facts.previous.is_none_or(|previous| previous.finding(finding.kind).is_none()) {
+            events.publish(&object, notice(EventType::Warning, finding.kind.as_str(), &finding.to_string())).await;
         }
     }
     for Warning { kind, message } in warnings {
@@ -88,7 +103,8 @@ async fn publish_news(events: &Events, node: &OverlayNode, facts: &Facts<'_>, wa
         }
     }
     for trouble in new_troubles(facts) {
-        events.publish(&object, notice(EventType::Warning, trouble.reason(), &trouble.to_string())).await;
+        let finding = trouble.finding();
+        events.publish(&object, notice(EventType::Warning, finding.kind.as_str(), &finding.to_string())).await;
     }
     for event in facts.files.status.events_since(&FilesStatus::of(facts.previous)) {
         events.publish(&object, notice(event.type_, event.reason, &event.note)).await;

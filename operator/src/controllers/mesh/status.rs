@@ -5,10 +5,9 @@
 //! give the same status, so a mesh that stays as it is causes no writes.
 
 use super::facts::{Built, DaemonFacts, Facts, SpecState, TrustFacts};
-use super::links::LinkTrouble;
 use super::trust::distributed::Distributed;
 use super::{conditions, degradation, zones};
-use crate::api::{OverlayNodeStatus, Versions};
+use crate::api::{Finding, FindingKind, OverlayNodeStatus, Versions};
 use crate::k8s::foreign_text::{clean, clean_messages};
 
 /// An item of `status.warnings`.
@@ -24,12 +23,22 @@ pub(super) enum WarningKind {
     Spec,
     /// A client's Secret must be copied again.
     NewCopyNeeded,
-    /// A [`LinkTrouble`].
+    /// A [trouble between daemons](super::links::LinkTrouble).
     Links,
     ZoneProtectionEnded,
 }
 
 impl WarningKind {
+    /// None for a finding that a condition reports instead.
+    fn of_finding(kind: FindingKind) -> Option<Self> {
+        match kind {
+            FindingKind::LinksMissing | FindingKind::DaemonsLagging | FindingKind::GossipThrottled => Some(Self::Links),
+            FindingKind::ZoneWeakness => Some(Self::Spec),
+            FindingKind::ZoneProtectionEnded => Some(Self::ZoneProtectionEnded),
+            _ => None,
+        }
+    }
+
     fn of<T: AsRef<str>>(self, messages: impl IntoIterator<Item = T>) -> impl Iterator<Item = Warning> {
         messages.into_iter().map(move |message| Warning { kind: self, message: clean(message.as_ref()) })
     }
@@ -45,9 +54,6 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
 /// The status that results from `facts`, and its warnings with their kinds.
 pub(super) fn status_and_warnings(facts: &Facts<'_>) -> (OverlayNodeStatus, Vec<Warning>) {
     let mut status = facts.previous.cloned().unwrap_or_default();
-    // This comes first: early operators wrote no `appliedGeneration`, and `last_applied` then infers it from fields that
-    // are overwritten below.
-    status.applied_generation = status.last_applied();
     status.observed_generation = facts.generation;
     status.versions = Some(Versions::current());
     status.conditions = conditions::of_mesh(facts);
@@ -57,30 +63,33 @@ pub(super) fn status_and_warnings(facts: &Facts<'_>) -> (OverlayNodeStatus, Vec<
         status.values = Some(values.status.clone());
     }
     set_daemons(&mut status, &facts.daemons);
-    let zone_warning = set_availability(&mut status, facts);
+    let zone_finding = set_availability(&mut status, facts);
     set_trust(&mut status, &facts.trust);
     set_spec(&mut status, facts);
     set_files(&mut status, facts);
-    let warnings = warnings(facts, zone_warning);
+    status.findings = facts.link_troubles().into_values().cloned().collect();
+    status.findings.extend(zone_finding);
+    status.findings.extend(facts.value_findings());
+    let warnings = warnings(facts, &status.findings);
     status.warnings = warnings.iter().map(|warning| warning.message.clone()).collect();
     // Messages quote pods and specs, whose text may have characters that YAML forbids or a terminal obeys.
     clean_messages(&mut status);
     (status, warnings)
 }
 
-/// All warnings, in the order of the status. `zone_warning` says that the protection against the loss of a zone has ended.
-fn warnings(facts: &Facts<'_>, zone_warning: Option<String>) -> Vec<Warning> {
-    let mut link_troubles = facts.link_troubles();
-    // The condition `Degraded` reports a partition.
-    link_troubles.remove(&LinkTrouble::Partitioned);
+/// All warnings, in the order of the status.
+fn warnings(facts: &Facts<'_>, findings: &[Finding]) -> Vec<Warning> {
     let about_exports = facts.trust.distributed.iter().flat_map(|distributed| &distributed.exported.warnings);
 
     let mut warnings = Vec::new();
     warnings.extend(WarningKind::Spec.of(&facts.warnings.general));
     warnings.extend(WarningKind::NewCopyNeeded.of(&facts.warnings.new_copies));
     warnings.extend(WarningKind::Spec.of(&facts.warnings.invalid_files));
-    warnings.extend(WarningKind::Links.of(link_troubles.into_values()));
-    warnings.extend(WarningKind::ZoneProtectionEnded.of(zone_warning));
+    for finding in findings {
+        if let Some(kind) = WarningKind::of_finding(finding.kind) {
+            warnings.extend(kind.of([finding.to_string()]));
+        }
+    }
     warnings.extend(WarningKind::Spec.of(about_exports));
     warnings
 }
@@ -102,8 +111,8 @@ fn set_daemons(status: &mut OverlayNodeStatus, daemons: &DaemonFacts) {
 
 /// Sets what is lost, and whether the loss of a zone would be survived. Must run after the conditions.
 ///
-/// Returns the warning that the protection against the loss of a zone has ended.
-fn set_availability(status: &mut OverlayNodeStatus, facts: &Facts<'_>) -> Option<String> {
+/// Returns the finding about zones.
+fn set_availability(status: &mut OverlayNodeStatus, facts: &Facts<'_>) -> Option<Finding> {
     status.established_replicas = Some(degradation::established_replicas(facts));
     status.loss = degradation::loss(facts);
     // The verdict rests on the spec, so the daemons must run that spec.

@@ -69,7 +69,6 @@ pub(super) async fn reconcile(context: &Context, stored: &OverlayNode) -> Result
 
     // Report.
     let zones = zones::ZoneFacts::new(node, &partial.answers.zones, partial.has_zone_rule);
-    partial.pods.warnings.extend(zones.warning());
     partial.pods.warnings.extend(partial.answers.memory_limits.warning(node));
     let now = Timestamp::now();
     let mut warnings = report::warnings(stored, partial.pods.warnings);

@@ -1,19 +1,12 @@
 //! What can be wrong with a mesh's key-value store, and what to do about it.
-//!
-//! The condition `ValuesReady` lists the troubles in its message, as `effect: remedy; effect: remedy`. The status has
-//! them nowhere else, so the operator parses that message to learn which troubles it has reported before.
-
-use std::fmt;
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::report::ValueReport;
-use crate::api::OverlayNode;
+use crate::api::{Finding, FindingKind, OverlayNode, OverlayNodeStatus};
 
 /// The type of the condition that reports troubles.
 pub(crate) const CONDITION: &str = "ValuesReady";
-/// Stands between two troubles in the message of the condition.
-const SEPARATOR: &str = "; ";
 /// How long a loss is reported. Nothing shows whether the values were set again.
 const LOSS_REPORTED_FOR: SignedDuration = SignedDuration::from_hours(24);
 
@@ -53,41 +46,29 @@ pub(crate) fn troubles(
 }
 
 impl Trouble {
-    /// The message of the condition.
-    pub(crate) fn message(troubles: &[Self]) -> String {
-        let texts: Vec<String> = troubles.iter().map(Self::to_string).collect();
-        texts.join(SEPARATOR)
+    pub(crate) fn finding(self) -> Finding {
+        Finding { kind: self.kind(), problem: self.effect(), remedy: Some(self.remedy().to_owned()) }
     }
 
-    /// The inverse of [`Self::message`]. Skips troubles that this version of the operator does not know.
-    pub(crate) fn from_message(message: &str) -> Vec<Self> {
-        message.split(SEPARATOR).filter_map(Self::parse).collect()
+    /// Whether `status` has this trouble among its findings. A loss at another time is another trouble.
+    pub(crate) fn is_in(self, status: &OverlayNodeStatus) -> bool {
+        let lost_at = status.values.as_ref().and_then(|values| values.lost_at.as_ref());
+        let is_other_loss = matches!(self, Self::Lost(at) if lost_at.is_none_or(|stored| stored.0 != at));
+        status.finding(self.kind()).is_some() && !is_other_loss
     }
 
-    /// Recognises a trouble by its effect. A new variant must be added here.
-    fn parse(text: &str) -> Option<Self> {
-        let (effect, _remedy) = text.split_once(": ")?;
-        let lost_at = effect.split(' ').find_map(|word| word.parse::<Timestamp>().ok());
-        let without_time = [Self::Full, Self::WrongClock, Self::SourceUnknown, Self::ContentLost];
-        without_time.into_iter().chain(lost_at.map(Self::Lost)).find(|trouble| trouble.effect() == effect)
-    }
-
-    /// The reason of the condition and of the event.
-    pub(crate) fn reason(self) -> &'static str {
+    pub(crate) fn kind(self) -> FindingKind {
         match self {
-            Self::Full => "ValuesFull",
-            Self::WrongClock => "WrongClock",
-            Self::SourceUnknown => "SourceUnknown",
-            Self::ContentLost => "ContentLost",
-            Self::Lost(_) => "ValuesLost",
+            Self::Full => FindingKind::ValuesFull,
+            Self::WrongClock => FindingKind::WrongClock,
+            Self::SourceUnknown => FindingKind::SourceUnknown,
+            Self::ContentLost => FindingKind::ContentLost,
+            Self::Lost(_) => FindingKind::ValuesLost,
         }
     }
 
-    /// What applications notice.
-    ///
-    /// [`Self::parse`] recognises a stored trouble by this text. So it must be unique, must contain neither `": "`
-    /// nor [`SEPARATOR`], and must have spaces around a time. Rewording it makes stored messages unrecognisable.
-    pub(crate) fn effect(self) -> String {
+    /// What applications notice. After a rollback, the operator of 0.11 recognises the trouble by these words.
+    fn effect(self) -> String {
         match self {
             Self::Full => "the room for values is full, so writes are refused".to_owned(),
             Self::WrongClock => "a daemon refuses values, because its clock is far from its peers' clocks".to_owned(),
@@ -100,7 +81,7 @@ impl Trouble {
     }
 
     /// What an administrator can do.
-    pub(crate) fn remedy(self) -> &'static str {
+    fn remedy(self) -> &'static str {
         match self {
             Self::Full => "raise spec.values.memory or spec.values.maxKeys, or delete values",
             Self::WrongClock => "set the clocks of the nodes",
@@ -111,28 +92,25 @@ impl Trouble {
     }
 }
 
-impl fmt::Display for Trouble {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.effect(), self.remedy())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// It finds a trouble by its whole effect, and takes the time of a loss from there.
     #[test]
-    fn every_trouble_is_read_back_from_the_message() {
-        // The match is exhaustive, so a new variant does not compile without an arm. Link it into the chain.
-        let next = |trouble: &Trouble| match trouble {
-            Trouble::Full => Some(Trouble::WrongClock),
-            Trouble::WrongClock => Some(Trouble::SourceUnknown),
-            Trouble::SourceUnknown => Some(Trouble::ContentLost),
-            Trouble::ContentLost => Some(Trouble::Lost(Timestamp::from_second(1_800_000_000).unwrap())),
-            Trouble::Lost(_) => None,
-        };
-        let all: Vec<Trouble> = std::iter::successors(Some(Trouble::Full), next).collect();
-        assert_eq!(Trouble::from_message(&Trouble::message(&all)), all);
+    fn the_effects_have_the_words_that_the_operator_of_0_11_reads() {
+        for (trouble, effect) in [
+            (Trouble::Full, "the room for values is full, so writes are refused"),
+            (Trouble::WrongClock, "a daemon refuses values, because its clock is far from its peers' clocks"),
+            (
+                Trouble::SourceUnknown,
+                "a prefix of spec.values.sources or configMaps is unknown, so its readers get 503",
+            ),
+            (Trouble::ContentLost, "the content of a large value is lost, so its readers get 503"),
+            (Trouble::Lost(Timestamp::UNIX_EPOCH), "values that were written before 1970-01-01T00:00:00Z may be lost"),
+        ] {
+            assert_eq!(trouble.finding().to_string(), format!("{effect}: {}", trouble.remedy()));
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::snapshot::{LinkReport, Snapshot};
 use super::trouble::LinkTrouble;
-use crate::api::OverlayNodeStatus;
+use crate::api::{Finding, OverlayNodeStatus};
 
 /// Trouble is reported once the same daemon has shown it at every poll for this long. That outlasts a DNS cache of
 /// 30 s, which can hide a replaced pod from its peers.
@@ -23,8 +23,7 @@ const BURST_TIME_RATIO: f64 = 0.5;
 #[derive(Clone, Debug)]
 enum Verdict {
     Absent,
-    /// With its message.
-    Lasting(String),
+    Lasting(Finding),
 }
 
 /// What the polls show. A kind of trouble has no entry while they can't tell.
@@ -37,14 +36,17 @@ impl Verdicts {
         Self(LinkTrouble::ALL.map(|trouble| (trouble, Verdict::Absent)).into())
     }
 
-    /// The troubles of the status that follows `previous`, with their messages.
-    pub(crate) fn troubles<'a>(&'a self, previous: Option<&'a OverlayNodeStatus>) -> BTreeMap<LinkTrouble, &'a str> {
-        let with_message = |trouble: LinkTrouble| match self.0.get(&trouble) {
+    /// The troubles of the status that follows `previous`, with their findings.
+    pub(crate) fn troubles<'a>(
+        &'a self,
+        previous: Option<&'a OverlayNodeStatus>,
+    ) -> BTreeMap<LinkTrouble, &'a Finding> {
+        let with_finding = |trouble: LinkTrouble| match self.0.get(&trouble) {
             Some(Verdict::Absent) => None,
-            Some(Verdict::Lasting(message)) => Some((trouble, message.as_str())),
-            None => Some((trouble, trouble.headline().find(previous)?)),
+            Some(Verdict::Lasting(finding)) => Some((trouble, finding)),
+            None => Some((trouble, previous?.finding(trouble.kind())?)),
         };
-        let mut troubles: BTreeMap<_, _> = LinkTrouble::ALL.into_iter().filter_map(with_message).collect();
+        let mut troubles: BTreeMap<_, _> = LinkTrouble::ALL.into_iter().filter_map(with_finding).collect();
         // The message of a partition names the missing links.
         if troubles.contains_key(&LinkTrouble::Partitioned) {
             troubles.remove(&LinkTrouble::LinksMissing);
@@ -76,7 +78,7 @@ impl LinkHistory {
     /// Adds a poll, and judges the mesh.
     pub(crate) fn record(&mut self, snapshot: &Snapshot, now: Instant) -> Verdicts {
         let has_lasted = |since: Instant| now.duration_since(since) >= LASTING;
-        // The silent daemon may be the one in trouble. But it must not keep a message in the status for ever.
+        // The silent daemon may be the one in trouble. But it must not keep a finding in the status for ever.
         self.silent_since = snapshot.has_silent_daemon.then(|| self.silent_since.unwrap_or(now));
         let awaits_answer = self.silent_since.is_some_and(|since| !has_lasted(since));
 
@@ -102,7 +104,7 @@ impl LinkHistory {
                 }
             }
             if !lasting.is_empty() {
-                verdicts.0.insert(trouble, Verdict::Lasting(trouble.message(&lasting, snapshot)));
+                verdicts.0.insert(trouble, Verdict::Lasting(trouble.finding(&lasting, snapshot)));
             }
             if !is_clean {
                 self.clean_since.remove(&trouble);

@@ -5,7 +5,7 @@
 //! | Module | Role |
 //! | --- | --- |
 //! | `snapshot` | the answers of one poll, and which peers each daemon misses |
-//! | `trouble` | the kinds of trouble, and their messages |
+//! | `trouble` | the kinds of trouble, and their findings |
 //! | `history` | tells lasting trouble from that of a restart, and decides what the status says |
 
 mod snapshot;

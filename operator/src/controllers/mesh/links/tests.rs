@@ -31,8 +31,9 @@ fn after(polls: &[&Snapshot], warnings: &[String]) -> Vec<String> {
         verdicts = history.record(snapshot, now);
         now += Duration::from_secs(30);
     }
-    let previous = OverlayNodeStatus { warnings: warnings.to_vec(), ..OverlayNodeStatus::default() };
-    verdicts.troubles(Some(&previous)).into_values().map(str::to_owned).collect()
+    // The findings are read from the warnings, as the operator of 0.11 does after a rollback.
+    let previous: OverlayNodeStatus = serde_json::from_value(serde_json::json!({ "warnings": warnings })).unwrap();
+    verdicts.troubles(Some(&previous)).into_values().map(ToString::to_string).collect()
 }
 
 #[test]
@@ -105,12 +106,8 @@ fn a_lag_is_over_after_a_minute_without_it() {
 
 #[test]
 fn a_partition_outlasts_a_restart_but_not_a_long_absence() {
-    let condition = serde_json::json!({
-        "type": "Degraded", "status": "True", "reason": "Partitioned", "message": "the mesh is partitioned",
-        "lastTransitionTime": "2026-01-01T00:00:00Z",
-    });
-    let conditions = vec![serde_json::from_value(condition).unwrap()];
-    let degraded = OverlayNodeStatus { conditions, ..OverlayNodeStatus::default() };
+    let findings = serde_json::json!([{ "kind": "Partitioned", "problem": "any words" }]);
+    let degraded: OverlayNodeStatus = serde_json::from_value(serde_json::json!({ "findings": findings })).unwrap();
     let cut = mesh("a b c", &[1, 1, 0], "");
     let whole = mesh("a b c", &[2; 3], "");
     let restarting = Snapshot { absent: ["c".into()].into(), ..mesh("a b c", &[1, 1], "") };

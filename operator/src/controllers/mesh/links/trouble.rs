@@ -1,16 +1,13 @@
-//! The kinds of trouble between daemons, and their messages.
+//! The kinds of trouble between daemons, and their findings.
 //!
-//! A message has no times or rates, so trouble that stays the same causes no writes.
+//! A finding has no times or rates, so trouble that stays the same causes no writes.
 
 use super::snapshot::Snapshot;
-use crate::controllers::mesh::headline::Headline;
-use crate::controllers::problem::Reason;
+use crate::api::{Finding, FindingKind};
 use crate::short_list::short_list;
 
 /// The most daemons whose links a message describes, and the most names in a list.
 const MAX_LISTED: usize = 3;
-const STATIC_PEER_REMEDY: &str =
-    "start each static peer or remove it from spec.peers.static, and check DNS and network policies";
 
 /// A partition sets the condition `Degraded`. Argo CD acts on that, so the other kinds are only warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,55 +30,60 @@ impl LinkTrouble {
         matches!(self, Self::Lagging | Self::Throttled)
     }
 
-    /// The reason of its event.
-    pub(crate) fn reason(self) -> &'static str {
+    pub(super) fn kind(self) -> FindingKind {
         match self {
-            Self::Partitioned => Reason::Partitioned.as_str(),
-            Self::LinksMissing => "LinksMissing",
-            Self::Lagging => "DaemonsLagging",
-            Self::Throttled => "GossipThrottled",
+            Self::Partitioned => FindingKind::Partitioned,
+            Self::LinksMissing => FindingKind::LinksMissing,
+            Self::Lagging => FindingKind::DaemonsLagging,
+            Self::Throttled => FindingKind::GossipThrottled,
         }
     }
 
-    /// The first words of its message.
-    pub(crate) fn headline(self) -> Headline {
+    /// The first words of its message. After a rollback, the operator of 0.11 recognises the trouble by them.
+    pub(crate) fn headline(self) -> &'static str {
         match self {
-            Self::Partitioned => Headline::Partitioned,
-            Self::LinksMissing => Headline::LinksMissing,
-            Self::Lagging => Headline::Lagging,
-            Self::Throttled => Headline::Throttled,
+            Self::Partitioned => "the mesh is partitioned",
+            Self::LinksMissing => "links are missing",
+            Self::Lagging => "daemons lag",
+            Self::Throttled => "publishers are throttled",
         }
     }
 
-    /// Describes this trouble of `daemons`. A warning ends with its remedy.
-    pub(super) fn message(self, daemons: &[&str], snapshot: &Snapshot) -> String {
+    /// Describes this trouble of `daemons`.
+    pub(super) fn finding(self, daemons: &[&str], snapshot: &Snapshot) -> Finding {
+        let remedy = self.remedy(snapshot).map(str::to_owned);
+        Finding { kind: self.kind(), problem: self.problem(daemons, snapshot), remedy }
+    }
+
+    fn problem(self, daemons: &[&str], snapshot: &Snapshot) -> String {
         let headline = self.headline();
         match self {
-            Self::Partitioned if snapshot.may_miss_static_peer() => {
-                format!("{headline} ({}): {STATIC_PEER_REMEDY}", describe_links(daemons, snapshot))
-            }
-            Self::Partitioned if snapshot.is_whole_with_static_peers() => format!(
-                "{headline} ({}): check that the static peers list only daemons that run",
-                describe_links(daemons, snapshot)
-            ),
-            Self::Partitioned => format!("{headline} ({})", describe_links(daemons, snapshot)),
             // One missing daemon harms nobody yet, but it is a peer of whichever goes missing next.
             Self::LinksMissing if snapshot.may_miss_static_peer() => format!(
-                "{headline} ({}). While a static peer is off, readers are not current whenever a replica restarts or another member is missing: {STATIC_PEER_REMEDY}",
+                "{headline} ({}). While a static peer is off, readers are not current whenever a replica restarts or another member is missing",
                 describe_links(daemons, snapshot)
             ),
-            Self::LinksMissing => format!(
-                "{headline} ({}): check DNS, network policies and spec.peers.static",
-                describe_links(daemons, snapshot)
-            ),
-            Self::Lagging => format!(
-                "{headline} ({}), so their subscribers are not current: check their processors and links, or publish less",
-                list(daemons)
-            ),
-            Self::Throttled => format!(
-                "{headline}, because the links between daemons are full: publish less, or raise spec.gossip.burstFrames unless the network or the processor is the limit"
-            ),
+            Self::Partitioned | Self::LinksMissing => format!("{headline} ({})", describe_links(daemons, snapshot)),
+            Self::Lagging => format!("{headline} ({}), so their subscribers are not current", list(daemons)),
+            Self::Throttled => format!("{headline}, because the links between daemons are full"),
         }
+    }
+
+    fn remedy(self, snapshot: &Snapshot) -> Option<&'static str> {
+        Some(match self {
+            Self::Partitioned | Self::LinksMissing if snapshot.may_miss_static_peer() => {
+                "start each static peer or remove it from spec.peers.static, and check DNS and network policies"
+            }
+            Self::Partitioned if snapshot.is_whole_with_static_peers() => {
+                "check that the static peers list only daemons that run"
+            }
+            Self::Partitioned => return None,
+            Self::LinksMissing => "check DNS, network policies and spec.peers.static",
+            Self::Lagging => "check their processors and links, or publish less",
+            Self::Throttled => {
+                "publish less, or raise spec.gossip.burstFrames unless the network or the processor is the limit"
+            }
+        })
     }
 }
 

@@ -2,7 +2,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::*;
-use crate::api::{OverlayNode, OverlayNodeSpec, TlsSource, TlsStatus};
+use crate::api::{OverlayNode, OverlayNodeSpec, TlsSource, TlsStatus, ValuesStatus};
 use crate::build;
 use crate::controllers::dereference::PodCounts;
 use crate::controllers::files::FilesStatus;
@@ -15,6 +15,7 @@ use crate::controllers::problem::{Problem, Reason};
 use crate::daemon_admin::daemon_metrics::{DaemonMetrics, IDLE_DAEMON};
 use crate::daemon_admin::values::Trouble;
 
+mod findings;
 mod losses;
 
 const T0: i64 = 1_800_000_000;
@@ -71,6 +72,17 @@ fn failed(reason: Reason) -> SpecState {
 fn over_quota(mut facts: Facts<'_>) -> Facts<'_> {
     facts.daemons.cause = Some(Problem { reason: Reason::QuotaExceeded, message: "no room".into() });
     facts
+}
+
+/// The status as an operator reads it from the API server.
+fn stored(status: &OverlayNodeStatus) -> OverlayNodeStatus {
+    serde_json::from_value(serde_json::to_value(status).unwrap()).unwrap()
+}
+
+fn with_troubles(troubles: &[Trouble]) -> Option<ValueState> {
+    let lost_at =
+        troubles.iter().find_map(|trouble| if let Trouble::Lost(at) = trouble { Some(Time(*at)) } else { None });
+    Some(ValueState { status: ValuesStatus { lost_at, ..ValuesStatus::default() }, troubles: troubles.to_vec() })
 }
 
 fn problem(reason: Reason) -> Problem {
@@ -270,16 +282,16 @@ fn a_failure_keeps_the_applied_generation() {
     };
     let applied = status(&facts(None, pods(3, 3, 3, true), 0));
     let of_first_version = OverlayNodeStatus { applied_generation: None, versions: None, ..fail(&applied, 1) };
-    for previous in [applied, of_first_version] {
-        assert_eq!(fail(&previous, 1).last_applied(), Some(1));
-        assert_eq!(fail(&fail(&previous, 2), 2).last_applied(), Some(1));
+    for previous in [applied, stored(&of_first_version)] {
+        assert_eq!(fail(&previous, 1).applied_generation, Some(1));
+        assert_eq!(fail(&fail(&previous, 2), 2).applied_generation, Some(1));
     }
 }
 
 #[test]
 fn a_trouble_of_values_is_announced_once_and_stays_while_no_daemon_can_tell() {
     let with = |previous, troubles: &[Trouble], seconds| Facts {
-        values: Some(ValueState { status: Default::default(), troubles: troubles.to_vec() }),
+        values: with_troubles(troubles),
         ..facts(previous, pods(3, 3, 3, true), seconds)
     };
     let unknown = status(&with(None, &[Trouble::SourceUnknown], 0));
@@ -292,7 +304,7 @@ fn a_trouble_of_values_is_announced_once_and_stays_while_no_daemon_can_tell() {
 
     let all = [Trouble::Full, Trouble::WrongClock, Trouble::SourceUnknown, Trouble::ContentLost, Trouble::Lost(at(0))];
     let worst = status(&with(None, &all, 0));
-    assert_eq!(new_troubles(&with(Some(&worst), &all, 9)), [], "the message has room for all");
+    assert_eq!(new_troubles(&with(Some(&worst), &all, 9)), []);
     let later_loss = [Trouble::Lost(at(5))];
     assert_eq!(new_troubles(&with(Some(&worst), &later_loss, 9)), later_loss);
 }
@@ -326,7 +338,12 @@ fn files_have_their_own_condition_and_leave_the_others_alone() {
 }
 
 fn partitioned() -> Verdicts {
-    let report = LinkReport::parse(DaemonMetrics(&format!("{IDLE_DAEMON}overlay_inflight{{peer=\"far\"}} 0")));
+    lasting("overlay_inflight{peer=\"far\"} 0")
+}
+
+/// The verdicts after a daemon has served these `metrics` for a minute.
+fn lasting(metrics: &str) -> Verdicts {
+    let report = LinkReport::parse(DaemonMetrics(&format!("{metrics}\n{IDLE_DAEMON}")));
     let snapshot = Snapshot { reports: [("mesh-0".into(), report.unwrap())].into(), ..Snapshot::default() };
     let mut history = LinkHistory::default();
     let start = tokio::time::Instant::now();

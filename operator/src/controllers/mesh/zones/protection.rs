@@ -10,8 +10,7 @@ use super::spread::MIN_ZONES;
 use super::survey::ZoneSurvey;
 use super::verdict::{Doubt, Verdict, Weakness, judge};
 use super::warning::warning;
-use crate::api::{OverlayNode, OverlayNodeStatus, ZoneProtection, ZoneStatus};
-use crate::controllers::mesh::headline::Headline;
+use crate::api::{Finding, FindingKind, OverlayNode, OverlayNodeStatus, ZoneProtection, ZoneStatus};
 use crate::k8s::time::whole_seconds;
 
 /// What a reconciliation has found out about the zones of a mesh.
@@ -20,8 +19,8 @@ pub(crate) struct ZoneFacts {
     verdict: Verdict,
     /// When the oldest of the daemons' pods was created.
     oldest_pod: Option<Timestamp>,
-    /// The warning that a mesh in three zones falls short.
-    warning: Option<String>,
+    /// The finding that a mesh in three zones falls short.
+    warning: Option<Finding>,
 }
 
 impl ZoneFacts {
@@ -29,11 +28,6 @@ impl ZoneFacts {
     pub(crate) fn new(node: &OverlayNode, survey: &ZoneSurvey, has_rule: bool) -> Self {
         let oldest_pod = survey.daemons.values().filter_map(|daemon| daemon.created).min();
         Self { verdict: judge(node, survey, has_rule), oldest_pod, warning: warning(node, survey) }
-    }
-
-    /// The warning that a mesh in three zones falls short, for `status.warnings`.
-    pub(crate) fn warning(&self) -> Option<String> {
-        self.warning.clone()
     }
 
     /// The facts of a mesh whose `pods` are not all ready, or don't run the spec that was judged.
@@ -46,24 +40,27 @@ impl ZoneFacts {
     }
 }
 
-/// Sets `status.zones`. Returns the warning that the protection has ended, unless [`ZoneFacts::warning`] names the
-/// weakness already.
+/// Sets `status.zones`. Returns the finding that a mesh in three zones falls short, or else that the protection has
+/// ended.
 pub(crate) fn update_status(
     status: &mut OverlayNodeStatus,
     previous: Option<&OverlayNodeStatus>,
     facts: &ZoneFacts,
     now: Timestamp,
-) -> Option<String> {
+) -> Option<Finding> {
     let before = previous.and_then(|previous| previous.zones.clone()).unwrap_or_default();
     status.zones = next_status(before, facts, now);
 
     let has_ended = status.zones.as_ref().is_some_and(|zones| zones.ended_at.is_some());
     if !has_ended || facts.warning.is_some() {
-        return None;
+        return facts.warning.clone();
     }
+    let kind = FindingKind::ZoneProtectionEnded;
     match &facts.verdict {
-        Verdict::Unprotected(weakness) => Some(format!("{}, because {weakness}", Headline::ZoneProtectionEnded)),
-        _ => Headline::ZoneProtectionEnded.find(previous).map(str::to_owned),
+        Verdict::Unprotected(weakness) => {
+            Some(weakness.finding(kind, "the mesh no longer survives the loss of a zone"))
+        }
+        _ => previous?.finding(kind).cloned(),
     }
 }
 
@@ -83,7 +80,7 @@ fn next_status(before: ZoneStatus, facts: &ZoneFacts, now: Timestamp) -> Option<
             let is_warned = before.was_protected && !has_restarted && *weakness != Weakness::TooFewDaemons;
             ZoneStatus {
                 protection: ZoneProtection::Unprotected,
-                message: Some(weakness.to_string()),
+                message: Some(format!("{weakness}: {}", weakness.remedy())),
                 was_protected: is_warned,
                 ended_at: is_warned.then(|| before.ended_at.unwrap_or_else(|| whole_seconds(now))),
             }

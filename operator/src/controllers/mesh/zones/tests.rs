@@ -9,6 +9,8 @@ use super::*;
 use crate::api::ZoneProtection::{Protected, Unknown, Unprotected};
 use crate::api::{OverlayNode, OverlayNodeStatus};
 
+// The operator of 0.11 reads these words after a rollback.
+const WEAK: &str = "the mesh would not survive the loss of a zone";
 const ENDED: &str = "the mesh no longer survives the loss of a zone";
 
 fn at(second: i64) -> Timestamp {
@@ -51,13 +53,13 @@ impl Mesh {
     /// The status after `previous`, with the rule on.
     fn status(&self, previous: Option<&OverlayNodeStatus>, second: i64) -> OverlayNodeStatus {
         let mut status = OverlayNodeStatus::default();
-        status.warnings.extend(warning(&self.node, &self.survey));
         let mut facts = ZoneFacts::new(&self.node, &self.survey, true);
         if !self.runs_spec {
             facts = facts.in_transition(self.survey.daemons.len().try_into().unwrap());
         }
-        let ended = update_status(&mut status, previous, &facts, at(second));
-        status.warnings.extend(ended);
+        let finding = update_status(&mut status, previous, &facts, at(second));
+        status.warnings.extend(finding.iter().map(ToString::to_string));
+        status.findings.extend(finding);
         status
     }
 
@@ -143,8 +145,10 @@ fn a_mesh_in_three_zones_is_told_what_to_change_unless_it_survives() {
     ];
     for (zones, change, expected) in cases {
         let mesh = Mesh::new(zones, change);
-        match (warning(&mesh.node, &mesh.survey), expected) {
-            (Some(warning), Some(part)) => assert!(warning.contains(part), "{zones}: {warning}"),
+        match (warning(&mesh.node, &mesh.survey).map(|finding| finding.to_string()), expected) {
+            (Some(warning), Some(part)) => {
+                assert!(warning.starts_with(WEAK) && warning.contains(part), "{zones}: {warning}")
+            }
             (warning, expected) => assert_eq!(warning.as_deref(), expected, "{zones}"),
         }
     }
@@ -154,7 +158,7 @@ fn a_mesh_in_three_zones_is_told_what_to_change_unless_it_survives() {
 fn a_warning_outlasts_the_restart_of_a_pod() {
     let mut mesh = Mesh::new("abcab", before_1_35);
     let before = warning(&mesh.node, &mesh.survey).unwrap();
-    mesh.node.status = Some(OverlayNodeStatus { warnings: vec![before.clone()], ..OverlayNodeStatus::default() });
+    mesh.node.status = Some(OverlayNodeStatus { findings: vec![before.clone()], ..OverlayNodeStatus::default() });
     mesh.survey.daemons.remove("mesh-2");
     assert_eq!(warning(&mesh.node, &mesh.survey), Some(before));
 }

@@ -2,7 +2,7 @@
 
 use super::spread::{MIN_ZONES, Spread, replicas};
 use super::survey::ZoneSurvey;
-use crate::api::OverlayNode;
+use crate::api::{Finding, FindingKind, OverlayNode};
 use crate::build::{self, names};
 
 /// Whether a mesh would survive.
@@ -16,27 +16,47 @@ pub(super) enum Verdict {
     Unknown(Doubt),
 }
 
-/// Why a mesh would not survive the loss of a zone, and the remedy.
+/// Why a mesh would not survive the loss of a zone.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Weakness {
-    #[error("it has fewer than three daemons: raise spec.replicas")]
+    #[error("it has fewer than three daemons")]
     TooFewDaemons,
-    #[error(
-        "its daemons run in fewer than three zones: restart them while three zones have nodes, by a new value in spec.podMetadata.annotations"
-    )]
+    #[error("its daemons run in fewer than three zones")]
     NotSpread,
-    #[error("the node of {0} has no zone: label it with topology.kubernetes.io/zone, and then delete that pod")]
+    #[error("the node of {0} has no zone")]
     NodeWithoutZone(String),
-    #[error(
-        "{0} was not told its zone: restart the daemons on Kubernetes 1.35 or newer, or run one daemon in each zone"
-    )]
+    #[error("{0} was not told its zone")]
     PodWithoutZone(String),
-    #[error("{0} lacks peers in two other zones: raise spec.gossip.fanout, or spread the daemons more evenly")]
+    #[error("{0} lacks peers in two other zones")]
     TooFewZones(String),
-    #[error("some daemons reach each other only through {0}: raise spec.gossip.fanout")]
+    #[error("some daemons reach each other only through {0}")]
     Disconnected(String),
-    #[error("daemons would be unready without {zone}: lower spec.readiness.minPeers to {peers}")]
+    #[error("daemons would be unready without {zone}")]
     TooFewPeers { zone: String, peers: usize },
+}
+
+impl Weakness {
+    pub(super) fn remedy(&self) -> String {
+        let remedy = match self {
+            Self::TooFewDaemons => "raise spec.replicas",
+            Self::NotSpread => {
+                "restart them while three zones have nodes, by a new value in spec.podMetadata.annotations"
+            }
+            Self::NodeWithoutZone(_) => "label it with topology.kubernetes.io/zone, and then delete that pod",
+            Self::PodWithoutZone(_) => {
+                "restart the daemons on Kubernetes 1.35 or newer, or run one daemon in each zone"
+            }
+            Self::TooFewZones(_) => "raise spec.gossip.fanout, or spread the daemons more evenly",
+            Self::Disconnected(_) => "raise spec.gossip.fanout",
+            Self::TooFewPeers { peers, .. } => return format!("lower spec.readiness.minPeers to {peers}"),
+        };
+        remedy.to_owned()
+    }
+
+    /// After a rollback, the operator of 0.11 recognises the finding by its `headline`.
+    pub(super) fn finding(&self, kind: FindingKind, headline: &str) -> Finding {
+        Finding { kind, problem: format!("{headline}, because {self}"), remedy: Some(self.remedy()) }
+    }
 }
 
 /// Why there is no verdict.

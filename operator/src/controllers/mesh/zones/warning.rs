@@ -3,20 +3,19 @@
 use super::spread::{Spread, replicas};
 use super::survey::{MIN_REPLICAS, ZoneSurvey};
 use super::verdict::find_weakness;
-use crate::api::OverlayNode;
+use crate::api::{Finding, FindingKind, OverlayNode};
 use crate::build::names;
-use crate::controllers::mesh::headline::Headline;
 
-/// The warning for `status.warnings`. While the zone of a daemon is not known, as in a restart, the previous one stays.
-pub(super) fn warning(node: &OverlayNode, survey: &ZoneSurvey) -> Option<String> {
+/// The finding that the mesh falls short. While the zone of a daemon is not known, as in a restart, the previous one stays.
+pub(super) fn warning(node: &OverlayNode, survey: &ZoneSurvey) -> Option<Finding> {
     if (names::replicas(node) as usize) < MIN_REPLICAS {
         return None;
     }
     match replicas(node, survey) {
         Some(daemons) if !survey.lacks_node_zones => {
             let weakness = find_weakness(node, &Spread::new(node, &daemons)?)?;
-            Some(format!("{}, because {weakness}", Headline::ZoneWeakness))
+            Some(weakness.finding(FindingKind::ZoneWeakness, "the mesh would not survive the loss of a zone"))
         }
-        _ => Headline::ZoneWeakness.find(node.status.as_ref()).map(str::to_owned),
+        _ => node.status.as_ref()?.finding(FindingKind::ZoneWeakness).cloned(),
     }
 }

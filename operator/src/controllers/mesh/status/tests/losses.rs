@@ -66,7 +66,7 @@ fn a_loss_outlasts_an_edit_before_its_diagnosis_and_an_upgrade_of_the_operator()
     let ready = after(None, 1, 3, &[]);
     let lost = status(&facts(Some(&ready), pods(3, 2, 3, true), 0));
     let of_version_0_8 = OverlayNodeStatus { loss: None, established_replicas: None, ..lost.clone() };
-    for previous in [lost, of_version_0_8] {
+    for previous in [lost, stored(&of_version_0_8)] {
         assert_eq!(letters(&status(&facts(Some(&previous), pods(3, 2, 3, true), 1))), "FFFTT");
         let edited = status(&Facts { generation: Some(2), ..facts(Some(&previous), pods(3, 2, 3, true), 1) });
         assert_eq!(letters(&edited), "FTFTT");

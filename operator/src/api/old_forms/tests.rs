@@ -1,0 +1,113 @@
+use serde_json::{Value, json};
+
+use super::*;
+
+fn read(status: Value) -> OverlayNodeStatus {
+    serde_json::from_value(status).unwrap()
+}
+
+fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
+    let time = "2027-01-01T00:00:00Z";
+    json!({ "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": time })
+}
+
+#[test]
+fn the_applied_generation_is_inferred_only_for_version_0_1() {
+    let versions = json!({ "operator": "0.5.0", "compatible": "0.1.0 to 0.5.x" });
+    let stalled = [condition("Stalled", "True", "InvalidSpec", "")];
+    for (stored, applied) in [
+        (json!({ "observedGeneration": 2 }), Some(2)),
+        (json!({ "observedGeneration": 2, "conditions": stalled }), None),
+        (json!({ "observedGeneration": 2, "versions": versions }), None),
+        (json!({ "observedGeneration": 2, "versions": versions, "appliedGeneration": 1 }), Some(1)),
+        (json!({ "observedGeneration": 2, "versions": versions, "appliedGeneration": -1 }), None),
+        (json!({ "observedGeneration": -1 }), None),
+    ] {
+        assert_eq!(read(stored.clone()).applied_generation, applied, "{stored}");
+    }
+}
+
+#[test]
+fn the_conditions_of_version_0_8_show_a_loss_and_the_established_daemons() {
+    for (condition, has_loss, established) in [
+        (condition("Ready", "True", "AllReady", ""), false, Some(3)),
+        (condition("Ready", "False", "Progressing", ""), false, None),
+        (condition("Degraded", "True", "DaemonsNotReady", ""), true, Some(3)),
+        (condition("Degraded", "True", "Partitioned", ""), false, None),
+    ] {
+        let status = read(json!({ "replicas": 3, "conditions": [condition] }));
+        assert_eq!((status.loss.is_some(), status.established_replicas), (has_loss, established), "{condition}");
+    }
+}
+
+#[test]
+fn every_finding_of_version_0_11_is_read_from_its_message() {
+    use FindingKind::*;
+    let messages = [
+        (Partitioned, "the mesh is partitioned (mesh-0 cannot reach mesh-1; mesh-1 cannot reach mesh-0)"),
+        (
+            LinksMissing,
+            "links are missing (mesh-0 cannot reach mesh-1): check DNS, network policies and spec.peers.static",
+        ),
+        (
+            DaemonsLagging,
+            "daemons lag (mesh-0), so their subscribers are not current: check their processors and links, or publish less",
+        ),
+        (GossipThrottled, "publishers are throttled, because the links between daemons are full: publish less"),
+        (
+            ZoneWeakness,
+            "the mesh would not survive the loss of a zone, because daemons would be unready without a: lower spec.readiness.minPeers to 1",
+        ),
+        (
+            ZoneProtectionEnded,
+            "the mesh no longer survives the loss of a zone, because it has fewer than three daemons: raise spec.replicas",
+        ),
+        (
+            ValuesFull,
+            "the room for values is full, so writes are refused: raise spec.values.memory or spec.values.maxKeys, or delete values",
+        ),
+        (
+            WrongClock,
+            "a daemon refuses values, because its clock is far from its peers' clocks: set the clocks of the nodes",
+        ),
+        (
+            SourceUnknown,
+            "a prefix of spec.values.sources or configMaps is unknown, so its readers get 503: let its source fill it",
+        ),
+        (
+            ContentLost,
+            "the content of a large value is lost, so its readers get 503: set that value again, or delete it",
+        ),
+        (
+            ValuesLost,
+            "values that were written before 2027-01-01T00:00:00Z may be lost: set those again that have no source",
+        ),
+    ];
+    let texts = messages.map(|(_, text)| text);
+    let warnings = [&["spec.gossip.maxHops has no effect any more: remove it"], &texts[1..6]].concat();
+    let conditions = [
+        condition("Degraded", "True", "DaemonsNotReady", &format!("2 of 3 daemons are ready; {}", texts[0])),
+        condition("ValuesReady", "False", "ValuesFull", &texts[6..].join("; ")),
+    ];
+    let status = read(json!({ "warnings": warnings, "conditions": conditions }));
+
+    let found: Vec<_> = status.findings.iter().map(|finding| (finding.kind, finding.to_string())).collect();
+    assert_eq!(found, messages.map(|(kind, text)| (kind, text.to_owned())));
+    assert_eq!(status.finding(WrongClock).unwrap().remedy.as_deref(), Some("set the clocks of the nodes"));
+}
+
+#[test]
+fn typed_findings_do_not_depend_on_their_words() {
+    let findings = json!([{ "kind": "DaemonsLagging", "problem": "reworded" }, { "kind": "Later", "problem": "new" }]);
+    let status = read(json!({ "warnings": ["links are missing"], "findings": findings }));
+    let kinds: Vec<_> = status.findings.iter().map(|finding| finding.kind).collect();
+    assert_eq!(kinds, [FindingKind::DaemonsLagging, FindingKind::Unknown]);
+}
+
+#[test]
+fn the_schema_declares_what_the_operator_of_0_11_writes() {
+    let status =
+        &crate::api::crd_json().unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"];
+    assert_eq!(status["properties"]["oldestDaemon"]["type"], "string");
+    assert_eq!(status["properties"]["effective"]["properties"]["limits"]["properties"]["maxHops"]["type"], "integer");
+}

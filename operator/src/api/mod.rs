@@ -10,7 +10,7 @@
 //! | `spec` | the resource, and the top level of its spec |
 //! | `pod` to `logging` | the sections of the spec |
 //! | `duration`, `size`, `quantity`, `timestamp` | amounts with units, and times |
-//! | `trust`, `file_status`, `availability`, `findings`, `status` | the status |
+//! | `trust`, `file_status`, `availability`, `findings`, `versions`, `status` | the status |
 //! | `old_forms` | the statuses that earlier operators have stored |
 //! | `generation` | whether the status is about the latest spec |
 //! | `null_switches` | fields of a manifest that are `null` where `{}` was meant |
@@ -46,6 +46,7 @@ mod trust;
 mod file_status;
 mod availability;
 mod findings;
+mod versions;
 mod status;
 mod old_forms;
 mod generation;
@@ -85,11 +86,13 @@ pub use size::{InvalidSize, Size};
 pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
     ApplicationFiles, ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus,
-    SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, ValuesStatus, Versions,
+    SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, ValuesStatus,
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 pub use trust::{KeyStatus, RotationPhase, TrustStatus};
 pub use values::Values;
+pub use versions::Versions;
+pub(crate) use versions::minor_version;
 
 /// The API group.
 pub const GROUP: &str = "overlay.rustyonions.io";

@@ -155,7 +155,7 @@ pub struct OverlayNodeSpec {
     /// If true, the operator skips its safety checks before it stops a daemon, so restarts and scaling go on even if
     /// the other daemons may not stay connected without that daemon, or if it has the only copy of an object or of
     /// values. Evictions don't wait for these checks either. Publishing may then pause, and objects and values may be
-    /// lost. Set it while the status says WaitingForMesh, and remove it afterwards.
+    /// lost. Set it while the status says WaitingForMesh or DaemonTooOld, and remove it afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop_regardless: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value

@@ -13,6 +13,7 @@ use super::old_forms;
 use super::security::KeyExchange;
 use super::timestamp::time;
 use super::trust::TrustStatus;
+use super::versions::Versions;
 
 /// `observedGeneration` in the CRD's default status.
 pub(super) const UNOBSERVED: i64 = -1;
@@ -139,25 +140,6 @@ pub struct ValuesStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "time")]
     pub lost_at: Option<Time>,
-}
-
-/// Which versions may run together.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Versions {
-    /// The version of the operator that wrote this status.
-    pub operator: String,
-    /// The versions of daemons, sidecars and clients that work with this operator and with each other.
-    pub compatible: String,
-}
-
-impl Versions {
-    /// Those of this program: every release up to its own minor version.
-    #[must_use]
-    pub fn current() -> Self {
-        let compatible =
-            concat!("0.1.0 to ", env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".x");
-        Self { operator: env!("CARGO_PKG_VERSION").to_owned(), compatible: compatible.to_owned() }
-    }
 }
 
 /// The change of a mesh to a new default image.

@@ -49,6 +49,8 @@ pub(crate) enum Reason {
     CaInvalid,
     /// The cluster lacks a feature that the spec requires.
     UnsupportedCluster,
+    /// A running daemon is older than the oldest version that works with this operator.
+    DaemonTooOld,
     /// The API server rejected an object as invalid.
     Rejected,
     /// A request to the API server failed; a retry may succeed.
@@ -138,6 +140,7 @@ impl Reason {
             Self::CaMissing => "CAMissing",
             Self::CaInvalid => "CAInvalid",
             Self::UnsupportedCluster => "UnsupportedCluster",
+            Self::DaemonTooOld => "DaemonTooOld",
             Self::Rejected => "Rejected",
             Self::ApplyFailed => "ApplyFailed",
             Self::ImagePullFailed => "ImagePullFailed",
@@ -179,6 +182,7 @@ impl Reason {
                 | Self::CaMissing
                 | Self::CaInvalid
                 | Self::UnsupportedCluster
+                | Self::DaemonTooOld
                 | Self::Rejected
         )
     }

@@ -212,6 +212,7 @@ const CASES: &[Case<World>] = &[
         "releases_secrets_and_configuration_of_0_1_are_converted",
         releases::secrets_and_configuration_of_0_1_are_converted,
     ),
+    ("releases_a_daemon_before_0_11_stalls_its_mesh", releases::a_daemon_before_0_11_stalls_its_mesh),
     ("releases_a_budget_of_an_administrator_stays", releases::a_budget_of_an_administrator_stays),
     ("installation_metrics_name_a_mesh_that_is_not_ready", installation::metrics_name_a_mesh_that_is_not_ready),
     ("installation_a_second_one_does_not_run", installation::a_second_one_does_not_run),

@@ -64,6 +64,32 @@ pub(crate) fn their_statuses_are_read(world: &World) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn a_daemon_before_0_11_stalls_its_mesh(world: &World) -> Result<()> {
+    let namespace = "too-old";
+    let edit =
+        |level: &str| world.apply_node(namespace, "mesh", &format!("{{replicas: 1, logging: {{level: {level}}}}}"));
+    edit("info")?;
+    let before = world.settled(namespace, "mesh")?;
+
+    FakeDaemon { version: "0.10.0", metrics: "" }.run(world, namespace, "mesh-0", || {
+        world.admin().run(&["delete", "-n", namespace, "secret", "mesh-token"])?;
+        let node = edit("debug")?;
+        let stalled = find_condition(&node, "Stalled").context("no condition")?;
+        let is_refused = stalled["status"] == "True" && stalled["reason"] == "DaemonTooOld";
+        ensure!(is_refused && stalled["message"].to_string().contains("upgrade to 0.11 first"), "{stalled}");
+        let after = world.children(namespace, "mesh")?;
+        ensure!(after["ConfigMap/mesh-config"] == before["ConfigMap/mesh-config"], "the edit is applied");
+        ensure!(after.contains_key("Secret/mesh-token"), "the tokens are not renewed");
+        Ok(())
+    })?;
+    FakeDaemon { version: "0.11.0", metrics: "" }.run(world, namespace, "mesh-0", || {
+        let node = edit("warn")?;
+        ensure!(node["status"]["appliedGeneration"] == node["metadata"]["generation"], "{}", node["status"]);
+        Ok(())
+    })?;
+    world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
+}
+
 /// A rollback replaces the CRD while this operator still runs. On a control plane of its own, because all meshes share it.
 pub(crate) fn findings_outlast_the_crd_of_0_11(_: &World) -> Result<()> {
     const CRD: &str = "crd/overlaynodes.overlay.rustyonions.io";

@@ -279,11 +279,3 @@ fn was_out_of_memory(container: &ContainerStatus) -> bool {
     let ended = container.state.iter().chain(&container.last_state).find_map(|state| state.terminated.as_ref());
     ended.is_some_and(|ended| ended.reason.as_deref() == Some("OOMKilled"))
 }
-
-/// Major and minor number of a version such as `v1.37.2-eks`.
-pub(super) fn minor_version(text: &str) -> Option<(u32, u32)> {
-    let mut numbers = text.trim_start_matches('v').split('.').map(|number| number.parse().ok());
-    let major = numbers.next().flatten()?;
-    let minor = numbers.next().flatten()?;
-    Some((major, minor))
-}

@@ -13,10 +13,11 @@ use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::facts::{Facts, Operator, minor_version};
+use super::facts::{Facts, Operator};
 use super::report::{Report, short_list};
 use super::request::{Known, Unknown};
 use crate::api::crd_schema;
+use crate::api::minor_version;
 use crate::build::names;
 
 const OLDEST_KUBERNETES: (u32, u32) = (1, 29);

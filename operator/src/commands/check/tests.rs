@@ -215,6 +215,7 @@ fn each_fault_is_one_finding() {
         (|f| serve(f, "overlay_certificate_expiry_timestamp_seconds{a=\"b\"} 5"), Error, "has expired"),
         (|f| serve(f, "overlay_token_expiry_timestamp_seconds 90000"), Error, "expires in 60 minutes"),
         (|f| serve(f, "overlay_build_info{version=\"99.0.0\"} 1"), Warning, "newer than the operator"),
+        (|f| serve(f, "overlay_build_info{version=\"0.10.0\"} 1"), Error, "0.10.0, which is too old"),
         (|f| serve(f, "overlay_peers_configured 2\noverlay_peers_connected 1"), Warning, "in parts"),
         (|f| f.workloads.as_mut().unwrap().secrets = Ok(Vec::new()), Warning, "mesh-sidecar, mesh-token"),
         (|f| serve_values(f, "overlay_value_bytes 1048000"), Warning, "shop/mesh: ValuesFull"),

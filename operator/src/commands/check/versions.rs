@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use super::facts::{PodFacts, Workloads, minor_version};
+use super::facts::{PodFacts, Workloads};
 use super::report::{Report, short_list};
-use crate::api::{OverlayNode, UpgradePhase, Versions};
+use crate::api::{OverlayNode, UpgradePhase, Versions, minor_version};
 use crate::build::names;
 
-/// Warns if this program and the operator differ in their minor versions, or a daemon is newer than the operator.
+/// Warns if this program and the operator differ in their minor versions, or a daemon does not fit the operator.
 pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
     // This program is a build of the operator too, so its own version is in the field `operator`.
     let own = Versions::current().operator;
@@ -33,6 +33,9 @@ pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
         if minor_version(version) > minor_version(operator) {
             let message = format!("{} run version {version}, which is newer than the operator", short_list(&pods));
             report.warning(message, "upgrade the operator, or change spec.image");
+        } else if Versions::is_too_old(version) {
+            let message = format!("{} run version {version}, which is too old", short_list(&pods));
+            report.error(message, format!("upgrade to {} first", Versions::oldest_supported()));
         } else {
             report.ok(format!("daemons of version {version}: {}", pods.len()));
         }

@@ -26,6 +26,7 @@
 //! | `stateful_set` | reads the replicas, partition and revision of a StatefulSet |
 //! | `template_record` | records the pod template that the operator wrote |
 //! | `daemons`, `poll` | ask the daemons about their state, on demand and regularly |
+//! | `version_check` | refuses a mesh whose daemons are too old |
 //! | `values`, `links` | judge the key-value store, and the links between daemons, by the answers |
 //! | `zones` | lets a mesh survive the loss of a zone, or says why it would not |
 //! | `memory_limits` | warns of daemons whose containers are smaller than the spec says |
@@ -51,6 +52,7 @@ mod report;
 mod stateful_set;
 mod template_record;
 mod daemons;
+mod version_check;
 mod poll;
 mod values;
 mod links;

@@ -1,4 +1,4 @@
-//! Asks the daemons of each mesh about their values and links, which change without any event in Kubernetes. Most
+//! Asks the daemons of each mesh about their versions, values and links, which change without any event in Kubernetes. Most
 //! reconciliations reuse the last answers.
 //!
 //! The answers go into the status of the OverlayNode, and tell the operator whether an eviction could lose values.
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::daemons::{self, Report};
 use super::links::{LinkHistory, LinkReport, Snapshot, Verdicts};
 use super::memory_limits::MemoryLimits;
+use super::version_check::DaemonVersions;
 use super::zones::{NodeZones, ZoneReport, ZoneSurvey};
 use crate::api::OverlayNode;
 use crate::build::names;
@@ -41,6 +42,7 @@ pub(crate) struct Answers {
     /// Whether a daemon has started, is not stopping, and does not answer. That daemon may have values, so the mesh's
     /// PodDisruptionBudget then protects unready pods too.
     pub has_silent_daemon: bool,
+    pub versions: DaemonVersions,
     /// Which troubles between daemons have lasted, and which are over.
     pub links: Verdicts,
     /// Where the daemons run.
@@ -176,7 +178,8 @@ impl Response {
 async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mut LinkHistory) -> Answers {
     // A daemon has an admin address only once its container has started.
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
-    let responses = daemons::metrics(&asked, |metrics| Response::parse(node, metrics)).await;
+    let metrics = daemons::metrics(&asked, |metrics| Response::parse(node, metrics));
+    let (responses, versions) = futures::join!(metrics, DaemonVersions::ask(pods));
     let reports = responses.values().flatten().map(|response| response.values).collect();
     let zone_reports = responses
         .iter()
@@ -211,6 +214,7 @@ async fn poll(node: &OverlayNode, pods: &[Pod], interval: Duration, history: &mu
         are_pods_known: true,
         reports,
         has_silent_daemon: snapshot.has_silent_daemon,
+        versions,
         links,
         zones,
         memory_limits,

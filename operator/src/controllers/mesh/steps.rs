@@ -107,6 +107,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, partial: &mut Partial
     partial.answers = context.polls.answers(reader, &context.node_zones, node, partial.pods.counts).await?;
     let existing = reader.existing(node, set).await?;
     partial.admitted_clients = existing.stored_setting("clients").unwrap_or_default();
+    partial.answers.versions.check(node)?;
     let set = existing.stateful_set.as_deref();
     if node.spec.paused {
         partial.upgrade = upgrade::while_paused(node, &context.daemon_image);

@@ -1,0 +1,130 @@
+//! Refuses to apply a spec to a mesh whose daemons are too old for this operator.
+//!
+//! Such daemons may reject their new configuration, and the gate can't tell what stopping one would lose. So the mesh
+//! keeps its objects, and only its credentials are renewed. An image's tag proves nothing, so the daemons are asked.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::Value;
+
+use super::daemons::{self, Responses};
+use crate::api::{OverlayNode, Versions};
+use crate::build::labels;
+use crate::controllers::problem::{Problem, Reason, truncate};
+
+/// The most daemons with the same pod template that are asked.
+const MAX_ASKED_PER_REVISION: usize = 8;
+/// The longest version in a message. A pod may run any image, so longer ones are cut.
+const MAX_VERSION_BYTES: usize = 32;
+
+/// The versions that the daemons of a mesh have reported.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DaemonVersions(Responses<String>);
+
+impl DaemonVersions {
+    /// Asks some started daemons of each pod template, so that a single pod with another image is among them.
+    pub(super) async fn ask(pods: &[Pod]) -> Self {
+        let mut by_revision: BTreeMap<_, Vec<&Pod>> = BTreeMap::new();
+        for pod in pods.iter().filter(|pod| daemons::admin_address(pod).is_some()) {
+            by_revision.entry(pod.labels().get(labels::POD_REVISION)).or_default().push(pod);
+        }
+        let samples = by_revision.into_values().map(|pods| pods.into_iter().take(MAX_ASKED_PER_REVISION));
+        let asked: Vec<&Pod> = samples.flatten().collect();
+        Self(daemons::readyz(&asked, |_, body| version_in(body)).await)
+    }
+
+    /// Checks that the spec of `node` may be applied.
+    ///
+    /// # Errors
+    /// A daemon is too old, or one was at the last check and not all have answered since.
+    pub(super) fn check(&self, node: &OverlayNode) -> Result<(), Problem> {
+        // This is also the way out if a mistaken `spec.image` has started such a daemon.
+        if node.spec.stop_regardless {
+            return Ok(());
+        }
+        match self.refusal().or_else(|| self.unconfirmed_end(node)) {
+            Some(message) => Err(Problem { reason: Reason::DaemonTooOld, message }),
+            None => Ok(()),
+        }
+    }
+
+    fn refusal(&self) -> Option<String> {
+        let mut versions = self.0.iter().filter_map(|(pod, version)| Some((pod, version.as_ref()?)));
+        let (pod, version) = versions.find(|(_, version)| Versions::is_too_old(version))?;
+        let oldest = Versions::oldest_supported();
+        Some(format!(
+            "{pod} runs version {version}, which is too old: upgrade to {oldest} first, with the operator of {oldest}. \
+             Or set spec.stopRegardless to replace the daemons at the risk of their data"
+        ))
+    }
+
+    /// The refusal in the status of `node`, if a silent daemon may be the one that it is about.
+    fn unconfirmed_end(&self, node: &OverlayNode) -> Option<String> {
+        let stalled = node.status.as_ref()?.condition("Stalled")?;
+        let is_refused = stalled.reason == Reason::DaemonTooOld.as_str();
+        let has_silent_daemon = self.0.values().any(Option::is_none);
+        (is_refused && has_silent_daemon).then(|| stalled.message.clone())
+    }
+}
+
+/// The version in a response to `/readyz`. None if it is not that of a daemon.
+fn version_in(readyz: &str) -> Option<String> {
+    let response: Value = serde_json::from_str(readyz).ok()?;
+    response.get("config")?;
+    // Only version 0.1 doesn't name itself.
+    let version = response.get("version").map_or(Some("0.1"), Value::as_str)?;
+    Some(truncate(version.to_owned(), MAX_VERSION_BYTES))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The message of the refusal, if the daemons give these responses.
+    fn refusal(node: &Value, responses: &[&str]) -> Option<String> {
+        let versions = responses.iter().enumerate().map(|(ordinal, body)| (format!("m-{ordinal}"), version_in(body)));
+        let node = serde_json::from_value(node.clone()).unwrap();
+        DaemonVersions(versions.collect()).check(&node).err().map(|problem| problem.message)
+    }
+
+    fn readyz(version: &str) -> String {
+        json!({ "config": "c", "version": version }).to_string()
+    }
+
+    #[test]
+    fn one_daemon_before_0_11_is_enough_unless_the_user_accepts_a_loss() {
+        let node = json!({ "metadata": {}, "spec": {} });
+        for (response, version) in [
+            (readyz("0.10.3"), Some("0.10.3")),
+            (readyz("0.2.0"), Some("0.2.0")),
+            (r#"{"config": "c"}"#.to_owned(), Some("0.1")),
+            (readyz("0.11.0"), None),
+            (readyz("0.12.0-rc.1"), None),
+            (readyz("1.0.0"), None),
+            ("{}".to_owned(), None),
+            (String::new(), None),
+        ] {
+            let expected = version.map(|it| format!("m-1 runs version {it}, which is too old: upgrade to 0.11 first"));
+            let message = refusal(&node, &[&readyz("0.12.0"), &response]);
+            assert_eq!(message.as_ref().and_then(|it| it.split(", with").next()), expected.as_deref(), "{response}");
+        }
+        let regardless = json!({ "metadata": {}, "spec": { "stopRegardless": true } });
+        assert_eq!(refusal(&regardless, &[&readyz("0.10.0")]), None);
+    }
+
+    #[test]
+    fn a_refusal_lasts_while_a_daemon_is_silent() {
+        let stalled = json!({
+            "type": "Stalled", "status": "True", "reason": "DaemonTooOld", "message": "as before",
+            "lastTransitionTime": "2027-01-01T00:00:00Z",
+        });
+        let node = json!({ "metadata": {}, "spec": {}, "status": { "conditions": [stalled] } });
+        assert_eq!(refusal(&node, &[&readyz("0.11.0"), ""]).as_deref(), Some("as before"));
+        assert_eq!(refusal(&node, &[&readyz("0.11.0")]), None);
+        assert_eq!(refusal(&node, &[]), None, "daemons that don't run have nothing to lose");
+    }
+}

@@ -4225,7 +4225,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable. Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these have the objects of the others, except to 0."
+                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable. Default: 3. Range: 0 to 1000. More than 100 need a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these have the objects of the others, except to 0."
                 format: int32
                 maximum: 1000
                 minimum: 0
@@ -4740,7 +4740,7 @@ spec:
                     maxItems: 2
                     type: array
                   octetStream:
-                    description: "How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other bytes, which also applies without this field. Text: in data, and all events have the form of version 0.1. A change applies to new pods, and does not restart others."
+                    description: "How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other bytes, which also applies without this field. Text: in data, as any payload that is valid UTF-8, and every message, even a CloudEvent, becomes the data of a new event. A change applies to new pods, and does not restart others."
                     enum:
                     - Base64
                     - Text
@@ -4881,8 +4881,8 @@ spec:
                   restarts and scaling go on even if the other daemons may not stay connected without
                   that daemon, or if it has the only copy of an object or of values. Evictions don't
                   wait for these checks either. Publishing may then pause, and objects and values
-                  may be lost. Set it while the status says WaitingForMesh, and remove it
-                  afterwards.
+                  may be lost. Set it while the status says WaitingForMesh or DaemonTooOld, and
+                  remove it afterwards.
                 type: boolean
               storage:
                 description: "Disk capacity for objects, which are blobs that clients store in the mesh and fetch by their hash. Needs profile Macronode and amnesia: false. A change restarts the pods."
@@ -5549,11 +5549,7 @@ spec:
                         format: int64
                         type: integer
                       maxHops:
-                        default: 0
-                        description: >-
-                          Has no effect. After a rollback, the operator of the first release cannot read
-                          a status without it.
-                        format: int64
+                        description: Unused. Only an operator of version 0.11 or earlier writes it.
                         type: integer
                       maxSessions:
                         description: Sessions that a daemon holds at once.
@@ -5751,6 +5747,31 @@ spec:
                   - state
                   type: object
                 type: array
+              findings:
+                description: >-
+                  The lasting troubles of the mesh's links, zones and values. Each also appears
+                  as a message, in a warning or a condition.
+                items:
+                  description: A lasting trouble of a mesh.
+                  properties:
+                    kind:
+                      description: >-
+                        Partitioned, which the condition Degraded reports. LinksMissing,
+                        DaemonsLagging, GossipThrottled, ZoneWeakness or ZoneProtectionEnded, which are warnings.
+                        ValuesFull, WrongClock, SourceUnknown, ContentLost or ValuesLost, which the condition
+                        ValuesReady reports. The time of ValuesLost is status.values.lostAt.
+                      type: string
+                    problem:
+                      description: What is wrong.
+                      type: string
+                    remedy:
+                      description: What an administrator can do.
+                      type: string
+                  required:
+                  - kind
+                  - problem
+                  type: object
+                type: array
               loss:
                 description: The loss of daemons because of which the condition Degraded is true.
                 properties:
@@ -5775,9 +5796,7 @@ spec:
                 format: int64
                 type: integer
               oldestDaemon:
-                description: >-
-                  The oldest release among the running daemons. The operator writes the daemons'
-                  files and tokens in a form that this release can read.
+                description: Unused. Only an operator of version 0.11 or earlier writes it.
                 type: string
               operatorLease:
                 description: >-
@@ -6159,8 +6178,7 @@ spec:
                     default: false
                     description: >-
                       Whether the mesh has values without a source, which is a program or ConfigMap
-                      from which they are written again after data loss. With daemons of version 0.3,
-                      every value counts as having no source.
+                      from which they are written again after data loss.
                     type: boolean
                   lostAt:
                     description: >-
@@ -6169,9 +6187,7 @@ spec:
                     format: date-time
                     type: string
                   remembersSince:
-                    description: >-
-                      The time since which the mesh has lost no write to its key-value store. Daemons
-                      of version 0.3 don't report it.
+                    description: The time since which the mesh has lost no write to its key-value store.
                     format: date-time
                     type: string
                 type: object

@@ -50,13 +50,6 @@ fn minor_version(release: &Path) -> Option<u32> {
     release.file_name()?.to_str()?.split('.').nth(1)?.parse().ok()
 }
 
-/// The file `name` as of `release`, which has it only if it differs from that of the release before.
-pub fn recorded_as_of(release: &Path, name: &str) -> Result<PathBuf> {
-    let newest_first = releases()?.into_iter().rev().skip_while(|other| other != release);
-    let mut files = newest_first.map(|release| release.join(name));
-    files.find(|file| file.exists()).with_context(|| format!("no release up to {} has {name}", release.display()))
-}
-
 /// The file `name` of each release that has one. A release lacks what was added later, and may lack what is unchanged.
 pub fn recorded(name: &str) -> Result<Vec<PathBuf>> {
     let files: Vec<PathBuf> = releases()?.iter().map(|release| release.join(name)).filter(|f| f.exists()).collect();

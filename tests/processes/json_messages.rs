@@ -1,4 +1,4 @@
-//! `pub --json` and `sub --unpack`.
+//! `pub --json`, the encodings that `pub` reads, and `sub --unpack`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ impl Commands {
     }
 
     /// Publishes the content from a file, on the topic `news`.
-    fn publish(&self, content: &str, options: &[&str]) -> Result<Output> {
+    fn publish(&self, content: impl AsRef<[u8]>, options: &[&str]) -> Result<Output> {
         let file = self.mesh.folder().join("input");
         fs::write(&file, content)?;
         Ok(objects::command(&self.socket, &["pub", "news"])?.args(options).arg("--file").arg(file).output()?)
@@ -58,6 +58,30 @@ fn pub_publishes_only_valid_json_and_sets_its_type() -> Result<()> {
     let payloads: Vec<_> = messages.iter().map(|message| &message["payload"]).collect();
     ensure!(payloads == ["{\"order\": 7}", "false"], "{messages:?}");
     ensure!(messages.iter().all(|message| message["headers"]["content-type"] == "application/json"), "{messages:?}");
+    Ok(())
+}
+
+#[test]
+fn pub_decodes_lines_and_json_by_their_mark_and_keeps_other_bytes() -> Result<()> {
+    let commands = Commands::start()?;
+    let utf16 = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    let cut_short = [utf16("c\n"), b"d".to_vec()].concat();
+    for (content, options, ids, error) in [
+        (utf16("[\"é\"]"), &["--json"][..], 1, None),
+        (utf16("aĊ\nb\n"), &["--lines"], 2, None),
+        (cut_short, &["--lines"], 1, Some("line 2 is not valid UTF-16LE")),
+        (b"caf\xe9\n".to_vec(), &["--lines"], 1, None),
+        (utf16("e"), &[], 1, None),
+    ] {
+        let output = commands.publish(content, options)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success() == error.is_none() && stderr.contains(error.unwrap_or("")), "{output:?}");
+        ensure!(str::from_utf8(&output.stdout)?.lines().count() == ids, "{output:?}");
+    }
+    let arguments = ["sub", "news", "--since", "1h", "--timeout", "60s", "--count", "6"];
+    let history = objects::command(&commands.socket, &arguments)?.output()?;
+    let expected = ["[\"é\"]\naĊ\nb\nc\n".as_bytes(), b"caf\xe9\n\xff\xfee\0\n"].concat();
+    ensure!(history.stdout == expected, "{history:?}");
     Ok(())
 }
 

@@ -84,6 +84,7 @@ const CASES: &[Case<World>] = &[
     ("pods_all_fields_reach_the_stateful_set", pods::all_fields_reach_the_stateful_set),
     ("zones_pods_without_their_zones_cause_a_warning", zones::pods_without_their_zones_cause_a_warning),
     ("pods_overrides_that_break_the_daemon_are_refused", pods::overrides_that_break_the_daemon_are_refused),
+    ("pods_an_unreadable_size_stalls_only_its_own_mesh", pods::an_unreadable_size_stalls_only_its_own_mesh),
     ("sidecars_pods_with_the_label_get_one", sidecars::pods_with_the_label_get_one),
     ("sidecars_inject_adds_the_same", sidecars::inject_adds_the_same),
     ("sidecars_pods_stay_in_their_class", injection::pods_stay_in_their_class),

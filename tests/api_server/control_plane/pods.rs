@@ -116,3 +116,20 @@ pub(crate) fn overrides_that_break_the_daemon_are_refused(world: &World) -> Resu
     assert_eq!(world.admin().must_get(NAMESPACE, "statefulset", name)?["spec"], set["spec"]);
     Ok(())
 }
+
+/// The API server takes this size for 1G, but its exponent is beyond what the operator reads.
+pub(crate) fn an_unreadable_size_stalls_only_its_own_mesh(world: &World) -> Result<()> {
+    let name = "unreadable";
+    world.apply_node(NAMESPACE, name, "{replicas: 1}")?;
+    world.settled(NAMESPACE, name)?;
+    let config = || world.admin().must_get(NAMESPACE, "configmap", &format!("{name}-config"));
+    let before = config()?;
+    world.apply_node(NAMESPACE, name, "{replicas: 1, limits: {memory: '0.0000000001e19'}}")?;
+    let node = world.condition(NAMESPACE, name, "Stalled", ("True", "InvalidSpec"))?;
+    let message = find_condition(&node, "Stalled").context("no condition Stalled")?["message"].to_string();
+    ensure!(message.contains("spec.limits.memory: must be a size"), "{message}");
+    assert_eq!(config()?["data"], before["data"]);
+    world.apply_node(NAMESPACE, "bystander", "{replicas: 1}")?;
+    world.settled(NAMESPACE, "bystander")?;
+    Ok(())
+}

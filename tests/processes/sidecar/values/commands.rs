@@ -27,6 +27,8 @@ fn content_comes_from_standard_input_and_goes_to_a_file() -> Result<()> {
         ("value set flags/a -f .", b"", 1, "tar chf -", "piped"),
         ("value set flags/a -f -", b"", 0, "", ""),
         ("value set flags/a -5 -q", b"", 0, "", "-5"),
+        ("value set flags/a --json", b"\xfe\xff\0[\0]", 0, "", "[]"),
+        ("value set flags/a --json", b"\"caf\xe9\"", 1, "not valid UTF-8", "[]"),
         ("value fill -f -", &utf16, 0, "", "7"),
         ("value fill", br#"{"flags/a": 1, "flags/a": 2}"#, 0, "more than once", "2"),
         ("value get flags/", b"", 3, "'flags/*'", "2"),

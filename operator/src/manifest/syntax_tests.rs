@@ -113,5 +113,10 @@ fn the_items_of_a_list_are_manifests() {
 #[test]
 fn ordinary_manifests_are_written_without_quotes() {
     let text = "args:\n- --key\n- /etc/key\ndata:\n  empty: {}\n  script: |\n    a\n\n    \tb\nlist:\n- memory: 32Mi\n  port: \"80\"\n";
-    assert_eq!(to_yaml(&read(format!("{text}---\n{text}")).0), format!("{text}---\n{text}"));
+    assert_eq!(to_yaml(&read(format!("{text}---\n{text}")).0).unwrap(), format!("{text}---\n{text}"));
+}
+
+#[test]
+fn a_text_that_begins_with_a_tab_is_no_block() {
+    assert_eq!(to_yaml([&json!({ "a": ["\n\tb\n"] })]).unwrap(), "a:\n- \"\\n\\tb\\n\"\n");
 }

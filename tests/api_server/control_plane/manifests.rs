@@ -83,9 +83,13 @@ pub(crate) fn inject_keeps_what_kubectl_reads(world: &World) -> Result<()> {
         ["no", "null", "0o7", "0x1F", "1e3", "<<", "\\", "\u{feff}", "\u{ffff}", "😀", &"k".repeat(1_100)]
             .map(str::to_owned),
     );
-    let fields: Value = texts.iter().map(|text| (text.clone(), json!([text, { "value": text }]))).collect();
-    let strings =
-        json!({ "apiVersion": "example.org/v1", "kind": "Text", "metadata": { "name": "a" }, "fields": fields });
+    // One text that begins with a tab changes how its whole object is written, so those get an object of their own.
+    let (with_tab, others) = texts.into_iter().partition(|text| text.trim_start_matches('\n').starts_with('\t'));
+    let object = |texts: Vec<String>| {
+        let fields: Value = texts.iter().map(|text| (text.clone(), json!([text, { "value": text }]))).collect();
+        json!({ "apiVersion": "example.org/v1", "kind": "Text", "metadata": { "name": "a" }, "fields": fields })
+    };
+    let strings = format!("{}{}", object(with_tab), object(others));
     let syntax = fs::read_to_string(programs::repository().join("tests/fixtures/manifests/syntax.yaml"))?;
     let by_kubectl =
         |text: &str| world.admin().run_with(&["label", "--local", "-f", "-", "-o", "json", "a=b"], Some(text));

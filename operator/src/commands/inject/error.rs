@@ -11,6 +11,9 @@ pub(super) enum InjectError {
     /// The input cannot be loaded. The text has one line for each error.
     #[error("{0}")]
     Manifests(String),
+    /// The result cannot be written as YAML.
+    #[error("cannot write the manifests: {0}")]
+    Yaml(#[source] serde_saphyr::ser::Error),
     /// The cluster cannot be asked, or has no sidecar for a label.
     #[error(transparent)]
     Lookup(#[from] LookupError),

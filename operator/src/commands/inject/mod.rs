@@ -123,7 +123,7 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
             }
         }
     }
-    Ok(manifest::to_yaml(objects.iter().map(|object| &object.value)))
+    manifest::to_yaml(objects.iter().map(|object| &object.value)).map_err(InjectError::Yaml)
 }
 
 /// Whether `text` can be the name of an OverlayNode or a namespace.

@@ -100,9 +100,30 @@ pub(super) enum Severity {
     Other,
 }
 
+/// Who has written a line, and when.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    pub(super) is_sidecar: bool,
+    /// Whether the program is stopping because the whole run ends.
+    pub(super) is_run_ending: bool,
+}
+
 impl Severity {
+    /// How much a line matters to the person who watches the run.
+    pub(super) fn for_people(line: &str, origin: Origin) -> Self {
+        match Self::of(line) {
+            Some(Self::Error) => Self::Error,
+            // Whoever ends the run means to end its sessions and objects too, so warnings of their loss are no news.
+            _ if origin.is_run_ending => Self::Info,
+            Some(severity) => severity,
+            // A sidecar marks only its warnings and errors. A daemon marks all that it logs.
+            None if origin.is_sidecar => Self::Info,
+            None => Self::Other,
+        }
+    }
+
     /// The level that a line states, in any of the three formats. None if it states none. The message never counts.
-    pub(super) fn of(line: &str) -> Option<Self> {
+    fn of(line: &str) -> Option<Self> {
         if let Ok(log) = serde_json::from_str::<Value>(line) {
             return Self::of_level(log["level"].as_str()?);
         }
@@ -186,6 +207,23 @@ mod tests {
             ("listening on http://127.0.0.1:1", None),
         ] {
             assert_eq!(Severity::of(line), want, "{line}");
+        }
+    }
+
+    #[test]
+    fn people_are_spared_notes_of_sidecars_and_warnings_at_the_end() {
+        let daemon = Origin { is_sidecar: false, is_run_ending: false };
+        let sidecar = Origin { is_sidecar: true, ..daemon };
+        let ending = Origin { is_run_ending: true, ..daemon };
+        for (line, origin, want) in [
+            ("no level", daemon, Severity::Other),
+            ("no level", sidecar, Severity::Info),
+            ("warning: a", sidecar, Severity::Other),
+            (r#"{"level":"WARN"}"#, daemon, Severity::Other),
+            (r#"{"level":"WARN"}"#, ending, Severity::Info),
+            (r#"{"level":"ERROR"}"#, ending, Severity::Error),
+        ] {
+            assert_eq!(Severity::for_people(line, origin), want, "{line} {origin:?}");
         }
     }
 

@@ -22,7 +22,7 @@ use super::command::UserCommand;
 use super::events::Event;
 use super::file_jobs::JobNotice;
 use super::files::Files;
-use super::log::Severity;
+use super::log::{Origin, Severity};
 use super::members::{Member, Members};
 use super::object_gate;
 use super::output::{self, Output, OutputFormat};
@@ -299,15 +299,9 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
 
     fn print_log(&mut self, line: &LogLine) {
         let Some(member) = self.members.get(line.daemon) else { return };
-        let severity = match Severity::of(&line.text) {
-            Some(Severity::Error) => Severity::Error,
-            // Whoever ends the run means to end its sessions and objects too, so warnings of their loss are no news.
-            _ if self.stopping && line.is_terminating => Severity::Info,
-            Some(severity) => severity,
-            // A sidecar marks only its warnings and errors. A daemon marks all that it logs.
-            None if member.program.sidecar().is_some() => Severity::Info,
-            None => Severity::Other,
-        };
+        let is_sidecar = member.program.sidecar().is_some();
+        let is_run_ending = self.stopping && line.is_terminating;
+        let severity = Severity::for_people(&line.text, Origin { is_sidecar, is_run_ending });
         self.output.print_log(&member.label, &line.text, severity);
     }
 

@@ -155,7 +155,7 @@ mod tests {
             (r#"[{"key": "a", "path": "a", "mode": 420}]"#, "[0].mode: must be a string"),
             (r#"[{"key": "a", "path": "a", "mode": "4755"}]"#, "[0].mode: must be an octal number"),
             (r#"[{"key": "a", "path": ""}]"#, "[0].path: must not be empty"),
-            (r#"[{"key": "a", "path": "a", "maxSize": -1}]"#, "[0].maxSize: must be a whole number"),
+            (r#"[{"key": "a", "path": "a", "maxSize": -1}]"#, "[0].maxSize: must be a size"),
             (r#"[{"key": "a", "path": "a", "notify": "localhost"}]"#, "[0].notify: must be an http URL"),
             (r#"[{"key": "a", "path": "a/"}, {"key": "b", "path": "a/b"}]"#, "[1].path: overlaps [0].path"),
         ] {

@@ -167,8 +167,8 @@ pub(crate) fn are_those_of_kubectl(world: &World) -> Result<()> {
     let yaml = serde_saphyr::to_string(&site.config(&user))?;
     site.both_say(format!("current-context: repeated\n{yaml}"), TOKEN)?;
 
-    // kubectl refuses these two.
-    for (token, expected) in [("0123", "<Bearer 0123|>"), (r#""right\n""#, TOKEN)] {
+    // kubectl refuses both a number and a line end. We ignore the line end.
+    for (token, expected) in [("0123", "is invalid near line"), (r#""right\n""#, TOKEN)] {
         site.write("kube/config", yaml.replace("right", token))?;
         let said = site.ours(WAIT)?;
         ensure!(said.contains(expected), "{token}: {said}");
